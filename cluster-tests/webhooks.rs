@@ -15,15 +15,19 @@ use reqwest::Method;
 use roadstead::tasks::Tasks;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 const SOON: Duration = Duration::from_secs(20);
+/// Between two tries.
+const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct Heard {
     /// Answered instead of 200, with these words.
     refuses: Option<(StatusCode, &'static str)>,
+    /// When it refused.
+    refused: Vec<Instant>,
     bodies: Vec<Value>,
     headers: Vec<HeaderMap>,
 }
@@ -78,6 +82,7 @@ async fn hear(
 ) -> Result<(), (StatusCode, &'static str)> {
     let mut heard = receiver.heard();
     if let Some(refusal) = heard.refuses {
+        heard.refused.push(Instant::now());
         return Err(refusal);
     }
     if let Some(signed) = headers.get("x-signature") {
@@ -201,12 +206,22 @@ async fn a_receiver_that_was_down_gets_each_event_once_also_when_the_sender_is_l
     .await;
     assert!(list.contains(&format!("{pushes} events wait")), "{list}");
 
-    cluster.kill(leader);
+    let minutes = std::env::var("ROADSTEAD_DOWN_MINUTES").map_or(0, |n| n.parse().unwrap());
+    let down = Duration::from_secs(60 * minutes);
+    let (tries, down) = eventually("it is still tried", down + LONGEST_PAUSE + SOON, || async {
+        let refused = &receiver.heard().refused;
+        let so_far = *refused.last()? - *refused.first()?;
+        (so_far >= down).then_some((refused.len(), so_far))
+    })
+    .await;
+
+    let sender = cluster.leader().await;
+    cluster.kill(sender);
     receiver.heard().refuses = None;
     // Whoever leads then goes on after the pause that has grown by then.
     eventually(
         "another region tells it all",
-        Duration::from_secs(90),
+        Duration::from_secs(90) + down.min(LONGEST_PAUSE),
         || async { (receiver.told().len() >= pushes).then_some(()) },
     )
     .await;
@@ -229,4 +244,7 @@ async fn a_receiver_that_was_down_gets_each_event_once_also_when_the_sender_is_l
     .await;
     assert_eq!(receiver.told()[pushes..], expected[pushes - 2..]);
     assert_eq!(other.told(), expected, "once each");
+    println!(
+        "webhooks: down for {down:.0?} and tried {tries} times; then {pushes} events came, each once and in order"
+    );
 }
