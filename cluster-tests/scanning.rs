@@ -21,6 +21,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 const SOON: Duration = Duration::from_secs(30);
+/// Trivy's adapter takes these, letter for letter.
+const REPORTS: [&str; 2] = [
+    "application/vnd.security.vulnerability.report; version=1.1",
+    "application/vnd.security.sbom.report+json; version=1.0",
+];
 
 #[derive(Default)]
 struct Known {
@@ -116,6 +121,10 @@ async fn scan(State(adapter): State<Adapter>, headers: HeaderMap, body: String) 
         Some("sbom") => {
             json!({"media_type": "application/spdx+json", "sbom": {"spdxVersion": "SPDX-2.3"}})
         }
+        // As Trivy's adapter says it.
+        _ if found.is_empty() => {
+            json!({"generated_at": "2026-01-01T00:00:00Z", "artifact": artifact, "scanner": {"name": "Test"}})
+        }
         _ => json!({"vulnerabilities": found}),
     };
     known.scans.insert(id.clone(), (report, 1));
@@ -128,7 +137,9 @@ async fn report(
     headers: HeaderMap,
 ) -> Response {
     let accept = headers[header::ACCEPT].to_str().unwrap();
-    assert!(accept.contains("vnd.security."), "{accept}");
+    if !REPORTS.contains(&accept) {
+        return StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
+    }
     let mut known = adapter.known();
     let (report, left) = known.scans.get_mut(&id).unwrap();
     if *left > 0 {

@@ -5,7 +5,8 @@ use crate::access::is_web_address;
 use crate::oci::RepositoryName;
 use crate::policy::{Prefix, Severity, upwards};
 use crate::proto::state::v1::{Finding, FindingsRecord, ScannerRecord};
-use serde::Deserialize;
+use serde::de::{Error, IgnoredAny};
+use serde::{Deserialize, Deserializer};
 use std::fmt;
 
 /// Of an image: enough to say why it is not pulled, and to except some.
@@ -77,9 +78,15 @@ impl Scanner {
 /// As the interface has it, as far as it is kept.
 #[derive(Deserialize)]
 struct Report {
-    /// Null where there are none. An answer without it is no report, and says nothing good of an image.
-    #[serde(deserialize_with = "Option::deserialize")]
+    /// Where there are none, some adapters say null, and Trivy's leaves it out.
+    #[serde(default, deserialize_with = "listed")]
     vulnerabilities: Option<Vec<Vulnerability>>,
+    generated_at: Option<String>,
+    scanner: Option<IgnoredAny>,
+}
+
+fn listed<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Vec<Vulnerability>>, D::Error> {
+    Ok(Some(Option::deserialize(list)?.unwrap_or_default()))
 }
 
 #[derive(Deserialize)]
@@ -103,6 +110,11 @@ pub fn findings(
     at_ms: u64,
 ) -> serde_json::Result<FindingsRecord> {
     let report: Report = serde_json::from_slice(report)?;
+    // Any other answer says nothing good of an image.
+    let is_report = report.generated_at.is_some() && report.scanner.is_some();
+    if report.vulnerabilities.is_none() && !is_report {
+        return Err(Error::missing_field("vulnerabilities"));
+    }
     let found = report.vulnerabilities.unwrap_or_default().into_iter();
     let mut found: Vec<(Severity, Vulnerability)> = found
         .map(|one| (Severity::read(&one.severity), one))
@@ -142,8 +154,13 @@ mod tests {
         let ids: Vec<&str> = found.worst.iter().map(|one| one.id.as_str()).collect();
         assert_eq!(ids, ["CVE-1", "CVE-2", "CVE-3"]);
         assert_eq!(found.worst[1].fixed, "2");
-        let nothing = findings(br#"{"vulnerabilities": null}"#, "trivy", "", 5).unwrap();
-        assert_eq!(nothing.counts, [0; 6]);
+        for clean in [
+            r#"{"vulnerabilities": null}"#,
+            r#"{"generated_at": "x", "artifact": {}, "scanner": {"name": "Trivy"}}"#,
+        ] {
+            let nothing = findings(clean.as_bytes(), "trivy", "", 5).unwrap();
+            assert_eq!(nothing.counts, [0; 6], "{clean}");
+        }
         for other in ["[]", "{}", r#"{"error": {"message": "busy"}}"#] {
             assert!(
                 findings(other.as_bytes(), "trivy", "", 5).is_err(),

@@ -21,10 +21,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 const REQUEST: &str = "application/vnd.scanner.adapter.scan.request+json; version=1.0";
-const REPORTS: [&str; 2] = [
-    "application/vnd.security.vulnerability.report; version=1.1",
-    "application/vnd.scanner.adapter.vuln.report.harbor+json; version=1.0",
-];
+const REPORT: &str = "application/vnd.security.vulnerability.report; version=1.1";
+const OLD_REPORT: &str = "application/vnd.scanner.adapter.vuln.report.harbor+json; version=1.0";
 const REQUEST_FOR_CONTENTS: &str = "application/vnd.scanner.adapter.scan.request+json; version=1.1";
 const CONTENTS: &str = "application/vnd.security.sbom.report+json; version=1.0";
 /// The form of the lists of contents that are asked for.
@@ -47,12 +45,15 @@ pub struct About {
 struct Capability {
     #[serde(default, rename = "type")]
     kind: String,
+    #[serde(default)]
+    produces_mime_types: Vec<String>,
 }
 
 /// What an image is scanned for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aim {
-    Findings,
+    /// In a report of this type. Adapters compare `Accept` as a whole, so only one can be asked for.
+    Findings(&'static str),
     /// A list of what is in it (SBOM).
     Contents,
 }
@@ -66,6 +67,17 @@ pub struct Named {
 }
 
 impl About {
+    pub fn findings(&self) -> Aim {
+        let produces = |kind: &str| {
+            let mut able = self.capabilities.iter();
+            able.any(|able| able.produces_mime_types.iter().any(|it| it == kind))
+        };
+        match produces(OLD_REPORT) && !produces(REPORT) {
+            true => Aim::Findings(OLD_REPORT),
+            false => Aim::Findings(REPORT),
+        }
+    }
+
     pub fn lists_contents(&self) -> bool {
         self.capabilities.iter().any(|able| able.kind == "sbom")
     }
@@ -157,7 +169,7 @@ impl Adapter<'_> {
             },
         });
         let kind = match aim {
-            Aim::Findings => REQUEST,
+            Aim::Findings(_) => REQUEST,
             Aim::Contents => {
                 asked["enabled_capabilities"] = json!([{
                     "type": "sbom", "produces_mime_types": [CONTENTS], "parameters": {"sbom_media_types": [SPDX]},
@@ -179,7 +191,7 @@ impl Adapter<'_> {
             serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let report = self.report(&accepted.id, aim).await?;
         match aim {
-            Aim::Findings => Ok(report),
+            Aim::Findings(_) => Ok(report),
             Aim::Contents => {
                 let report: ContentsReport =
                     serde_json::from_slice(&report).map_err(|error| error.to_string())?;
@@ -196,17 +208,17 @@ impl Adapter<'_> {
             path.push(id).push("report");
         }
         let accept = match aim {
-            Aim::Findings => REPORTS.join(", "),
+            Aim::Findings(kind) => kind,
             Aim::Contents => {
                 place.query_pairs_mut().append_pair("sbom_media_type", SPDX);
-                CONTENTS.to_owned()
+                CONTENTS
             }
         };
         let until = Instant::now() + SCAN;
         let mut pause = FIRST_PAUSE;
         while Instant::now() < until {
             let request = self.http.get(place.clone());
-            let answer = self.ask(request.header("accept", &accept)).await?;
+            let answer = self.ask(request.header("accept", accept)).await?;
             match answer.status() {
                 StatusCode::OK => return Adapter::read(answer).await,
                 StatusCode::FOUND => {
@@ -225,5 +237,23 @@ impl Adapter<'_> {
             }
         }
         Err("it took too long".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_report_that_a_scanner_makes_is_asked_for() {
+        for (produces, asked) in [
+            (vec![OLD_REPORT, REPORT], REPORT),
+            (vec![OLD_REPORT], OLD_REPORT),
+            (vec![], REPORT),
+        ] {
+            let about = json!({"capabilities": [{"produces_mime_types": produces}]});
+            let about: About = serde_json::from_value(about).unwrap();
+            assert_eq!(about.findings(), Aim::Findings(asked));
+        }
     }
 }

@@ -70,6 +70,7 @@ struct Work {
 struct Knowledge {
     /// How new it is.
     of: String,
+    findings: Aim,
     lists_contents: bool,
 }
 
@@ -191,11 +192,12 @@ impl Work {
             };
             let known = match about {
                 Ok(about) => {
-                    let (of, lists_contents) = (about.knowledge(), about.lists_contents());
-                    (
-                        Some(Knowledge { of, lists_contents }),
-                        Instant::now() + every,
-                    )
+                    let knowledge = Knowledge {
+                        of: about.knowledge(),
+                        findings: about.findings(),
+                        lists_contents: about.lists_contents(),
+                    };
+                    (Some(knowledge), Instant::now() + every)
                 }
                 Err(why) => {
                     tracing::warn!(scanner = scanner.name, why, "ask a scanner who it is");
@@ -220,8 +222,8 @@ impl Work {
         }
         if let Some(scanner) = &image.scanner {
             let (adapter, of) = (Adapter::of(scanner)?, (&image.digest, &*image.media_type));
-            let report = adapter.scan(Aim::Findings, &image.repository, of).await?;
             let knows = known.get(&scanner.name).ok_or("the scanner was removed")?;
+            let report = adapter.scan(knows.findings, &image.repository, of).await?;
             let found = findings(&report, &scanner.name, &knows.of, self.metadata.wall_ms());
             let found = found.map_err(|error| format!("its report cannot be read: {error}"))?;
             note.findings = Some(found);
