@@ -2,7 +2,7 @@
 
 use super::{call, is_done, pushed, user};
 use crate::harness::browser::{Browser, sent_to};
-use crate::harness::client::Client;
+use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{beside, command, said};
 use crate::harness::images::run;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
+const DAY: u64 = 24 * 3600;
 
 pub async fn add_provider(admin: &Client, issuer: &str, secret: &str, more: Value) {
     let mut body = json!({"issuer": issuer, "client_id": CLIENT, "client_secret": secret});
@@ -126,6 +127,51 @@ async fn who_signed_in_once_goes_on_in_every_region_without_the_provider() {
         StatusCode::OK,
         "as before, with the same key"
     );
+}
+
+/// All regions start again, with nothing in memory, so many days after the test began.
+async fn on_day(cluster: &mut Cluster, day: u64) {
+    let ahead = day * DAY + 60;
+    cluster.set_env("ROADSTEAD_TEST__CLOCK_AHEAD", &ahead.to_string());
+    (0..cluster.len()).for_each(|i| cluster.kill(i));
+    (0..cluster.len()).for_each(|i| cluster.run(i));
+    cluster.wait_ready(6 * SOON).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_day_without_the_provider_is_not_noticed_and_who_has_left_is_out_in_time() {
+    let mut cluster = Cluster::start_with_accounts(3, &[]).await;
+    let (admin, provider) = (cluster.client(0), Provider::start().await);
+    pushed(&cluster, "acme/app").await;
+    let group = json!({"grants": [{"grant": "acme/*:pull,push"}]});
+    is_done(call(&admin, Method::PUT, "/api/v1/groups/devs", &group).await);
+    let set = json!({"groups": {"IT": ["devs"]}, "stay_seconds": 2 * DAY});
+    add_provider(&admin, &provider.url, SECRET, set).await;
+    provider.known().person = json!({"sub": "7", "preferred_username": "ann", "groups": ["IT"]});
+    let mut browser = Browser::new();
+    assert_eq!(browser.sign_in(&cluster.registry(0)).await, "/");
+    let (path, key) = ("/api/v1/accounts/ann-laptop", json!({"kind": "key"}));
+    let key = is_done(browser.call(&admin, Method::PUT, path, &key).await);
+    let secret = key["secret"].as_str().unwrap();
+
+    // She never signs in again.
+    provider.known().is_down = true;
+    for (day, expected) in [(1, [200, 201, 200]), (2, [401; 3])] {
+        on_day(&mut cluster, day).await;
+        for i in 0..3 {
+            let client = cluster.client(i);
+            let (hers, image) = (client.logged_in("ann-laptop", secret), Image::small("hers"));
+            let answers = [
+                pull(&client, "ann-laptop", secret).await,
+                hers.push("acme/app", "hers", &image).await.unwrap(),
+                browser
+                    .call(&client, Method::GET, "/api/v1/whoami", &Value::Null)
+                    .await
+                    .0,
+            ];
+            assert_eq!(answers, expected, "day {day}, region {i}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
