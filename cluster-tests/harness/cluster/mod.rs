@@ -440,9 +440,15 @@ impl Drop for Cluster {
             for i in 0..self.nodes.len() {
                 let log = std::fs::read_to_string(kept.join(format!("{}.log", self.file_name(i))))
                     .unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                eprintln!("the end of the log of {}:", self.nodes[i].name);
-                eprintln!("{}", lines[lines.len().saturating_sub(20)..].join("\n"));
+                let (lines, warnings): (Vec<&str>, Vec<&str>) =
+                    log.lines().partition(|line| !line.contains(" WARN "));
+                eprintln!(
+                    "the last warnings of {}, and the end of its log:",
+                    self.nodes[i].name
+                );
+                for lines in [warnings, lines] {
+                    eprintln!("{}", lines[lines.len().saturating_sub(12)..].join("\n"));
+                }
             }
         } else {
             assert!(

@@ -21,7 +21,7 @@ const WHAT: &str = "log of the metadata";
 
 pub struct Files {
     dir: PathBuf,
-    /// A file that has this much is not appended to.
+    /// A file that has this much is followed by another. As much room is kept ahead of the last one.
     full: u64,
     kept: Arc<RwLock<Kept>>,
     syncs: GroupCommit,
@@ -90,8 +90,7 @@ impl Files {
             }
             if is_last {
                 segment.cut(segment.next())?;
-                let rest = full.saturating_sub(segment.len());
-                durability::give_room(&segment.file, segment.len(), rest);
+                segment.keep_room(full);
             }
             segments.push(segment);
         }
@@ -187,15 +186,23 @@ impl Files {
             let what = format!("entry {first} does not follow, entry {next} would");
             return Err(io::Error::other(what));
         }
-        if segments.last().is_none_or(|last| last.len() >= self.full) {
+        // On a full disk the last file has room that a new one would not get.
+        let has_room =
+            |last: &Segment| !durability::free(&last.file).is_ok_and(|free| free < self.full);
+        if segments
+            .last()
+            .is_none_or(|last| last.len() >= self.full && has_room(last))
+        {
             if let Some(full) = segments.last_mut() {
                 full.cut(first).unwrap_or_else(|error| failed(&error));
             }
-            segments.push(Segment::create(&self.dir, first, self.full)?);
+            segments.push(Segment::create(&self.dir, first)?);
             self.sync_dir();
         }
         let last = segments.last_mut().expect("there is one by now");
-        last.append(entries.iter().map(Vec::as_slice))
+        let taken = last.append(entries.iter().map(Vec::as_slice))?;
+        last.keep_room(self.full);
+        Ok(taken)
     }
 
     /// Calls back once everything appended before is on disk. Concurrent calls share one sync.
@@ -208,6 +215,9 @@ impl Files {
         let mut kept = self.kept_mut();
         cut(&mut kept.segments, from).unwrap_or_else(|error| failed(&error));
         self.sync_dir();
+        if let Some(last) = kept.segments.last_mut() {
+            last.keep_room(self.full);
+        }
     }
 
     /// Entries before `from` are needed no more. Files go when all of theirs are; the oldest first.

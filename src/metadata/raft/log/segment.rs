@@ -34,6 +34,8 @@ pub struct Segment {
     end: u64,
     /// How long the file is.
     room: u64,
+    /// How long it was when it was given room ahead; None: it has none.
+    given_at: Option<u64>,
 }
 
 fn crc(index: u64, bytes: &[u8]) -> u32 {
@@ -56,14 +58,12 @@ pub fn first_of(name: &str) -> Option<u64> {
 }
 
 impl Segment {
-    /// With room for so many bytes, so that a disk that gets full does not end the log at once. The caller
-    /// syncs the directory.
-    pub fn create(dir: &Path, first: u64, bytes: u64) -> io::Result<Segment> {
+    /// The caller syncs the directory.
+    pub fn create(dir: &Path, first: u64) -> io::Result<Segment> {
         let path = dir.join(format!("{first:020}{SUFFIX}"));
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(true);
         let file = file.open(&path)?;
-        durability::give_room(&file, 0, bytes);
         Ok(Segment {
             first,
             file: Arc::new(file),
@@ -71,6 +71,7 @@ impl Segment {
             starts: Vec::new(),
             end: 0,
             room: 0,
+            given_at: None,
         })
     }
 
@@ -107,6 +108,7 @@ impl Segment {
             starts,
             end,
             room: end,
+            given_at: None,
         };
         Ok((segment, is_torn))
     }
@@ -134,6 +136,13 @@ impl Segment {
         let at = index.saturating_sub(self.first);
         let at = usize::try_from(at).unwrap_or(usize::MAX);
         self.starts.get(at).copied().unwrap_or(self.end)
+    }
+
+    /// For so many bytes behind its end, so that a disk that gets full does not end the log at once.
+    pub fn keep_room(&mut self, bytes: u64) {
+        if self.given_at.replace(self.room) != Some(self.room) {
+            durability::give_room(&self.file, self.room, bytes);
+        }
     }
 
     /// Not synced. Gives the bytes that it took.
@@ -207,7 +216,7 @@ impl Segment {
         let kept = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.starts.truncate(kept);
         self.file.set_len(self.end)?;
-        self.room = self.end;
+        (self.room, self.given_at) = (self.end, None);
         self.file.sync_all()
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 use proptest::prop_oneof;
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
@@ -209,4 +210,27 @@ fn an_entry_out_of_turn_is_refused() {
     assert!(log.append(4, &[entry(4, 1, 1)]).is_err());
     assert!(log.append(2, &[entry(2, 1, 1)]).is_err());
     log.append(3, &[entry(3, 1, 1)]).unwrap();
+}
+
+/// A disk may get full at any time: also after a new leader has cut the log, and when a file is nearly full.
+#[test]
+fn the_log_always_has_room_ahead() {
+    const AHEAD: u64 = 3 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let has_room = || {
+        let last = file_names(dir.path()).pop().unwrap().metadata().unwrap();
+        last.blocks() * 512 >= last.len() + AHEAD
+    };
+    let log = Files::open_with(dir.path(), 0, AHEAD).unwrap();
+    for index in 0..10 {
+        log.append(index, &[entry(index, 1, 700_000)]).unwrap();
+        assert!(has_room(), "after entry {index}");
+    }
+    for from in (1..10).rev() {
+        log.truncate(from);
+        assert!(has_room(), "without entry {from}");
+    }
+    drop(log);
+    Files::open_with(dir.path(), 0, AHEAD).unwrap();
+    assert!(has_room(), "after a start");
 }
