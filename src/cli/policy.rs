@@ -165,15 +165,6 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// For a command line that is to be copied.
-fn quoted(text: &str) -> String {
-    if text.contains(['*', '?']) {
-        format!("'{text}'")
-    } else {
-        text.to_owned()
-    }
-}
-
 fn settings(set: &PolicyValues) -> String {
     let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
     set.iter().map(pair).collect::<Vec<_>>().join(" ")
@@ -203,7 +194,7 @@ fn render_one(found: &PolicyAt) -> String {
 
 fn render_change(change: &PolicyChange) -> String {
     let (before, now) = (&change.before, &change.set);
-    let prefix = quoted(&change.prefix);
+    let prefix = output::quoted(&change.prefix);
     let touched = change
         .effective
         .iter()
@@ -225,7 +216,7 @@ fn render_change(change: &PolicyChange) -> String {
         match before.get(key) {
             Some(value) => {
                 back.push(' ');
-                back.push_str(&quoted(&format!("{key}={}", text(value))));
+                back.push_str(&output::quoted(&format!("{key}={}", text(value))));
             }
             None => gone.push_str(&format!(" {key}")),
         }

@@ -1,11 +1,11 @@
 //! How `dev status`, `dev kill` and `dev start` reach the `dev` that runs: one line of JSON each
 //! way, over a socket in its data directory, which only its owner can open.
 
-use super::directory::quoted;
 use super::plan::Region;
 use crate::api::types::ErrorBody;
 use crate::cli::output;
 use crate::cli::output::Failure;
+use crate::cli::output::quoted;
 use crate::tasks::Tasks;
 use serde::Deserialize;
 use serde::Serialize;

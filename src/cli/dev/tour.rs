@@ -1,8 +1,8 @@
 //! What `dev` prints to try: every line behind a `$` works as printed, from any directory, with
 //! nothing downloaded. So there is a sample image to push, as an OCI layout in the data directory.
 
-use super::directory::quoted;
 use super::plan::Plan;
+use crate::cli::output::quoted;
 use crate::login::ADMIN;
 use sha2::Digest;
 use std::fmt::Write;

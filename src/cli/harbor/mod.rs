@@ -2,6 +2,7 @@
 
 mod command;
 mod plan;
+mod replication;
 mod secrets;
 mod server;
 

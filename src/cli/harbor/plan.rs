@@ -1,8 +1,10 @@
 //! What of Harbor's projects can be said here, and what is left for a person.
 
+use super::replication;
 use super::server::Found;
 use super::server::Project;
 use crate::cli::keeping::translate;
+use crate::cli::output::quoted;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -210,9 +212,13 @@ pub fn steps(found: &Found, secrets: &BTreeMap<String, String>, now_s: u64) -> V
             };
             steps.add(what, to, change);
         } else {
-            let grants: Vec<String> = grants.iter().map(|it| format!("--grant '{it}'")).collect();
+            let grants: Vec<String> = grants
+                .iter()
+                .map(|it| format!("--grant {}", quoted(it)))
+                .collect();
             let how = format!(
-                "needs a new password: roadstead user add {name} {}",
+                "needs a new password: roadstead user add {} {}",
+                quoted(&name),
                 grants.join(" ")
             );
             steps.by_hand(format!("user {name}"), how);
@@ -250,40 +256,10 @@ pub fn steps(found: &Found, secrets: &BTreeMap<String, String>, now_s: u64) -> V
     for policy in &found.replications {
         steps.by_hand(
             format!("replication {}", text(&policy["name"])),
-            replication(policy),
+            replication::command(policy),
         );
     }
     steps.0
-}
-
-/// The command that does the same.
-fn replication(policy: &Value) -> String {
-    let is_pull = policy["src_registry"]["id"]
-        .as_u64()
-        .is_some_and(|id| id > 0);
-    let (verb, other) = match is_pull {
-        true => ("import", &policy["src_registry"]),
-        false => ("export", &policy["dest_registry"]),
-    };
-    let filters = policy["filters"].as_array().into_iter().flatten();
-    let filter = |kind: &str| {
-        let mut of_kind = filters.clone().filter(|filter| filter["type"] == kind);
-        of_kind
-            .next()
-            .map(|filter| text(&filter["value"]).replace("**", "*"))
-    };
-    let names = filter("name").unwrap_or_else(|| "*".to_owned());
-    let tags = filter("tag")
-        .map(|tags| format!(":{tags}"))
-        .unwrap_or_default();
-    let every = match policy["trigger"]["type"].as_str() {
-        Some("scheduled" | "event_based") => " --every 5m",
-        _ => "",
-    };
-    format!(
-        "roadstead {verb} {} --only '{names}{tags}'{every}",
-        text(&other["url"])
-    )
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ mod ask;
 mod failure;
 mod print;
 mod progress;
+mod shell;
 mod units;
 
 pub use crate::units::about;
@@ -20,6 +21,7 @@ pub use print::report;
 pub use print::table;
 pub use progress::Progress;
 pub use progress::patiently;
+pub use shell::quoted;
 pub use units::age;
 pub use units::or_dash;
 pub use units::time;
