@@ -150,13 +150,16 @@ impl Blob {
         Ok(Bytes::from(bytes).slice(from..to))
     }
 
-    /// Whole blocks from `start` on, which came from the bucket: kept if they are good. A full disk keeps nobody from
-    /// reading them.
+    /// Whole blocks from `start` on, which came from the bucket: kept if they are good. A disk that does not take them
+    /// keeps nobody from reading them.
     pub fn fill(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
-        match self.keep(start, bytes) {
-            Err(error) if durability::is_full(&error) => Ok(()),
-            kept => kept,
+        self.check(start, bytes)?;
+        if let Err(error) = self.file.write_all_at(bytes, start)
+            && !durability::is_full(&error)
+        {
+            tracing::warn!(%error, "keep what was read from the bucket");
         }
+        Ok(())
     }
 
     pub fn keep(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
@@ -206,6 +209,8 @@ pub fn adopt(staged: Staged, path: &Path, keep: Keep) -> io::Result<u64> {
     }
     fs::rename(&crc, checksums_of(path))?;
     fs::rename(&staging, path)?;
+    // Of two links to one file, `rename` leaves both.
+    let _ = fs::remove_file(&staging);
     if keep == Keep::AsCache {
         return Ok(size);
     }

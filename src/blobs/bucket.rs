@@ -24,6 +24,8 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::TryStreamExt;
 use futures_util::stream;
+use futures_util::stream::BoxStream;
+use object_store::GetOptions;
 use object_store::ObjectStore;
 use object_store::ObjectStoreExt;
 use object_store::path::Path as ObjectPath;
@@ -39,6 +41,7 @@ use std::path::Path;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::MutexGuard;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -251,33 +254,26 @@ impl Bucket {
         Ok(())
     }
 
-    /// `NotFound`: there is no such object. `InvalidData`: it is shorter than it was.
+    /// Nothing is asked for before its first piece is.
+    pub fn download<'a>(&'a self, digest: &'a Digest, range: Range<u64>) -> Download<'a> {
+        Download {
+            bucket: self,
+            digest,
+            range,
+            body: None,
+        }
+    }
+
+    /// As one piece of a download.
     pub async fn read(&self, digest: &Digest, range: Range<u64>) -> io::Result<Bytes> {
-        let expected = range.end - range.start;
-        if expected == 0 {
-            return Ok(Bytes::new());
+        match range.end - range.start {
+            0 => Ok(Bytes::new()),
+            len => self.download(digest, range).next(len).await,
         }
-        let rests_until = *self.rests_until.lock().expect("no panic while held");
-        if rests_until.is_some_and(|until| Instant::now() < until) {
-            return Err(away("it did not just now"));
-        }
-        let (began, end) = (Instant::now(), range.end);
-        let at = self.object(digest);
-        match answered(PATIENCE, self.objects.get_range(&at, range)).await {
-            Ok(bytes) if bytes.len() as u64 == expected => Ok(bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(error),
-            Err(error) if began.elapsed() >= AWAY => {
-                let until = Instant::now() + REST;
-                *self.rests_until.lock().expect("no panic while held") = Some(until);
-                Err(error)
-            }
-            read => match self.size(digest).await? {
-                Some(size) if size < end => {
-                    Err(checksums::damaged("an object is shorter than it was"))
-                }
-                _ => read.and(Err(away("it sent less than was asked for"))),
-            },
-        }
+    }
+
+    fn rests_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.rests_until.lock().expect("no panic while held")
     }
 
     /// None: there are none, or damaged ones.
@@ -315,6 +311,64 @@ impl Bucket {
             }))
         });
         Ok(blobs.try_collect().await?)
+    }
+}
+
+/// One request for a range of an object, whose answer is taken piece by piece.
+pub struct Download<'a> {
+    bucket: &'a Bucket,
+    digest: &'a Digest,
+    range: Range<u64>,
+    /// What has come and was not taken yet, and the rest.
+    body: Option<(Bytes, BoxStream<'static, object_store::Result<Bytes>>)>,
+}
+
+impl Download<'_> {
+    /// `NotFound`: there is no such object. `InvalidData`: it is shorter than it was.
+    pub async fn next(&mut self, len: u64) -> io::Result<Bytes> {
+        let (bucket, began) = (self.bucket, Instant::now());
+        if self.body.is_none() && bucket.rests_until().is_some_and(|until| began < until) {
+            return Err(away("it did not just now"));
+        }
+        let len = usize::try_from(len).map_err(io::Error::other)?;
+        match answered(PATIENCE, self.receive(len)).await {
+            Ok(bytes) if bytes.len() == len => Ok(bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(error),
+            Err(error) if began.elapsed() >= AWAY => {
+                *bucket.rests_until() = Some(Instant::now() + REST);
+                Err(error)
+            }
+            read => match bucket.size(self.digest).await? {
+                Some(size) if size < self.range.end => {
+                    Err(checksums::damaged("an object is shorter than it was"))
+                }
+                _ => read.and(Err(away("it sent less than was asked for"))),
+            },
+        }
+    }
+
+    /// Fewer only at the end of the answer.
+    async fn receive(&mut self, len: usize) -> object_store::Result<Bytes> {
+        let (come, rest) = match &mut self.body {
+            Some(body) => body,
+            none => {
+                let at = self.bucket.object(self.digest);
+                let range = GetOptions::new().with_range(Some(self.range.clone()));
+                let answer = self.bucket.objects.get_opts(&at, range).await?;
+                none.insert((Bytes::new(), answer.into_stream()))
+            }
+        };
+        let mut piece = Vec::with_capacity(len);
+        loop {
+            piece.extend_from_slice(&come.split_to(come.len().min(len - piece.len())));
+            if piece.len() == len {
+                return Ok(piece.into());
+            }
+            match rest.try_next().await? {
+                Some(more) => *come = more,
+                None => return Ok(piece.into()),
+            }
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path as ObjectPath;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,6 +147,36 @@ async fn what_left_the_disk_is_read_from_the_bucket_and_kept() {
             bytes,
             "now kept"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_ranges_are_read_at_once_whatever_the_disk_has_of_them() {
+    let region = Region::new().await;
+    let bytes = random((70 << 20) + 3);
+    let digest = region.put(&bytes).await;
+    let path = files::path(region.dir.path(), &digest);
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    for seed in 0..6 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        if seed % 2 == 0 {
+            files::empty(&path).unwrap();
+        }
+        let ranges = [1, 100_000, 5 << 20, 60 << 20, 70 << 20].map(|most| {
+            let start = random.usize(..bytes.len());
+            start..bytes.len().min(start + most)
+        });
+        for range in &ranges {
+            file.write_all_at(b"x", random.usize(range.clone()) as u64)
+                .unwrap();
+        }
+        let read = async |range: Range<usize>| {
+            let read = region
+                .read(&digest, range.start as u64..range.end as u64)
+                .await;
+            assert!(read.unwrap() == bytes[range.clone()], "{seed}: {range:?}");
+        };
+        futures_util::future::join_all(ranges.map(read)).await;
     }
 }
 

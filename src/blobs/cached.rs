@@ -13,10 +13,7 @@ use crate::oci::Digest;
 use crate::oci::Hasher;
 use crate::tasks::blocking;
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::future::Shared;
 use futures_util::future::ready;
 use futures_util::stream;
 use reqwest::Url;
@@ -26,13 +23,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::MutexGuard;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::oneshot;
 
-/// Asked of the bucket at once.
+/// The least that is asked of the bucket.
 pub(super) const UNIT: u64 = 4 << 20;
-/// What follows is fetched in runs of so many units, this one and the next: a store may read more for a request than it
-/// sends, and does so less often for larger ones.
-const RUN: u64 = 4;
+/// The most: a store may read more for a request than it sends, and does so less often for larger ones.
+const RUN: u64 = 16 << 20;
+/// Fetched side by side for one reader, since stores limit the speed of each connection.
+const RUNS: u64 = 3;
 /// Clients are sent to the bucket for blobs of this size: another connection takes longer than less.
 const SENT_FROM: u64 = 1 << 20;
 /// Read from the disk at once; one more is read ahead.
@@ -123,12 +123,14 @@ impl BlobStore {
         range: Range<u64>,
     ) -> ByteStream {
         let reader = Arc::new(Reader {
-            store: self.clone(),
-            bucket,
-            digest: digest.clone(),
-            blob,
+            cached: Arc::new(Cached {
+                store: self.clone(),
+                bucket,
+                digest: digest.clone(),
+                blob,
+            }),
             end: range.end,
-            fetches: Mutex::default(),
+            ahead: Mutex::default(),
         });
         let read = move |piece| {
             let reader = reader.clone();
@@ -174,147 +176,142 @@ impl BlobStore {
     }
 }
 
-/// Some units of a blob as the bucket has them, checked.
-struct Units {
-    start: u64,
-    bytes: Bytes,
-    _room: OwnedSemaphorePermit,
-}
-
-/// None: they are on the disk.
-type Fetched = Result<Option<Arc<Units>>, Arc<io::Error>>;
-type Fetch = Shared<BoxFuture<'static, Fetched>>;
-
-/// Somebody who reads a blob up to `end`.
-struct Reader {
+/// One blob, on the disk and in the bucket.
+struct Cached {
     store: BlobStore,
     bucket: Arc<Bucket>,
     digest: Digest,
     blob: Arc<Blob>,
+}
+
+/// A whole piece, checked, with its room in memory. Where none comes, it is on the disk.
+type Fetched = io::Result<(Bytes, OwnedSemaphorePermit)>;
+
+/// Somebody who reads a blob up to `end`.
+struct Reader {
+    cached: Arc<Cached>,
     end: u64,
-    /// Units that were not here, from the one that is read on.
-    fetches: Mutex<BTreeMap<u64, Fetch>>,
+    ahead: Mutex<Ahead>,
+}
+
+/// What is fetched for a reader, from the first piece on that was not here.
+#[derive(Default)]
+struct Ahead {
+    until: u64,
+    /// By their numbers.
+    pieces: BTreeMap<u64, oneshot::Receiver<Fetched>>,
+}
+
+/// Of `bytes`, which begin at `start`.
+fn part(bytes: &Bytes, start: u64, range: &Range<u64>) -> io::Result<Bytes> {
+    let at = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
+    Ok(bytes.slice(at(range.start)?..at(range.end)?))
 }
 
 impl Reader {
+    fn ahead(&self) -> MutexGuard<'_, Ahead> {
+        self.ahead.lock().expect("no panic while held")
+    }
+
     async fn piece(&self, piece: Range<u64>) -> io::Result<Bytes> {
+        let Cached {
+            store,
+            digest,
+            blob,
+            ..
+        } = &*self.cached;
         let read = self.read_through(piece).await;
         if is_bad(&read) {
-            let inode = Some(self.blob.inode());
-            self.store.quarantine(&self.digest, inode, false).await;
+            store.quarantine(digest, Some(blob.inode()), false).await;
         }
         read
     }
 
     /// From the disk, else from the bucket. `InvalidData`: the object is lost, or has other bytes.
     async fn read_through(&self, piece: Range<u64>) -> io::Result<Bytes> {
-        let unit = piece.start / UNIT;
-        let Some(fetch) = self.fetch_of(unit, &piece) else {
-            let here = read(&self.blob, &piece).await;
-            if !is_bad(&here) {
-                return here;
-            }
-            return self.fetched(unit, &piece, self.begin(unit..unit + 1)).await;
-        };
-        self.fetched(unit, &piece, fetch).await
-    }
-
-    /// The fetch of the unit, where one is needed; then what follows is fetched, too.
-    fn fetch_of(&self, unit: u64, piece: &Range<u64>) -> Option<Fetch> {
-        let known = |fetches: &BTreeMap<u64, Fetch>| fetches.get(&unit).cloned();
-        let known = known(&self.fetches.lock().expect("no panic while held"));
-        (known.is_some() || self.blob.is_hole(piece)).then(|| {
-            let fetch = known.unwrap_or_else(|| self.begin(unit..unit + 1));
-            let last = self.end.div_ceil(UNIT);
-            for run in [unit / RUN, unit / RUN + 1] {
-                let ahead = (run * RUN).max(unit + 1)..((run + 1) * RUN).min(last);
-                if !ahead.is_empty() {
-                    drop(self.begin(ahead));
-                }
-            }
-            fetch
-        })
-    }
-
-    async fn fetched(&self, unit: u64, piece: &Range<u64>, fetch: Fetch) -> io::Result<Bytes> {
-        let fetched = fetch.await;
-        if piece.end == self.end || piece.end.is_multiple_of(UNIT) {
-            let mut fetches = self.fetches.lock().expect("no panic while held");
-            fetches.remove(&unit);
+        let Cached {
+            bucket,
+            digest,
+            blob,
+            ..
+        } = &*self.cached;
+        let is_coming = piece.start < self.ahead().until;
+        if (is_coming || blob.is_hole(&piece))
+            && let Some(coming) = self.fetch_from(&piece)
+            && let Ok(fetched) = coming.await
+        {
+            return part(&fetched?.0, piece.start / PIECE * PIECE, &piece);
         }
-        let fetched = fetched.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
-        if let Some(units) = fetched {
-            let at = |offset: u64| usize::try_from(offset - units.start).map_err(io::Error::other);
-            return Ok(units.bytes.slice(at(piece.start)?..at(piece.end)?));
-        }
-        let here = read(&self.blob, piece).await;
+        let here = read(blob, &piece).await;
         if !is_bad(&here) {
             return here;
         }
-        // The disk is full.
-        let whole = self.blob.whole_blocks(piece);
-        let bytes = or_lost(self.bucket.read(&self.digest, whole.clone()).await)?;
-        self.blob.check(whole.start, &bytes)?;
-        let from = usize::try_from(piece.start - whole.start).map_err(io::Error::other)?;
-        let to = usize::try_from(piece.end - whole.start).map_err(io::Error::other)?;
-        Ok(bytes.slice(from..to))
+        // The disk is full, or has other bytes.
+        drop(self.fetch_from(&piece));
+        let whole = blob.whole_blocks(&piece);
+        let bytes = or_lost(bucket.read(digest, whole.clone()).await)?;
+        blob.check(whole.start, &bytes)?;
+        part(&bytes, whole.start, &piece)
     }
 
-    /// The fetch of these units, or the one that the first of them is in. As a task of the node: a reader that is slow, or
-    /// leaves, keeps nobody else waiting.
-    fn begin(&self, units: Range<u64>) -> Fetch {
-        let mut fetches = self.fetches.lock().expect("no panic while held");
-        if let Some(begun) = fetches.get(&units.start) {
-            return begun.clone();
+    /// Sees to it that this piece and what follows are fetched. By tasks of the node: a reader that is slow, or leaves,
+    /// keeps nobody else waiting.
+    fn fetch_from(&self, piece: &Range<u64>) -> Option<oneshot::Receiver<Fetched>> {
+        let mut ahead = self.ahead();
+        let end = self.end.next_multiple_of(UNIT).min(self.cached.blob.size());
+        let wanted =
+            ahead.until.max(piece.start / UNIT * UNIT)..end.min((piece.start / RUN + RUNS) * RUN);
+        for run in pieces(wanted, RUN).filter(|run| !run.is_empty()) {
+            let mut waiting = BTreeMap::new();
+            for number in run.start.max(piece.start) / PIECE..run.end.min(self.end).div_ceil(PIECE)
+            {
+                let (sender, receiver) = oneshot::channel();
+                waiting.insert(number, sender);
+                ahead.pieces.insert(number, receiver);
+            }
+            ahead.until = run.end;
+            let cached = self.cached.clone();
+            self.cached.bucket.tasks().spawn(async move {
+                if let Err(error) = cached.fetch(run, &mut waiting).await {
+                    for reader in waiting.into_values() {
+                        let _ = reader.send(Err(io::Error::new(error.kind(), error.to_string())));
+                    }
+                }
+            });
         }
-        let (store, bucket) = (self.store.clone(), self.bucket.clone());
-        let (digest, blob) = (self.digest.clone(), self.blob.clone());
-        let fetch = fetch(store, bucket, digest, blob, units.clone());
-        let running = self.bucket.tasks().spawn(fetch);
-        let ended = async move {
-            let ended = running.await.map_err(io::Error::other).flatten();
-            ended.map_err(Arc::new)
-        };
-        let ended = ended.boxed().shared();
-        for unit in units {
-            fetches.entry(unit).or_insert_with(|| ended.clone());
-        }
-        ended
+        ahead.pieces.remove(&(piece.start / PIECE))
     }
 }
 
-/// Brings units here, once for all who want them: to the disk, and into memory while there is room for them.
-async fn fetch(
-    store: BlobStore,
-    bucket: Arc<Bucket>,
-    digest: Digest,
-    blob: Arc<Blob>,
-    units: Range<u64>,
-) -> io::Result<Option<Arc<Units>>> {
-    let alone = store.alone_with(&digest, units.start).await;
-    let range = units.start * UNIT..blob.size().min(units.end * UNIT);
-    if !blob.is_hole(&range) && read(&blob, &range).await.is_ok() {
-        return Ok(None);
-    }
-    let bytes = or_lost(bucket.read(&digest, range.clone()).await)?;
-    let (start, many) = (range.start, (units.end - units.start) as u32);
-    let Ok(room) = store.inner.in_memory.clone().try_acquire_many_owned(many) else {
-        blocking(move || blob.fill(start, &bytes)).await?;
-        return Ok(None);
-    };
-    blob.check(start, &bytes)?;
-    let units = Arc::new(Units {
-        start,
-        bytes,
-        _room: room,
-    });
-    let written = units.clone();
-    bucket.tasks().spawn(async move {
-        let kept = blocking(move || blob.fill(start, &written.bytes)).await;
-        if let Err(error) = kept {
-            tracing::warn!(%digest, %error, "keep what was read from the bucket");
+impl Cached {
+    /// Brings a run to the disk, once for all who want it, and hands each piece over as it comes.
+    async fn fetch(
+        &self,
+        run: Range<u64>,
+        waiting: &mut BTreeMap<u64, oneshot::Sender<Fetched>>,
+    ) -> io::Result<()> {
+        let _alone = self.store.alone_with(&self.digest, run.start / RUN).await;
+        let mut download = None;
+        for piece in pieces(run.clone(), PIECE) {
+            let bytes = if download.is_none()
+                && !self.blob.is_hole(&piece)
+                && let Ok(here) = read(&self.blob, &piece).await
+            {
+                here
+            } else {
+                let rest = || self.bucket.download(&self.digest, piece.start..run.end);
+                let next = download
+                    .get_or_insert_with(rest)
+                    .next(piece.end - piece.start);
+                let (bytes, blob) = (or_lost(next.await)?, self.blob.clone());
+                blocking(move || blob.fill(piece.start, &bytes).map(|()| bytes)).await?
+            };
+            let room = self.store.inner.in_memory.clone().try_acquire_owned();
+            if let (Some(reader), Ok(room)) = (waiting.remove(&(piece.start / PIECE)), room) {
+                // It may have left.
+                let _ = reader.send(Ok((bytes, room)));
+            }
         }
-        drop(alone);
-    });
-    Ok(Some(units))
+        Ok(())
+    }
 }

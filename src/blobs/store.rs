@@ -56,9 +56,8 @@ const LOCKS: usize = 256;
 const PIECE: u64 = 512 << 10;
 /// Locks of what is fetched from the bucket, shared in the same way; so many fetches run at once.
 const FILL_LOCKS: usize = 32;
-/// Units of the bucket's objects that are in memory, for their readers or on their way to the disk: 128 MiB. Beyond, readers
-/// wait for the disk.
-const IN_MEMORY: usize = 32;
+/// Pieces of the bucket's objects that wait in memory for their readers: 128 MiB. Beyond, they are read from the disk.
+const IN_MEMORY: usize = 256;
 /// Bad copies that are not reported yet. More are found by the comparison at the next start.
 const UNREPORTED: usize = 1024;
 
