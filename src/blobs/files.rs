@@ -171,7 +171,8 @@ pub fn empty(path: &Path) -> io::Result<u64> {
     };
     let allocated = |file: &File| file.metadata().map(|found| found.blocks() * 512);
     let before = allocated(&file)?;
-    if before > 0 {
+    // A file that was linked by an import is somebody else's, too.
+    if before > 0 && file.metadata()?.nlink() == 1 {
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         // Past its end, so that the last block goes as well.
         fallocate(&file, hole, 0, file.metadata()?.len() + (1 << 20))?;
@@ -296,6 +297,18 @@ mod tests {
     use std::fs::FileTimes;
     use std::io::Read;
     use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn a_file_is_not_emptied_while_it_has_another_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let [theirs, ours] = ["theirs", "ours"].map(|name| dir.path().join(name));
+        fs::write(&theirs, "bytes").unwrap();
+        fs::hard_link(&theirs, &ours).unwrap();
+        assert_eq!(empty(&ours).unwrap(), 0);
+        assert_eq!(fs::read(&theirs).unwrap(), b"bytes");
+        fs::remove_file(theirs).unwrap();
+        assert!(empty(&ours).unwrap() > 0);
+    }
 
     #[test]
     fn a_blob_that_is_only_checked_was_not_wanted() {

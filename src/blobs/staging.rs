@@ -13,6 +13,7 @@ use std::fs::File;
 use std::io;
 use std::io::Seek;
 use std::io::SeekFrom;
+use std::path::Path;
 use std::path::PathBuf;
 
 #[derive(Clone)]
@@ -20,9 +21,29 @@ pub struct Staging {
     dir: PathBuf,
 }
 
+/// By a reflink, which no later write to either file changes for the other; else by a hard link.
+fn share(theirs: &Path, ours: &Path) -> io::Result<File> {
+    let theirs = fs::canonicalize(theirs)?;
+    if !theirs.is_file() {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let clone = File::create_new(ours)?;
+    if rustix::fs::ioctl_ficlone(&clone, File::open(&theirs)?).is_ok() {
+        return Ok(clone);
+    }
+    fs::remove_file(ours)?;
+    fs::hard_link(theirs, ours)?;
+    // As every blob is opened, should this disk become the cache of a bucket.
+    File::options().read(true).write(true).open(ours)
+}
+
 impl Staging {
     pub(super) fn new(dir: PathBuf) -> Staging {
         Staging { dir }
+    }
+
+    fn new_path(&self) -> PathBuf {
+        self.dir.join(format!("{:032x}", rand::random::<u128>()))
     }
 
     /// `StorageFull` when so many bytes more would bring the volume down to its reserve.
@@ -33,7 +54,7 @@ impl Staging {
     /// `StorageFull` when the volume is down to its reserve, here as later on.
     /// `algorithm` is hashed as the bytes come; for another, `finish` reads them again.
     pub async fn create(&self, algorithm: Algorithm) -> io::Result<Upload> {
-        let path = self.dir.join(format!("{:032x}", rand::random::<u128>()));
+        let path = self.new_path();
         let at = path.clone();
         let file = blocking(move || {
             durability::check_room(at.parent().unwrap_or(&at), Room::Blobs)?;
@@ -45,6 +66,25 @@ impl Staging {
         })
         .await?;
         Upload::new(path, file, 0, Sums::new(algorithm))
+    }
+
+    /// The bytes of somebody else's file, without a copy. Nothing may be appended to them. None: the file system, or the
+    /// rights of this node, do not allow it.
+    pub async fn link(&self, theirs: &Path, algorithm: Algorithm) -> io::Result<Option<Upload>> {
+        self.check_room_for(0)?;
+        let (theirs, path) = (theirs.to_owned(), self.new_path());
+        blocking(move || {
+            let linked = share(&theirs, &path).and_then(|file| {
+                let (sums, len) = Sums::read(&file, algorithm)?;
+                Upload::new(path.clone(), file, len, sums)
+            });
+            if let Err(error) = &linked {
+                tracing::info!(file = %theirs.display(), %error, "a file cannot be linked; its bytes have to be sent");
+                if_exists(fs::remove_file(&path))?;
+            }
+            Ok(linked.ok())
+        })
+        .await
     }
 
     /// Goes on with a file that was parked, or that a crash left. `NotFound` when it is gone.

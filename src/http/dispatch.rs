@@ -8,6 +8,7 @@ use super::headers;
 use super::path::Refused;
 use super::route::Route;
 use super::token;
+use super::uploads::{chunk, finish_upload, start_upload, step, upload_answer};
 use crate::audit::{Event, Outcome};
 use crate::budget::Budget;
 use crate::login::Login;

@@ -2,7 +2,7 @@
 //! registry, and writes the answer; it decides nothing. Each handler has its repository from
 //! `authorize`.
 //!
-//! A request passes `serve`, `path` (its route), `dispatch` (who may) and `handlers`.
+//! A request passes `serve`, `path` (its route), `dispatch` (who may) and `handlers` or `uploads`.
 
 mod access_log;
 mod auth;
@@ -19,6 +19,7 @@ mod range;
 mod route;
 mod serve;
 mod token;
+mod uploads;
 
 pub use serve::router;
 

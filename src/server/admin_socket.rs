@@ -18,7 +18,9 @@ use tokio::net::UnixListener;
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 
-const CONNECTIONS: usize = 16;
+/// An import keeps some twenty.
+const CONNECTIONS: usize = 64;
+/// Then a connection takes no further request.
 const LONGEST: Duration = Duration::from_secs(600);
 
 /// In the data directory.
@@ -61,10 +63,14 @@ async fn accept(listener: UnixListener, router: axum::Router, tasks: Tasks) {
             let builder = auto::Builder::new(TokioExecutor::new());
             let service = TowerToHyperService::new(router);
             let served = builder.serve_connection(TokioIo::new(stream), service);
-            tokio::select! {
-                _ = tokio::time::timeout(LONGEST, served) => {}
-                () = stop.cancelled() => {}
-            }
+            let mut served = std::pin::pin!(served);
+            let to_its_end = async {
+                if tokio::time::timeout(LONGEST, &mut served).await.is_err() {
+                    served.as_mut().graceful_shutdown();
+                    let _ = served.await;
+                }
+            };
+            stop.run_until_cancelled(to_its_end).await;
             drop(slot);
         });
     }

@@ -16,6 +16,7 @@ use crate::registry::types::UploadId;
 use futures_util::{StreamExt, TryStreamExt};
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::OwnedMutexGuard;
@@ -69,6 +70,21 @@ impl Repository {
             open.append(bytes).await?;
         }
         self.keep_upload(open, digest).await
+    }
+
+    /// The same of a file of this machine, whose bytes then take room once. False: they cannot be shared.
+    pub async fn link_file(&self, digest: &Digest, file: &Path) -> Result<bool, Error> {
+        self.check_takes_pushes()?;
+        let staging = self.registry.inner.blobs.staging();
+        let Some(upload) = staging.link(file, digest.algorithm()).await? else {
+            return Ok(false);
+        };
+        let size = upload.len();
+        self.check_room_for(size)?;
+        let mut open = Open::new(&self.name, upload);
+        self.registry.begin_copies(&mut open.copies)?;
+        open.copies.keep_pace(size, size).await;
+        self.keep_upload(open, digest).await.map(|_| true)
     }
 
     /// The session is this node's, or unknown. Bytes so far; of `Finish`, of the blob. A client that
