@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
-use roadstead::oci::{Algorithm, Digest};
+use roadstead::oci::{Algorithm, Digest, OCI_INDEX};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -46,6 +46,10 @@ impl Image {
                 .map(|blob| descriptor(blob, "application/vnd.oci.image.layer.v1.tar"))
                 .collect::<Vec<_>>(),
         });
+        Image::of(&manifest, blobs)
+    }
+
+    fn of(manifest: &Value, blobs: Vec<(Digest, Bytes)>) -> Image {
         let manifest = Bytes::from(manifest.to_string());
         Image {
             digest: sha256(&manifest),
@@ -67,11 +71,45 @@ impl Image {
         image
     }
 
+    /// One that names this one as its subject, as a signature does.
+    pub fn referrer(&self, salt: &str) -> Image {
+        let small = Image::small(salt);
+        let mut manifest: Value = serde_json::from_slice(&small.manifest).expect("JSON");
+        manifest["subject"] = self.descriptor();
+        Image::of(&manifest, small.blobs)
+    }
+
+    /// Of images for Linux on these architectures, which are pushed before it.
+    pub fn index(of: &[(&str, &Image)]) -> Image {
+        let listed = of.iter().map(|(architecture, image)| {
+            let mut listed = image.descriptor();
+            listed["platform"] = json!({"os": "linux", "architecture": architecture});
+            listed
+        });
+        let listed: Vec<Value> = listed.collect();
+        Image::of(
+            &json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": listed}),
+            Vec::new(),
+        )
+    }
+
+    fn descriptor(&self) -> Value {
+        json!({"mediaType": media_type(&self.manifest), "digest": self.digest.to_string(), "size": self.manifest.len()})
+    }
+
     /// Its manifest with an annotation more, and so with another digest.
     pub fn annotated(&self, key: &str, value: &str) -> Vec<u8> {
         let text = std::str::from_utf8(&self.manifest).expect("JSON");
         let open = text.strip_suffix('}').expect("an object");
         format!("{open},\"annotations\":{{\"{key}\":\"{value}\"}}}}").into_bytes()
+    }
+}
+
+/// Of a manifest that was made here.
+pub fn media_type(manifest: &[u8]) -> &'static str {
+    match manifest.starts_with(b"{\"manifests\"") {
+        true => OCI_INDEX,
+        false => IMAGE,
     }
 }
 
@@ -186,7 +224,7 @@ impl Client {
             Method::PUT,
             &format!("/v2/{repository}/manifests/{reference}"),
         )
-        .header("content-type", IMAGE)
+        .header("content-type", media_type(&manifest))
         .body(manifest)
         .send()
         .await

@@ -118,7 +118,7 @@ enum Command {
     Import(transfer::Import),
     /// Take over what Harbor's projects allow: their members, robots and rules
     Harbor(harbor::Args),
-    /// Copy images from here to another registry or a directory
+    /// Copy images from here to another registry, a directory or an archive
     Export(transfer::Export),
     /// What import and export have done, and how far those are that run
     Transfers,
@@ -295,7 +295,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Scrub(command) => Box::pin(scrub::run(command, connection.open()?, format)),
         Command::Policy(command) => Box::pin(policy::run(command, connection.open()?, format)),
         Command::Upstream(command) => Box::pin(upstream::run(command, connection.open()?, format)),
-        Command::Import(args) => Box::pin(transfer::import(args, connection.open()?, format)),
+        Command::Import(args) => Box::pin(transfer::import(args, connection, format)),
         Command::Harbor(args) => Box::pin(harbor::run(args, connection.open()?, format)),
         Command::Export(args) => Box::pin(transfer::export(args, connection.open()?, format)),
         Command::Transfers => Box::pin(transfer::list(connection.open()?, format)),

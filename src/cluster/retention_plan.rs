@@ -3,7 +3,7 @@
 //! What must stay true: while a region is cut off, nobody knows what is pulled there, and no tag goes for not being pulled.
 
 use crate::metadata::View;
-use crate::oci::{Digest, RepositoryName, Tag};
+use crate::oci::{Digest, RepositoryName, Tag, subject_of_tag};
 use crate::policy::{Fate, Keep, Prefix, TagFacts};
 use crate::proto::state::v1 as pb;
 use std::collections::HashMap;
@@ -45,13 +45,6 @@ impl Plan {
 /// Does so much of a prefix go that a person should say so?
 pub fn is_much(going: usize, all: usize) -> bool {
     going > MOST_ALONE && going * ONE_IN > all
-}
-
-/// `sha256-HEX`, `sha256-HEX.sig`: how signatures were kept before there were referrers. Of which image it is.
-fn is_of(tag: &Tag) -> Option<Digest> {
-    let (algorithm, rest) = tag.as_str().split_once('-')?;
-    let hex = rest.split('.').next()?;
-    format!("{algorithm}:{hex}").parse().ok()
 }
 
 /// None: there are more tags than one plan is for.
@@ -100,7 +93,7 @@ pub fn plan(view: &View, prefix: &Prefix, now_ms: u64) -> io::Result<Option<Vec<
             if fate == Fate::Goes && policy.immutable.value.holds(&facts.tag) {
                 fate = Fate::Stays("immutable".to_owned());
             }
-            if let (false, Some(subject)) = (keep.is_all(), is_of(&facts.tag)) {
+            if let (false, Some(subject)) = (keep.is_all(), subject_of_tag(facts.tag.as_str())) {
                 fate = match view.has_manifest(&repository, &subject)? {
                     true => Fate::Stays("its image stays".to_owned()),
                     false => Fate::Goes,
@@ -138,23 +131,10 @@ pub fn due(tag: &Judged) -> pb::DueTag {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::oci::Algorithm;
 
     #[test]
     fn many_go_only_when_a_person_says_so() {
         assert!(!is_much(10, 10), "a few always may");
         assert!(is_much(11, 54) && !is_much(11, 55));
-    }
-
-    #[test]
-    fn signatures_of_before_there_were_referrers_are_of_their_image() {
-        let digest = Digest::of(Algorithm::Sha256, b"");
-        let of = |text: String| is_of(&text.parse().unwrap());
-        assert_eq!(
-            of(format!("sha256-{}.sig", digest.hex())),
-            Some(digest.clone())
-        );
-        assert_eq!(of(format!("sha256-{}", digest.hex())), Some(digest));
-        assert_eq!(of("v1-2".to_owned()), None);
     }
 }

@@ -8,7 +8,7 @@ use super::background::until_stopped;
 use crate::budget::Budget;
 use crate::metadata::query::Referrer;
 use crate::metadata::{Metadata, View};
-use crate::oci::{Algorithm, Digest, Manifest, Reference, RepositoryName};
+use crate::oci::{Algorithm, Digest, Manifest, Reference, RepositoryName, signature_tag};
 use crate::overrides;
 use crate::policy::{Signers, Unsigned};
 use crate::proto::state::v1 as pb;
@@ -380,8 +380,7 @@ fn unknown_in(
 
 /// There is something to look at.
 fn is_maybe_signed(view: &View, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
-    let tag = format!("{}.sig", digest.to_string().replace(':', "-"));
-    let tag = tag.parse().map_err(io::Error::other)?;
+    let tag = signature_tag(digest).parse().map_err(io::Error::other)?;
     let (referrers, _) = view.referrers(repository, digest, &[], None)?;
     Ok(!referrers.is_empty() || view.tag(repository, &tag)?.is_some())
 }

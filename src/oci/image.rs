@@ -131,17 +131,19 @@ fn named_in(index: &[u8]) -> Vec<Named> {
     wire.and_then(|wire| wire.manifests).unwrap_or_default()
 }
 
+/// `linux/arm64/v8` is also `linux/arm64`.
+pub fn is_platform(platform: &str, wanted: &[String]) -> bool {
+    wanted.iter().any(|wanted| {
+        let variant = platform.strip_prefix(wanted.as_str());
+        variant.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
 /// What an index names for these platforms, as `linux/arm64` or with a variant; for none, all that it names.
 pub fn children_of(index: &[u8], platforms: &[String]) -> Vec<Digest> {
     let is_wanted = |named: &Named| {
         let shown = named.platform.as_ref().and_then(Platform::shown);
-        platforms.is_empty()
-            || shown.is_some_and(|shown| {
-                platforms.iter().any(|wanted| {
-                    let variant = shown.strip_prefix(wanted.as_str());
-                    variant.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-                })
-            })
+        platforms.is_empty() || shown.is_some_and(|shown| is_platform(&shown, platforms))
     };
     let named = named_in(index).into_iter().filter(is_wanted);
     named

@@ -1,14 +1,16 @@
 //! The spec's nouns. Pure: no I/O, no async.
 
+mod attached;
 mod digest;
 mod image;
 mod manifest;
 mod name;
 
+pub use attached::{attached_tags, referrers_tag, signature_tag, subject_of_tag};
 pub use digest::{Algorithm, AlgorithmInvalid, Digest, DigestInvalid, Hasher};
 pub use image::{
-    ImageName, ImageNameInvalid, Platforms, children_for, children_of, made_ms, platform_of_config,
-    platforms,
+    ImageName, ImageNameInvalid, Platforms, children_for, children_of, is_platform, made_ms,
+    platform_of_config, platforms,
 };
 pub use manifest::{Descriptor, Manifest, ManifestInvalid, OCI_IMAGE, OCI_INDEX};
 pub use name::{NameInvalid, Reference, ReferenceInvalid, RepositoryName, Tag, TagInvalid};

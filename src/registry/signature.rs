@@ -83,11 +83,6 @@ struct Subject {
     digest: BTreeMap<String, String>,
 }
 
-/// The tag that cosign gives to the signatures of an image.
-pub(super) fn beside(image: &Digest) -> String {
-    format!("{}.sig", image.to_string().replace(':', "-"))
-}
-
 fn layers(manifest: &[u8]) -> impl Iterator<Item = (Layer, Digest)> {
     let read = serde_json::from_slice::<Layers>(manifest);
     let layers = read.map_or(Vec::new(), |read| read.layers).into_iter();

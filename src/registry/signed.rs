@@ -1,13 +1,11 @@
 //! By whom an image is signed that was pushed here.
 
 use crate::budget::Budget;
-use crate::oci::Digest;
+use crate::oci::{Digest, signature_tag};
 use crate::policy::Signers;
 use crate::registry::error::Error;
 use crate::registry::repository::Repository;
-use crate::registry::signature::{
-    LONGEST, MOST, beside, bundle_holds, bundles, simple_holds, texts,
-};
+use crate::registry::signature::{LONGEST, MOST, bundle_holds, bundles, simple_holds, texts};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use std::io;
@@ -36,7 +34,7 @@ impl Repository {
         };
         // One that cannot be read does not keep the others from counting.
         let mut unread = None;
-        let tag = beside(image).parse().map_err(Error::internal)?;
+        let tag = signature_tag(image).parse().map_err(Error::internal)?;
         if let Some(manifest) = view.manifest_by_tag(&self.name, &tag)? {
             for (digest, signature) in texts(&manifest.bytes) {
                 match self.small_blob(&digest).await {

@@ -1,18 +1,15 @@
-//! One registry of others, and what is read from it.
+//! One registry of others, and how it is asked: with a login where it wants one, and again where that may help.
 
 use super::challenge::Challenge;
 use super::error::{Refusal, RemoteError};
 use super::patience::{Allowance, Asked, Patience};
-use super::token::{Login, Tokens};
-use crate::oci::{Algorithm, Digest};
+use super::token::{CATALOG, Login, Tokens};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
 use rand::RngExt;
 use reqwest::header;
 use reqwest::{Method, Response, StatusCode, Url, redirect};
 use secrecy::ExposeSecret;
-use std::io;
 use std::time::Duration;
 
 const CONNECT: Duration = Duration::from_secs(5);
@@ -21,21 +18,13 @@ const ASK: Duration = Duration::from_secs(20);
 /// A connection that moves no byte for so long is given up.
 const SILENCE: Duration = Duration::from_secs(15);
 const MOST_REDIRECTS: usize = 5;
-pub(super) const MANIFEST_MAX: usize = 4 << 20;
 /// Of an answer that says why something was refused.
 const REFUSAL_MAX: usize = 64 << 10;
-const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
-     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
-
-/// A manifest as it came.
-#[derive(Clone, Debug)]
-pub struct Found {
-    pub digest: Digest,
-    pub bytes: Bytes,
-}
 
 pub struct Remote {
-    pub(super) http: reqwest::Client,
+    http: reqwest::Client,
+    /// Without a read timeout, which reqwest counts from the beginning of a request until its answer.
+    pub(super) for_uploads: reqwest::Client,
     pub(super) registry: Url,
     /// In messages.
     name: String,
@@ -58,6 +47,7 @@ pub(super) struct Ask<'a> {
     pub is_for_push: bool,
     /// Of one of ours: also images of which not all is there.
     pub is_any: bool,
+    pub is_for_catalog: bool,
 }
 
 impl<'a> Ask<'a> {
@@ -70,6 +60,7 @@ impl<'a> Ask<'a> {
             body: Bytes::new(),
             is_for_push: false,
             is_any: false,
+            is_for_catalog: path.starts_with("_catalog"),
         }
     }
 
@@ -89,7 +80,7 @@ impl<'a> Ask<'a> {
     /// What a token has to be for.
     pub fn scope(&self) -> String {
         match self.repository {
-            "" if self.path.starts_with("_catalog") => "registry:catalog:*".to_owned(),
+            "" if self.is_for_catalog => CATALOG.to_owned(),
             "" => String::new(),
             name if self.is_reading() && !self.is_for_push => format!("repository:{name}:pull"),
             name => format!("repository:{name}:pull,push"),
@@ -114,7 +105,7 @@ impl Remote {
         let wrong = |why: String| RemoteError::Wrong(address.to_owned(), why);
         let has_tls = address.starts_with("https:");
         // A login is taken off before another host is asked.
-        let redirects = redirect::Policy::custom(move |next| {
+        let follow = move |next: redirect::Attempt| {
             if next.previous().len() > MOST_REDIRECTS {
                 return next.error("it redirects without end");
             }
@@ -122,19 +113,21 @@ impl Remote {
                 true => next.error("it redirects to where there is no TLS"),
                 false => next.follow(),
             }
-        });
-        let mut http = reqwest::Client::builder()
-            .user_agent(concat!("roadstead/", env!("CARGO_PKG_VERSION")))
-            .redirect(redirects)
-            .connect_timeout(CONNECT)
-            .read_timeout(SILENCE);
-        if !ca.is_empty() {
-            let trusted = reqwest::Certificate::from_pem_bundle(ca.as_bytes());
-            http = http.tls_certs_merge(trusted.map_err(|error| wrong(cause(error)))?);
-        }
-        let http = http.build().map_err(|error| wrong(cause(error)))?;
-        let remote = Remote::own(http, address, login)?;
+        };
+        let build = |http: reqwest::ClientBuilder| {
+            let mut http = http
+                .user_agent(concat!("roadstead/", env!("CARGO_PKG_VERSION")))
+                .redirect(redirect::Policy::custom(follow))
+                .connect_timeout(CONNECT);
+            if !ca.is_empty() {
+                let trusted = reqwest::Certificate::from_pem_bundle(ca.as_bytes());
+                http = http.tls_certs_merge(trusted.map_err(|error| wrong(cause(error)))?);
+            }
+            http.build().map_err(|error| wrong(cause(error)))
+        };
+        let remote = Remote::own(build(reqwest::Client::builder())?, address, login)?;
         Ok(Remote {
+            http: build(reqwest::Client::builder().read_timeout(SILENCE))?,
             is_own: false,
             ..remote
         })
@@ -155,6 +148,7 @@ impl Remote {
             None => host.to_owned(),
         };
         Ok(Remote {
+            for_uploads: http.clone(),
             http,
             registry,
             name,
@@ -301,8 +295,17 @@ impl Remote {
         &self,
         call: impl Future<Output = Result<T, RemoteError>>,
     ) -> Result<T, RemoteError> {
-        let answer = tokio::time::timeout(ASK, call).await;
-        answer.unwrap_or_else(|_| Err(self.did_not_answer(format!("no answer within {ASK:?}"))))
+        self.within_more(Duration::ZERO, call).await
+    }
+
+    pub(super) async fn within_more<T>(
+        &self,
+        more: Duration,
+        call: impl Future<Output = Result<T, RemoteError>>,
+    ) -> Result<T, RemoteError> {
+        let limit = ASK + more;
+        let answer = tokio::time::timeout(limit, call).await;
+        answer.unwrap_or_else(|_| Err(self.did_not_answer(format!("no answer within {limit:?}"))))
     }
 
     pub(super) async fn body(&self, answer: Response, most: usize) -> Result<Bytes, RemoteError> {
@@ -318,99 +321,19 @@ impl Remote {
         Ok(body.into())
     }
 
-    /// What the tag names, without what is counted against a limit; None: the registry does not say.
-    pub async fn digest(&self, repository: &str, tag: &str) -> Result<Option<Digest>, RemoteError> {
-        self.named(repository, tag, false).await
-    }
-
-    /// `is_any`: also an image of which one of our servers does not have all.
-    pub async fn named(
-        &self,
-        repository: &str,
-        tag: &str,
-        is_any: bool,
-    ) -> Result<Option<Digest>, RemoteError> {
-        let path = format!("{repository}/manifests/{tag}");
-        let mut ask = Ask::new(Method::HEAD, repository, &path).header(header::ACCEPT, MANIFESTS);
-        ask.is_any = is_any;
-        let answer = self.within(self.send(ask)).await?;
-        let digest = answer.headers().get("docker-content-digest");
-        Ok(digest.and_then(|digest| digest.to_str().ok()?.parse().ok()))
-    }
-
-    /// `reference`: a tag or a digest.
-    pub async fn manifest(&self, repository: &str, reference: &str) -> Result<Found, RemoteError> {
-        let path = format!("{repository}/manifests/{reference}");
-        let read = async {
-            let ask = Ask::get(repository, &path).header(header::ACCEPT, MANIFESTS);
-            let answer = self.send(ask).await?;
-            let said = answer.headers().get("docker-content-digest");
-            let said = said.and_then(|said| said.to_str().ok()?.parse::<Digest>().ok());
-            let wanted = reference.parse::<Digest>().ok().or(said);
-            let bytes = self.body(answer, MANIFEST_MAX).await?;
-            let algorithm = wanted.as_ref().map_or(Algorithm::Sha256, Digest::algorithm);
-            let digest = Digest::of(algorithm, &bytes);
-            match wanted.filter(|wanted| *wanted != digest) {
-                Some(wanted) => Err(self.wrong(format!("other bytes than those of {wanted}"))),
-                None => Ok(Found { digest, bytes }),
-            }
-        };
-        self.within(read).await
-    }
-
-    pub async fn blob_size(&self, repository: &str, digest: &Digest) -> Result<u64, RemoteError> {
-        let path = format!("{repository}/blobs/{digest}");
-        let ask = Ask::new(Method::HEAD, repository, &path);
-        let answer = self.within(self.send(ask)).await?;
-        let size = answer.headers().get(header::CONTENT_LENGTH);
-        let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
-        size.ok_or_else(|| self.wrong(format!("no size of {digest}")))
-    }
-
-    /// Its bytes from `offset` on, as they come.
-    pub async fn blob(
-        &self,
-        repository: &str,
-        digest: &Digest,
-        offset: u64,
-    ) -> Result<BoxStream<'static, io::Result<Bytes>>, RemoteError> {
-        let path = format!("{repository}/blobs/{digest}");
-        let mut ask = Ask::get(repository, &path);
-        if offset > 0 {
-            ask = ask.header(header::RANGE, format!("bytes={offset}-"));
+    /// Quay asks nobody to log in for its catalog, and shows a stranger only what is public.
+    pub(super) async fn log_in_for_catalog(&self) -> Result<(), RemoteError> {
+        if self.login.is_none() {
+            return Ok(());
         }
-        let answer = self.within(self.send(ask)).await?;
-        // Some send all of it whatever is asked for.
-        let mut before = match answer.status() {
-            StatusCode::PARTIAL_CONTENT => 0,
-            _ => offset,
-        };
-        let pieces = answer.bytes_stream().map(move |piece| {
-            let mut piece = piece.map_err(io::Error::other)?;
-            let skipped = usize::try_from(before)
-                .unwrap_or(usize::MAX)
-                .min(piece.len());
-            before -= skipped as u64;
-            Ok(piece.split_off(skipped))
-        });
-        Ok(pieces.boxed())
-    }
-
-    /// A blob that is small enough to be read at once.
-    pub async fn small_blob(
-        &self,
-        repository: &str,
-        digest: &Digest,
-    ) -> Result<Bytes, RemoteError> {
-        let path = format!("{repository}/blobs/{digest}");
-        let read = async {
-            let answer = self.send(Ask::get(repository, &path)).await?;
-            self.body(answer, MANIFEST_MAX).await
-        };
-        let bytes = self.within(read).await?;
-        match Digest::of(digest.algorithm(), &bytes) == *digest {
-            true => Ok(bytes),
-            false => Err(self.wrong(format!("other bytes than those of {digest}"))),
+        // One that ends between this and the page would go unnoticed.
+        self.tokens
+            .forget(self.registry.host_str().unwrap_or_default(), CATALOG);
+        let mut ask = Ask::get("", "");
+        ask.is_for_catalog = true;
+        match self.within(self.send(ask)).await {
+            Ok(_) | Err(RemoteError::NotThere(_)) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::client::{Ask, Remote};
 use super::error::RemoteError;
-use crate::oci::Digest;
+use crate::oci::{Digest, referrers_tag};
 use reqwest::{Response, header};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -79,6 +79,7 @@ impl Remote {
         at: Option<String>,
     ) -> Result<(Vec<String>, Option<String>), RemoteError> {
         let at = at.unwrap_or_else(|| format!("_catalog?n={A_PAGE}"));
+        self.log_in_for_catalog().await?;
         let (page, next) = self.page::<Catalog>("", &at).await?;
         Ok((page.repositories.unwrap_or_default(), next))
     }
@@ -131,7 +132,7 @@ impl Remote {
         if let Some(listed) = self.listed_referrers(repository, digest).await? {
             return Ok(listed);
         }
-        let tag = digest.to_string().replace(':', "-");
+        let tag = referrers_tag(digest);
         match self.manifest(repository, &tag).await {
             Ok(found) => {
                 let index = serde_json::from_slice::<Index>(&found.bytes).ok();

@@ -8,12 +8,13 @@ mod client;
 mod error;
 mod lists;
 mod patience;
+mod pull;
 mod push;
 mod token;
 
-pub use client::Found;
 pub use client::Remote;
 pub use error::RemoteError;
 pub use patience::Allowance;
-pub use push::{Put, Upload};
+pub use pull::Found;
+pub use push::{Mount, Put, Upload};
 pub use token::Login;

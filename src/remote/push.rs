@@ -1,8 +1,9 @@
 //! What is written to a registry of others: blobs, and then the manifests that name them.
 
-use super::client::{Ask, Found, Remote};
+use super::client::{Ask, Remote};
 use super::error::RemoteError;
 use super::patience::Asked;
+use super::pull::Found;
 use crate::oci::Digest;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
@@ -16,8 +17,21 @@ use std::time::Duration;
 
 /// An upload that moves no byte for so long is given up, and so is one whose end is not confirmed.
 const SILENCE: Duration = Duration::from_secs(60);
+/// A node has a second for so many bytes of a file that it links: it reads them, and sends them to other regions.
+const LINKED_A_SECOND: u64 = 200_000;
 
-/// Where a blob is to be sent; nowhere when the registry took it from another repository of its own.
+/// Where a registry may find a blob, so that it need not be sent.
+#[derive(Clone, Copy)]
+pub enum Mount<'a> {
+    Repository(&'a str),
+    /// On the machine of a node of ours that is asked by its socket.
+    File {
+        path: &'a str,
+        size: u64,
+    },
+}
+
+/// Where a blob is to be sent; nowhere when the registry has mounted it.
 #[derive(Default)]
 pub struct Upload(Option<Url>);
 
@@ -37,27 +51,42 @@ pub struct Put<'a> {
 }
 
 impl Remote {
-    /// Unless the repository has it. `from`: another one there that does.
-    pub async fn begin_upload(
-        &self,
-        repository: &str,
-        digest: &Digest,
-        from: Option<&str>,
-    ) -> Result<Upload, RemoteError> {
+    /// So that a manifest that names it can be pushed.
+    pub async fn has_blob(&self, repository: &str, digest: &Digest) -> Result<bool, RemoteError> {
         let path = format!("{repository}/blobs/{digest}");
         let mut ask = Ask::new(Method::HEAD, repository, &path);
         ask.is_for_push = true;
         match self.within(self.send(ask)).await {
-            Ok(_) => return Ok(Upload(None)),
-            Err(RemoteError::NotThere(_)) => {}
-            Err(error) => return Err(error),
+            Ok(_) => Ok(true),
+            Err(RemoteError::NotThere(_)) => Ok(false),
+            Err(error) => Err(error),
         }
-        let path = match from {
-            Some(from) => format!("{repository}/blobs/uploads/?mount={digest}&from={from}"),
-            None => format!("{repository}/blobs/uploads/"),
+    }
+
+    pub async fn begin_upload(
+        &self,
+        repository: &str,
+        digest: &Digest,
+        mount: Option<Mount<'_>>,
+    ) -> Result<Upload, RemoteError> {
+        let (query, seconds) = match mount {
+            None => (String::new(), 0),
+            Some(Mount::Repository(from)) => (format!("?mount={digest}&from={from}"), 0),
+            Some(Mount::File { path, size }) => {
+                let file: String = form_urlencoded::byte_serialize(path.as_bytes()).collect();
+                // In a registry's queries a plus is a plus.
+                let file = file.replace('+', "%20");
+                (
+                    format!("?mount={digest}&file={file}"),
+                    size / LINKED_A_SECOND,
+                )
+            }
         };
-        let answer = self.within(self.send(Ask::new(Method::POST, repository, &path)));
-        let answer = answer.await?;
+        let path = format!("{repository}/blobs/uploads/{query}");
+        let answer = self.send(Ask::new(Method::POST, repository, &path));
+        let answer = self
+            .within_more(Duration::from_secs(seconds), answer)
+            .await?;
         if answer.status() == StatusCode::CREATED {
             return Ok(Upload(None));
         }
@@ -91,7 +120,7 @@ impl Remote {
             counted.fetch_add(piece.len() as u64, Ordering::Relaxed);
         });
         let mut request = self
-            .http
+            .for_uploads
             .put(location.clone())
             .header(header::CONTENT_TYPE, "application/octet-stream")
             .header(header::CONTENT_LENGTH, size)

@@ -5,7 +5,7 @@
 
 use super::challenge::Challenge;
 use super::error::RemoteError;
-use reqwest::Url;
+use reqwest::{RequestBuilder, StatusCode, Url};
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -18,9 +18,12 @@ const USUAL_SECONDS: u64 = 60;
 /// A token that ends while it is on its way is refused.
 const SPARE: Duration = Duration::from_secs(10);
 const MOST: usize = 10_000;
+/// The scope of the list of repositories.
+pub(super) const CATALOG: &str = "registry:catalog:*";
 
 #[derive(Clone)]
 pub enum Login {
+    /// Without a user the password is an identity token, as `docker login` keeps it.
     Password {
         user: String,
         password: SecretString,
@@ -58,6 +61,33 @@ fn is_same_owner(one: &Url, other: &Url) -> bool {
         (is_name && psl::domain_str(other)? == domain).then_some(())
     };
     one == other || is_same_domain().is_some()
+}
+
+/// For a token, of the token server at `realm`.
+fn request(
+    http: &reqwest::Client,
+    realm: &Url,
+    service: Option<&str>,
+    scope: &str,
+    login: Option<&Login>,
+) -> RequestBuilder {
+    let mut fields = vec![("scope", scope), ("service", service.unwrap_or_default())];
+    fields.retain(|(_, value)| !value.is_empty());
+    if let Some(Login::Password { user, password }) = login
+        && user.is_empty()
+    {
+        fields.extend([
+            ("grant_type", "refresh_token"),
+            ("client_id", "roadstead"),
+            ("refresh_token", password.expose_secret()),
+        ]);
+        return http.post(realm.clone()).form(&fields);
+    }
+    let request = http.get(realm.clone()).query(&fields);
+    match login.and_then(Login::basic) {
+        Some(login) => request.header("authorization", login.expose_secret()),
+        None => request,
+    }
 }
 
 impl Tokens {
@@ -100,22 +130,17 @@ impl Tokens {
                     return Err(refused("its token server has no TLS"));
                 }
                 let login = login.filter(|_| is_same_owner(registry, &realm));
-                let mut request = http.get(realm.clone());
-                if !scope.is_empty() {
-                    request = request.query(&[("scope", scope)]);
-                }
-                if let Some(service) = &service {
-                    request = request.query(&[("service", service)]);
-                }
-                if let Some(login) = login.and_then(Login::basic) {
-                    request = request.header("authorization", login.expose_secret());
-                }
+                let ask = |scope| request(http, &realm, service.as_deref(), scope, login).send();
                 let server = realm.host_str().unwrap_or_default();
                 let away = |error: reqwest::Error| {
                     let why = format!("its token server {server}: {}", error.without_url());
                     RemoteError::Away(called.clone(), why)
                 };
-                let answer = request.send().await.map_err(away)?;
+                let mut answer = ask(scope).await.map_err(away)?;
+                // Quay knows no such scope, and lists by who asks.
+                if scope == CATALOG && answer.status() == StatusCode::BAD_REQUEST {
+                    answer = ask("").await.map_err(away)?;
+                }
                 let status = answer.status();
                 if status.is_server_error() || status.as_u16() == 429 {
                     let why = format!("its token server {server} says {status}");

@@ -1,5 +1,7 @@
 //! Which images are copied, and what they are called at the target.
 
+use super::traits::Traits;
+use crate::oci::subject_of_tag;
 use crate::policy::matches_glob;
 use regex::Regex;
 use semver::{Version, VersionReq};
@@ -83,9 +85,13 @@ impl Rule {
             && self.versions.as_ref().is_none_or(is_in)
     }
 
-    fn name_at_target(&self, repository: &str) -> String {
+    fn name_at_target(&self, repository: &str, flatten: usize) -> String {
         let name = repository.strip_prefix(&self.strip).unwrap_or(repository);
         let name = name.trim_start_matches('/');
+        let name = name
+            .splitn(flatten.saturating_add(1), '/')
+            .last()
+            .unwrap_or(name);
         match (self.prefix.as_str(), name) {
             ("", name) => name.to_owned(),
             // An image from an archive may have no name but the one that it is given here.
@@ -101,12 +107,19 @@ pub struct Choice {
     pub rules: Vec<Rule>,
     /// One of these has to take it, too; none: whatever the rules take.
     pub only: Vec<Rule>,
+    /// None of these may take it.
+    pub except: Vec<Rule>,
+    pub traits: Traits,
+    /// So many parts are taken off the beginning of a repository's name, but never its last one.
+    pub flatten: usize,
 }
 
 impl From<Vec<Rule>> for Choice {
     fn from(rules: Vec<Rule>) -> Choice {
-        let only = Vec::new();
-        Choice { rules, only }
+        Choice {
+            rules,
+            ..Choice::default()
+        }
     }
 }
 
@@ -123,6 +136,11 @@ impl Choice {
     /// All repositories that can be meant, where the source need not list its own.
     pub(super) fn repositories(&self) -> Option<Vec<String>> {
         listed(self.rules.iter().map(|rule| &rule.repositories))
+    }
+
+    /// The same by `only`, for a source that refuses to list them.
+    pub(super) fn only_repositories(&self) -> Option<Vec<String>> {
+        listed(self.only.iter().map(|rule| &rule.repositories)).filter(|named| !named.is_empty())
     }
 
     /// The same for the tags of a repository.
@@ -144,7 +162,23 @@ impl Choice {
         let find = |of: &[Rule]| of.iter().find(|rule| rule.takes(repository, tag)).cloned();
         let rule = find(&self.rules)?;
         let is_taken = self.only.is_empty() || find(&self.only).is_some();
-        is_taken.then(|| rule.name_at_target(repository))
+        // A signature has no traits of its own: it follows its image.
+        let follows = !self.traits.are_none() && subject_of_tag(tag).is_some();
+        (is_taken && !follows && find(&self.except).is_none())
+            .then(|| rule.name_at_target(repository, self.flatten))
+    }
+
+    /// A tag that is attached to a chosen image is neither chosen itself, nor left out by its name.
+    pub(super) fn is_silent_on(&self, repository: &str, tag: &str) -> bool {
+        let rules = self
+            .rules
+            .iter()
+            .filter(|rule| rule.repositories.have(repository));
+        let is_left_out = rules
+            .flat_map(|rule| &rule.tags.without)
+            .any(|it| it.fits(tag))
+            || self.except.iter().any(|rule| rule.takes(repository, tag));
+        !is_left_out && self.name_of(repository, tag).is_none()
     }
 }
 
@@ -224,7 +258,9 @@ mod tests {
                 prefix: prefix.to_owned(),
                 ..Rule::default()
             };
-            assert_eq!(rule.name_at_target(name), whole);
+            assert_eq!(rule.name_at_target(name, 0), whole);
         }
+        let flat = [1, 2, usize::MAX].map(|parts| Rule::default().name_at_target("a/b/app", parts));
+        assert_eq!(flat, ["b/app", "app", "app"]);
     }
 }

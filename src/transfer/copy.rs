@@ -3,11 +3,12 @@
 use super::counts::Counts;
 use super::error::TransferError;
 use super::files::Bytestream;
+use super::referrers::Sides;
 use super::source::Source;
 use super::target::{Move, Target};
 use crate::oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
 use crate::rate_limit::RateLimit;
-use crate::remote::Found;
+use crate::remote::{Found, Mount};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::collections::HashMap;
@@ -97,6 +98,8 @@ pub(super) struct Copier {
     pub target: Target,
     pub rate: Arc<RateLimit>,
     pub counts: Arc<Counts>,
+    /// The target is offered the files of the source, before their bytes are sent.
+    pub links: bool,
     sent: Sent,
 }
 
@@ -107,6 +110,7 @@ impl Copier {
             target,
             rate: Arc::new(RateLimit::new(0)),
             counts,
+            links: false,
             sent: Sent::default(),
         }
     }
@@ -169,10 +173,22 @@ impl Copier {
         digest: &Digest,
         depth: usize,
     ) -> Result<(), TransferError> {
-        for referrer in self.source.referrers(&named.there, digest).await? {
-            self.copy_child(named, &referrer, depth).await?;
+        let referrers = self.source.referrers(&named.there, digest).await?;
+        for referrer in &referrers {
+            self.copy_child(named, referrer, depth).await?;
         }
-        Ok(())
+        match self.sides(named) {
+            Some(sides) => sides.list(digest, &referrers).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Where the target is a registry.
+    pub fn sides<'a>(&'a self, named: &'a Named) -> Option<Sides<'a>> {
+        Some(Sides {
+            source: (&self.source, &named.there),
+            target: (self.target.addresses()?.now(), named.here.as_str()),
+        })
     }
 
     async fn copy_blob(&self, named: &Named, blob: &Descriptor) -> Result<(), TransferError> {
@@ -185,27 +201,51 @@ impl Copier {
         if has_it.as_ref() == Some(&named.here) {
             return Ok(());
         }
-        let (digest, size) = (&blob.digest, blob.size);
-        let wanted = self.target.wants_blob(&named.here, digest, has_it.as_ref());
-        if let Some(upload) = wanted.await? {
-            let bytes = self.source.blob(&named.there, digest, size).await?;
-            let line = Arc::new(Line {
-                rate: self.rate.clone(),
-                counts: self.counts.clone(),
-                broke: Mutex::default(),
-            });
-            let bytes = line.clone().carry(bytes);
-            let put = self
-                .target
-                .put_blob(&named.here, (digest, size), upload, bytes);
-            let put = put.await;
-            // The target only sees that no more came.
-            if let Some(why) = line.broke.lock().expect("no panic while held").take() {
-                return Err(TransferError::Broken(digest.to_string(), why));
-            }
-            put?;
+        if !self.target.has_blob(&named.here, &blob.digest).await? {
+            self.send_blob(named, blob, has_it.as_ref()).await?;
         }
         *has_it = Some(named.here.clone());
         Ok(())
+    }
+
+    /// `has_it`: another repository of the target.
+    async fn send_blob(
+        &self,
+        named: &Named,
+        blob: &Descriptor,
+        has_it: Option<&RepositoryName>,
+    ) -> Result<(), TransferError> {
+        let (digest, size) = (&blob.digest, blob.size);
+        let file = self
+            .source
+            .file(&named.there, digest)
+            .filter(|_| self.links);
+        let mount = match has_it {
+            Some(other) => Some(Mount::Repository(other.as_str())),
+            None => file.as_deref().map(|path| Mount::File { path, size }),
+        };
+        let Some(upload) = self.target.begin_blob(&named.here, digest, mount).await? else {
+            if let Some(Mount::File { .. }) = mount {
+                self.rate.take(size).await;
+                self.counts.linked(size);
+            }
+            return Ok(());
+        };
+        let bytes = self.source.blob(&named.there, digest, size).await?;
+        let line = Arc::new(Line {
+            rate: self.rate.clone(),
+            counts: self.counts.clone(),
+            broke: Mutex::default(),
+        });
+        let bytes = line.clone().carry(bytes);
+        let put = self
+            .target
+            .put_blob(&named.here, (digest, size), upload, bytes);
+        let put = put.await;
+        // The target only sees that no more came.
+        let broke = line.broke.lock().expect("no panic while held").take();
+        broke.map_or(put, |why| {
+            Err(TransferError::Broken(digest.to_string(), why))
+        })
     }
 }

@@ -1,5 +1,7 @@
 //! How far a transfer is, and what is not the same on both sides.
 
+use crate::oci::Digest;
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -16,7 +18,11 @@ pub struct Counts {
     pub same: AtomicU64,
     pub copied: AtomicU64,
     pub bytes: AtomicU64,
+    /// Of those bytes, the ones that were not sent.
+    pub linked: AtomicU64,
     pub different: AtomicU64,
+    /// Each image that was the same, where somebody wants a proof.
+    proof: Option<Mutex<BTreeMap<String, Digest>>>,
     differences: Mutex<Vec<Difference>>,
 }
 
@@ -31,6 +37,34 @@ pub struct Difference {
 }
 
 impl Counts {
+    pub fn with_proof() -> Counts {
+        Counts {
+            proof: Some(Mutex::default()),
+            ..Counts::default()
+        }
+    }
+
+    pub fn take_proof(&self) -> BTreeMap<String, Digest> {
+        let take =
+            |proof: &Mutex<_>| std::mem::take(&mut *proof.lock().expect("no panic while held"));
+        self.proof.as_ref().map(take).unwrap_or_default()
+    }
+
+    pub(super) fn is_same(&self, image: String, digest: Digest) {
+        self.same.fetch_add(1, Ordering::Relaxed);
+        if let Some(proof) = &self.proof {
+            proof
+                .lock()
+                .expect("no panic while held")
+                .insert(image, digest);
+        }
+    }
+
+    pub(super) fn linked(&self, bytes: u64) {
+        self.sent(bytes);
+        self.linked.fetch_add(bytes, Ordering::Relaxed);
+    }
+
     pub(super) fn sent(&self, bytes: u64) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -143,6 +143,15 @@ impl Files {
         }
     }
 
+    /// As another process finds a file of a directory.
+    pub fn whole_path(&self, name: &str) -> Option<String> {
+        let Files::Directory(root) = self else {
+            return None;
+        };
+        let path = std::path::absolute(root.join(name)).ok()?;
+        path.to_str().map(str::to_owned)
+    }
+
     /// What is in a directory, of files and of others, in order; nothing where there is none.
     pub async fn names(&self, dir: &str) -> Result<Vec<String>, TransferError> {
         let at = self.place(dir);

@@ -8,14 +8,15 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::path::Path;
 
-const INDEX: &str = "index.json";
+pub(super) const INDEX: &str = "index.json";
 /// What `docker save` wrote before it made layouts.
 const SAVED: &str = "manifest.json";
-const TAG: &str = "org.opencontainers.image.ref.name";
+pub(super) const TAG: &str = "org.opencontainers.image.ref.name";
 /// Whole, with a registry and a repository.
-const NAME: &str = "io.containerd.image.name";
+pub(super) const NAME: &str = "io.containerd.image.name";
 const MOST_DEEP: usize = 20;
 
 #[derive(Deserialize)]
@@ -66,7 +67,7 @@ pub struct Layouts {
 }
 
 /// What an image is called, without the registry that it came from.
-fn name_of(listed: &Listed) -> Option<(String, String)> {
+fn name_of(listed: &Listed) -> Option<(String, Option<String>)> {
     let whole = listed
         .annotations
         .get(NAME)
@@ -75,40 +76,50 @@ fn name_of(listed: &Listed) -> Option<(String, String)> {
 }
 
 /// `docker.io/library/nginx:1.29`, `nginx:1.29`, or only `1.29`.
-fn split(whole: &str) -> Option<(String, String)> {
+fn split(whole: &str) -> Option<(String, Option<String>)> {
     if whole.parse::<Tag>().is_ok() {
-        return Some((String::new(), whole.to_owned()));
+        return Some((String::new(), Some(whole.to_owned())));
     }
     let (first, rest) = whole.split_once('/').unwrap_or(("", whole));
     let is_host = first.contains(['.', ':']) || first == "localhost";
     let name = if is_host { rest } else { whole };
     let name: ImageName = name.parse().ok()?;
-    match name.reference {
-        Reference::Tag(tag) => Some((name.repository.to_string(), tag.to_string())),
+    let tag = match name.reference {
+        Reference::Tag(tag) => Some(tag.to_string()),
         Reference::Digest(_) => None,
+    };
+    Some((name.repository.to_string(), tag))
+}
+
+/// By their names below `root`. One may be inside another, as `team/app/cache` is in `team/app`.
+pub(super) fn layouts_in(root: &Path) -> io::Result<Vec<String>> {
+    let mut found = Vec::new();
+    let mut left = vec![(String::new(), 0)];
+    while let Some((dir, depth)) = left.pop() {
+        let place = root.join(&dir);
+        let named = |error: io::Error| io::Error::other(format!("{dir}/: {error}"));
+        for entry in std::fs::read_dir(&place).map_err(named)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let has_none = name.starts_with(['.', '_'])
+                || name == "lost+found"
+                || entry.path().ends_with("blobs/sha256");
+            if depth < MOST_DEEP && !has_none && entry.path().is_dir() {
+                left.push((join(&dir, &name), depth + 1));
+            }
+        }
+        if place.join(INDEX).is_file() {
+            found.push(dir);
+        }
     }
+    found.sort();
+    Ok(found)
 }
 
 impl Layouts {
     /// None: there is no layout in this directory, nor below it.
     pub async fn in_directory(root: &Path) -> Result<Option<Layouts>, TransferError> {
-        let mut found = Vec::new();
-        let mut left = vec![(String::new(), 0)];
-        while let Some((dir, depth)) = left.pop() {
-            let place = root.join(&dir);
-            if place.join(INDEX).is_file() {
-                found.push(dir);
-                continue;
-            }
-            let wrong = |error: std::io::Error| TransferError::file(&place, &error);
-            for entry in std::fs::read_dir(&place).map_err(wrong)? {
-                let entry = entry.map_err(wrong)?;
-                let name = entry.file_name().to_string_lossy().into_owned();
-                if depth < MOST_DEEP && entry.path().is_dir() && !name.starts_with(['.', '_']) {
-                    left.push((join(&dir, &name), depth + 1));
-                }
-            }
-        }
+        let found = layouts_in(root).map_err(|error| TransferError::file(root, &error))?;
         if found.is_empty() {
             return Ok(None);
         }
@@ -158,9 +169,11 @@ impl Layouts {
             let digest = digest.map_err(|error| wrong(&error))?;
             let (name, tag) = match name_of(listed) {
                 // A directory says what the repository is called.
-                Some((_, tag)) if !dir.is_empty() => (dir.to_owned(), Some(tag)),
-                Some((name, tag)) => (name, Some(tag)),
-                None => (dir.to_owned(), is_only_one.then(|| "latest".to_owned())),
+                Some((_, Some(tag))) if !dir.is_empty() => (dir.to_owned(), Some(tag)),
+                Some((name, tag)) if dir.is_empty() && (tag.is_some() || !is_only_one) => {
+                    (name, tag)
+                }
+                _ => (dir.to_owned(), is_only_one.then(|| "latest".to_owned())),
             };
             self.add(dir, name, tag, digest);
         }
@@ -212,7 +225,7 @@ impl Layouts {
             self.made.insert(digest.clone(), manifest);
             let tags = image.repo_tags.unwrap_or_default();
             for (name, tag) in tags.iter().filter_map(|name| split(name)) {
-                self.add("", name, Some(tag), digest.clone());
+                self.add("", name, tag, digest.clone());
             }
             if tags.is_empty() {
                 self.add("", String::new(), Some("latest".to_owned()), digest);
@@ -253,7 +266,11 @@ impl Layouts {
         join(dir, &format!("blobs/{algorithm}/{hex}"))
     }
 
-    pub async fn manifest(
+    pub fn file(&self, repository: &str, digest: &Digest) -> Option<String> {
+        self.files.whole_path(&self.place(repository, digest))
+    }
+
+    pub async fn small_blob(
         &self,
         repository: &str,
         digest: &Digest,
@@ -286,7 +303,7 @@ mod tests {
             ("nginx:1.29", "nginx", "1.29"),
             ("1.29", "", "1.29"),
         ] {
-            let expected = (repository.to_owned(), tag.to_owned());
+            let expected = (repository.to_owned(), Some(tag.to_owned()));
             assert_eq!(split(whole), Some(expected), "{whole}");
         }
         assert_eq!(split("a b"), None);

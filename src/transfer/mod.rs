@@ -3,9 +3,11 @@
 //! What must stay true: digests stay as they are; a tag moves when all that its image names has arrived; what is there
 //! already is not sent again, so whatever breaks off goes on where it stopped.
 //!
-//! `source` and `target` are what images come from and go to, `store`, `layouts`, `files` and `output` their forms on disk,
-//! `choice` says which images, `lists` reads what other tools are told, `copy` brings one, and `run` all.
+//! `source` and `target` are what images come from and go to, `store`, `layouts`, `files`, `output` and `archive` their forms
+//! on disk, `choice` and `traits` say which images, `lists` reads what other tools are told, `copy` brings one, and `run` all.
 
+mod addresses;
+mod archive;
 mod choice;
 mod copy;
 mod counts;
@@ -14,11 +16,14 @@ mod files;
 mod layouts;
 mod lists;
 mod output;
+mod referrers;
 mod run;
 mod source;
 mod store;
 mod target;
+mod traits;
 
+pub use archive::pack;
 pub use choice::{Choice, Names, Pattern, Rule};
 pub use counts::{Counts, Difference};
 pub use error::TransferError;
@@ -26,3 +31,4 @@ pub use lists::{Order, read as read_list};
 pub use run::Transfer;
 pub use source::Source;
 pub use target::Target;
+pub use traits::Traits;

@@ -2,6 +2,7 @@
 
 use super::error::TransferError;
 use super::files::Bytestream;
+use super::layouts::TAG;
 use crate::oci::{Digest, Hasher, Manifest, RepositoryName};
 use crate::remote::Found;
 use futures_util::StreamExt;
@@ -11,8 +12,6 @@ use std::path::{Path, PathBuf};
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
-
-const TAG: &str = "org.opencontainers.image.ref.name";
 
 pub struct Output {
     root: PathBuf,
@@ -115,13 +114,10 @@ impl Output {
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        from: Option<&RepositoryName>,
+        from: &str,
     ) -> Result<bool, TransferError> {
-        let Some(from) = from else {
-            return Ok(false);
-        };
         let (from, to) = (
-            self.place(from, &blob(digest)),
+            self.root.join(from).join(blob(digest)),
             self.place(repository, &blob(digest)),
         );
         let dir = to.parent().unwrap_or(&to);

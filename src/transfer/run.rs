@@ -6,11 +6,12 @@ use super::counts::{Counts, Difference};
 use super::error::TransferError;
 use super::source::Source;
 use super::target::{Move, Target};
-use crate::oci::{Digest, Tag};
+use crate::oci::{Digest, Tag, attached_tags, children_of, referrers_tag, subject_of_tag};
 use crate::rate_limit::RateLimit;
 use futures_util::{StreamExt, TryStreamExt};
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,6 +33,8 @@ pub struct Transfer {
     overwrites: bool,
     /// Images that a tag had before come first, so many at most.
     history: usize,
+    /// Attached tags that came with their image, which may have several tags.
+    followed: Mutex<HashSet<String>>,
 }
 
 impl Transfer {
@@ -43,6 +46,7 @@ impl Transfer {
             only_compares: false,
             overwrites: false,
             history: 0,
+            followed: Mutex::default(),
         }
     }
 
@@ -61,6 +65,11 @@ impl Transfer {
         self
     }
 
+    pub fn linking(mut self, links: bool) -> Transfer {
+        self.copier.links = links;
+        self
+    }
+
     /// 0: as fast as it goes.
     pub fn at_most(mut self, bytes_per_second: u64) -> Transfer {
         self.copier.rate = Arc::new(RateLimit::new(bytes_per_second));
@@ -70,11 +79,13 @@ impl Transfer {
     /// Ends early when one side does not answer any more. What has arrived by then stays, and is not sent again.
     pub async fn run(&self) -> Result<(), TransferError> {
         let (found, images) = mpsc::channel(AHEAD);
-        let copy = ReceiverStream::new(images)
-            .map(Ok)
-            .try_for_each_concurrent(AT_ONCE, |(repository, tag): (String, String)| async move {
-                self.bring(&repository, &tag).await
-            });
+        let copy = ReceiverStream::new(images).map(Ok).try_for_each_concurrent(
+            AT_ONCE,
+            |(repository, tag): (String, String)| async move {
+                let here = self.choice.name_of(&repository, &tag).unwrap_or_default();
+                self.bring(&repository, &here, &tag).await
+            },
+        );
         tokio::try_join!(self.find(found), copy).map(drop)
     }
 
@@ -89,8 +100,13 @@ impl Transfer {
             (page, at) = match self.choice.repositories() {
                 Some(named) => (named, None),
                 None => {
-                    self.patiently(|| self.copier.source.repositories(at.clone()))
-                        .await?
+                    let listed = self.patiently(|| self.copier.source.repositories(at.clone()));
+                    match (listed.await, self.choice.only_repositories()) {
+                        (Err(error), Some(named)) if at.is_none() && !error.is_of_all() => {
+                            (named, None)
+                        }
+                        (listed, _) => listed?,
+                    }
                 }
             };
             for repository in page {
@@ -101,7 +117,10 @@ impl Transfer {
                     .counts
                     .repositories
                     .fetch_add(1, Ordering::Relaxed);
-                for tag in self.tags(&repository).await? {
+                let mut tags = self.tags(&repository).await?;
+                // Signatures first, for whoever checks them as soon as an image is there.
+                tags.sort_by_cached_key(|tag| subject_of_tag(tag).is_none());
+                for tag in tags {
                     if self.choice.name_of(&repository, &tag).is_some() {
                         self.copier.counts.found.fetch_add(1, Ordering::Relaxed);
                         // Whoever copies has ended, with a reason of its own.
@@ -141,10 +160,16 @@ impl Transfer {
     {
         let mut pause = PAUSE;
         loop {
-            let address = self.copier.target.address();
+            let sides = [
+                self.copier.source.addresses(),
+                self.copier.target.addresses(),
+            ];
+            let asked = sides.map(|side| side.map(|side| (side, side.turn())));
             match work().await {
                 Err(error) if error.is_worth_a_try() && pause <= LONGEST_PAUSE => {
-                    self.copier.target.leave(address);
+                    for (side, turn) in asked.into_iter().flatten() {
+                        side.leave(turn);
+                    }
                     tokio::time::sleep(pause).await;
                     pause *= 2;
                 }
@@ -163,10 +188,9 @@ impl Transfer {
     }
 
     /// An error that says nothing of other images is a difference.
-    async fn bring(&self, repository: &str, tag: &str) -> Result<(), TransferError> {
-        let here = self.choice.name_of(repository, tag).unwrap_or_default();
+    async fn bring(&self, repository: &str, here: &str, tag: &str) -> Result<(), TransferError> {
         let image = format!("{here}:{tag}");
-        let named = Named::read(repository, &here, tag);
+        let named = Named::read(repository, here, tag);
         let arrived = self.copier.counts.arrived();
         let brought = match &named {
             Ok(named) => self.patiently(|| self.compare(named, &image)).await,
@@ -194,12 +218,35 @@ impl Transfer {
             }
             source => source?,
         };
+        let subject = named.tag().and_then(|tag| subject_of_tag(tag.as_str()));
+        if subject.is_none() {
+            if !self
+                .choice
+                .traits
+                .fit(&self.copier.source, there, &source)
+                .await?
+            {
+                self.copier.counts.found.fetch_sub(1, Ordering::Relaxed);
+                return Ok(());
+            }
+            self.bring_attached(named, &source).await?;
+        }
         let target = self.copier.target.digest(&named.here, reference).await?;
-        if target.as_ref() == Some(&source) {
+        let lists = subject.filter(|of| {
+            named
+                .tag()
+                .is_some_and(|tag| tag.as_str() == referrers_tag(of))
+        });
+        let is_same = match (&target, lists.zip(self.copier.sides(named))) {
+            (Some(target), _) if *target == source => true,
+            (Some(_), Some((subject, sides))) => sides.has_all(&subject).await?,
+            _ => false,
+        };
+        if is_same {
             if !self.only_compares {
                 self.copier.copy_referrers(named, &source, 0).await?;
             }
-            self.copier.counts.same.fetch_add(1, Ordering::Relaxed);
+            self.copier.counts.is_same(image.to_owned(), source);
             return Ok(());
         }
         // What the source does not know has been pushed to the target.
@@ -236,6 +283,44 @@ impl Transfer {
         self.copier.copy(named, found, tag, 0).await?;
         self.copier.counts.copied.fetch_add(1, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Signatures that are tags come with their image, also where only some tags are chosen. Those of its platforms are
+    /// looked for when it has one itself.
+    async fn bring_attached(&self, named: &Named, image: &Digest) -> Result<(), TransferError> {
+        if self.bring_attached_to(named, image).await? {
+            let found = self.copier.source.manifest(&named.there, image).await?;
+            for child in children_of(&found.bytes, &[]) {
+                self.bring_attached_to(named, &child).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// False: there are none to bring.
+    async fn bring_attached_to(
+        &self,
+        named: &Named,
+        subject: &Digest,
+    ) -> Result<bool, TransferError> {
+        let (there, here, mut is_any) = (&named.there, named.here.as_str(), false);
+        let followed = || self.followed.lock().expect("no panic while held");
+        for tag in attached_tags(subject) {
+            if !self.choice.is_silent_on(there, &tag)
+                || self.copier.source.tagged(there, &tag).await?.is_none()
+            {
+                continue;
+            }
+            is_any = true;
+            let image = format!("{here}:{tag}");
+            if followed().insert(image.clone()) {
+                self.copier.counts.found.fetch_add(1, Ordering::Relaxed);
+                if let Err(error) = Box::pin(self.bring(there, here, &tag)).await {
+                    self.differs(image, [None, None], error.to_string());
+                }
+            }
+        }
+        Ok(is_any)
     }
 
     /// What the tag had before `now`, each in its turn, so that it can go back to them. It goes on after `at`, where an

@@ -1,5 +1,6 @@
 //! What images come from, whatever form it has.
 
+use super::addresses::Addresses;
 use super::error::TransferError;
 use super::files::{Bytestream, Files};
 use super::layouts::Layouts;
@@ -7,6 +8,7 @@ use super::store::Store;
 use crate::blobs::Address;
 use crate::oci::{Digest, Manifest, Reference};
 use crate::remote::{Found, Remote};
+use bytes::Bytes;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -14,7 +16,7 @@ use std::sync::{Arc, Mutex};
 type Referrers = HashMap<Digest, Vec<Digest>>;
 
 enum Kind {
-    Registry(Box<Remote>),
+    Registry(Addresses),
     Store(Store),
     Layouts(Layouts),
 }
@@ -33,8 +35,17 @@ impl Source {
         }
     }
 
-    pub fn registry(remote: Remote) -> Source {
-        Source::of(Kind::Registry(Box::new(remote)))
+    /// At least one.
+    pub fn registry(addresses: Vec<Remote>) -> Source {
+        Source::of(Kind::Registry(Addresses::new(addresses)))
+    }
+
+    /// Of a registry.
+    pub(super) fn addresses(&self) -> Option<&Addresses> {
+        match &self.kind {
+            Kind::Registry(addresses) => Some(addresses),
+            Kind::Store(_) | Kind::Layouts(_) => None,
+        }
     }
 
     /// Of a registry of others that keeps its images there.
@@ -70,7 +81,7 @@ impl Source {
 
     /// It lists tags also of images that another registry still has to give it.
     pub(super) fn lists_what_is_elsewhere(&self) -> bool {
-        matches!(&self.kind, Kind::Registry(remote) if remote.is_own())
+        matches!(&self.kind, Kind::Registry(addresses) if addresses.now().is_own())
     }
 
     /// A page of them, and where the next one is; the first is at none.
@@ -79,7 +90,7 @@ impl Source {
         at: Option<String>,
     ) -> Result<(Vec<String>, Option<String>), TransferError> {
         match &self.kind {
-            Kind::Registry(remote) => Ok(remote.repositories(at).await?),
+            Kind::Registry(addresses) => Ok(addresses.now().repositories(at).await?),
             Kind::Store(store) => Ok((store.repositories().await?, None)),
             Kind::Layouts(layouts) => Ok((layouts.repositories(), None)),
         }
@@ -87,7 +98,7 @@ impl Source {
 
     pub async fn tags(&self, repository: &str) -> Result<Vec<String>, TransferError> {
         match &self.kind {
-            Kind::Registry(remote) => Ok(remote.tags(repository).await?),
+            Kind::Registry(addresses) => Ok(addresses.now().tags(repository).await?),
             Kind::Store(store) => store.tags(repository).await,
             Kind::Layouts(layouts) => Ok(layouts.tags(repository)),
         }
@@ -103,9 +114,9 @@ impl Source {
             Reference::Tag(tag) => tag.as_str(),
         };
         match &self.kind {
-            Kind::Registry(remote) => match remote.digest(repository, tag).await? {
+            Kind::Registry(addresses) => match addresses.now().digest(repository, tag).await? {
                 Some(digest) => Ok(digest),
-                None => Ok(remote.manifest(repository, tag).await?.digest),
+                None => Ok(addresses.now().manifest(repository, tag).await?.digest),
             },
             Kind::Store(store) => store.digest(repository, tag).await,
             Kind::Layouts(layouts) => layouts.digest(repository, tag),
@@ -130,11 +141,14 @@ impl Source {
         digest: &Digest,
     ) -> Result<Found, TransferError> {
         let bytes = match &self.kind {
-            Kind::Registry(remote) => {
-                return Ok(remote.manifest(repository, &digest.to_string()).await?);
+            Kind::Registry(addresses) => {
+                return Ok(addresses
+                    .now()
+                    .manifest(repository, &digest.to_string())
+                    .await?);
             }
             Kind::Store(store) => store.manifest(repository, digest).await?,
-            Kind::Layouts(layouts) => layouts.manifest(repository, digest).await?,
+            Kind::Layouts(layouts) => layouts.small_blob(repository, digest).await?,
         };
         match Digest::of(digest.algorithm(), &bytes) == *digest {
             true => Ok(Found {
@@ -154,8 +168,11 @@ impl Source {
         digest: &Digest,
     ) -> Result<bool, TransferError> {
         let found = match &self.kind {
-            Kind::Registry(remote) => {
-                let found = remote.digest(repository, &digest.to_string()).await;
+            Kind::Registry(addresses) => {
+                let found = addresses
+                    .now()
+                    .digest(repository, &digest.to_string())
+                    .await;
                 found.map(drop).map_err(TransferError::from)
             }
             _ => self.manifest(repository, digest).await.map(drop),
@@ -174,7 +191,9 @@ impl Source {
         size: u64,
     ) -> Result<Bytestream, TransferError> {
         let (found, bytes) = match &self.kind {
-            Kind::Registry(remote) => return Ok(remote.blob(repository, digest, 0).await?),
+            Kind::Registry(addresses) => {
+                return Ok(addresses.now().blob(repository, digest, 0).await?);
+            }
             Kind::Store(store) => store.blob(digest).await?,
             Kind::Layouts(layouts) => layouts.blob(repository, digest).await?,
         };
@@ -184,6 +203,43 @@ impl Source {
                 digest.to_string(),
                 format!("its file has {found} bytes, not {size}: it is damaged"),
             )),
+        }
+    }
+
+    /// The whole path of a blob that is a file by itself.
+    pub(super) fn file(&self, repository: &str, digest: &Digest) -> Option<String> {
+        match &self.kind {
+            Kind::Registry(_) => None,
+            Kind::Store(store) => store.file(digest),
+            Kind::Layouts(layouts) => layouts.file(repository, digest),
+        }
+    }
+
+    /// Of an image: small enough to be read at once.
+    pub(super) async fn config(
+        &self,
+        repository: &str,
+        digest: &Digest,
+    ) -> Result<Bytes, TransferError> {
+        match &self.kind {
+            Kind::Registry(addresses) => Ok(addresses.now().small_blob(repository, digest).await?),
+            Kind::Store(store) => store.small_blob(digest).await,
+            Kind::Layouts(layouts) => layouts.small_blob(repository, digest).await,
+        }
+    }
+
+    /// What a tag names that may not be there.
+    pub(super) async fn tagged(
+        &self,
+        repository: &str,
+        tag: &str,
+    ) -> Result<Option<Digest>, TransferError> {
+        let Ok(tag) = tag.parse() else {
+            return Ok(None);
+        };
+        match self.digest(repository, &Reference::Tag(tag)).await {
+            Err(error) if error.is_not_there() => Ok(None),
+            found => found.map(Some),
         }
     }
 
@@ -197,8 +253,8 @@ impl Source {
         let known = known.filter(|(name, _)| name == repository);
         let of_all = match (known, &self.kind) {
             (Some((_, known)), _) => known,
-            (None, Kind::Registry(remote)) => {
-                match remote.listed_referrers(repository, digest).await? {
+            (None, Kind::Registry(addresses)) => {
+                match addresses.now().listed_referrers(repository, digest).await? {
                     Some(listed) => return Ok(listed),
                     // It has them as tags, which are copied as tags.
                     None => self.remember(repository, Referrers::new()),

@@ -81,7 +81,15 @@ impl Store {
         let revisions = format!("{}/revisions", self.place(repository));
         let path = format!("{revisions}/{algorithm}/{hex}/link");
         self.files.read(&path).await?;
+        self.small_blob(digest).await
+    }
+
+    pub async fn small_blob(&self, digest: &Digest) -> Result<Bytes, TransferError> {
         self.files.read(&self.data(digest)).await
+    }
+
+    pub fn file(&self, digest: &Digest) -> Option<String> {
+        self.files.whole_path(&self.data(digest))
     }
 
     fn data(&self, digest: &Digest) -> String {

@@ -1,12 +1,12 @@
 //! What images go to.
 
+use super::addresses::Addresses;
 use super::error::TransferError;
 use super::files::Bytestream;
 use super::output::Output;
 use crate::oci::{Digest, Manifest, Reference, RepositoryName, Tag};
-use crate::remote::{Found, Put, Remote, RemoteError, Upload};
+use crate::remote::{Found, Mount, Put, Remote, RemoteError, Upload};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A tag gets another image, unless somebody else gives it one meanwhile.
 #[derive(Clone, Copy)]
@@ -17,49 +17,32 @@ pub(super) struct Move<'a> {
 }
 
 enum Kind {
-    /// Addresses that all lead to the same images.
-    Registry(Vec<Remote>),
+    Registry(Addresses),
     Directory(Output),
 }
 
 pub struct Target {
     kind: Kind,
-    /// Which address is asked now.
-    at: AtomicUsize,
 }
 
 impl Target {
     /// At least one.
     pub fn registry(addresses: Vec<Remote>) -> Target {
-        Target {
-            kind: Kind::Registry(addresses),
-            at: AtomicUsize::new(0),
-        }
+        let kind = Kind::Registry(Addresses::new(addresses));
+        Target { kind }
     }
 
     pub fn directory(path: &Path) -> Target {
-        Target {
-            kind: Kind::Directory(Output::new(path)),
-            at: AtomicUsize::new(0),
+        let kind = Kind::Directory(Output::new(path));
+        Target { kind }
+    }
+
+    /// Of a registry.
+    pub(super) fn addresses(&self) -> Option<&Addresses> {
+        match &self.kind {
+            Kind::Registry(addresses) => Some(addresses),
+            Kind::Directory(_) => None,
         }
-    }
-
-    /// Which one is asked now.
-    pub(super) fn address(&self) -> usize {
-        self.at.load(Ordering::Relaxed)
-    }
-
-    /// It did not answer: the next one is asked from now on.
-    pub(super) fn leave(&self, address: usize) {
-        let (before, after) = (Ordering::Relaxed, Ordering::Relaxed);
-        // Somebody else may have left it already.
-        let _ = self
-            .at
-            .compare_exchange(address, address + 1, before, after);
-    }
-
-    fn now<'a>(&self, addresses: &'a [Remote]) -> &'a Remote {
-        &addresses[self.address() % addresses.len()]
     }
 
     /// What is under this name; None: nothing.
@@ -77,7 +60,7 @@ impl Target {
         };
         let remote = match &self.kind {
             Kind::Directory(output) => return output.digest(repository, tag).await,
-            Kind::Registry(addresses) => self.now(addresses),
+            Kind::Registry(addresses) => addresses.now(),
         };
         match remote.digest(repository.as_str(), tag).await {
             Ok(Some(digest)) => Ok(Some(digest)),
@@ -97,7 +80,7 @@ impl Target {
     ) -> Result<Option<Digest>, TransferError> {
         let remote = match &self.kind {
             Kind::Directory(output) => return output.digest(repository, tag.as_str()).await,
-            Kind::Registry(addresses) => self.now(addresses),
+            Kind::Registry(addresses) => addresses.now(),
         };
         match remote.named(repository.as_str(), tag.as_str(), true).await {
             Err(RemoteError::NotThere(_)) => Ok(None),
@@ -112,7 +95,7 @@ impl Target {
     ) -> Result<bool, TransferError> {
         let remote = match &self.kind {
             Kind::Directory(output) => return Ok(output.has(repository, digest).await),
-            Kind::Registry(addresses) => self.now(addresses),
+            Kind::Registry(addresses) => addresses.now(),
         };
         let digest = digest.to_string();
         match remote.digest(repository.as_str(), &digest).await {
@@ -122,23 +105,36 @@ impl Target {
         }
     }
 
-    /// Where the blob is to be sent; None: it is there. `from`: another repository that has it.
-    pub(super) async fn wants_blob(
+    pub(super) async fn has_blob(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
-        from: Option<&RepositoryName>,
+    ) -> Result<bool, TransferError> {
+        match &self.kind {
+            Kind::Directory(output) => Ok(output.has(repository, digest).await),
+            Kind::Registry(addresses) => Ok(addresses
+                .now()
+                .has_blob(repository.as_str(), digest)
+                .await?),
+        }
+    }
+
+    /// Where the blob is to be sent; None: it was mounted.
+    pub(super) async fn begin_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        mount: Option<Mount<'_>>,
     ) -> Result<Option<Upload>, TransferError> {
-        let remote = match &self.kind {
-            Kind::Directory(output) => {
-                let is_there = output.has(repository, digest).await
-                    || output.link(repository, digest, from).await?;
-                return Ok((!is_there).then(Upload::default));
+        let remote = match (&self.kind, mount) {
+            (Kind::Directory(output), Some(Mount::Repository(from))) => {
+                let is_linked = output.link(repository, digest, from).await?;
+                return Ok((!is_linked).then(Upload::default));
             }
-            Kind::Registry(addresses) => self.now(addresses),
+            (Kind::Directory(_), _) => return Ok(Some(Upload::default())),
+            (Kind::Registry(addresses), _) => addresses.now(),
         };
-        let from = from.map(RepositoryName::as_str);
-        let upload = remote.begin_upload(repository.as_str(), digest, from);
+        let upload = remote.begin_upload(repository.as_str(), digest, mount);
         Ok(Some(upload.await?).filter(Upload::is_needed))
     }
 
@@ -152,7 +148,7 @@ impl Target {
         match &self.kind {
             Kind::Directory(output) => output.put_blob(repository, digest, bytes).await,
             Kind::Registry(addresses) => {
-                let remote = self.now(addresses);
+                let remote = addresses.now();
                 let sent = remote.upload(repository.as_str(), upload, size, bytes);
                 Ok(sent.await?)
             }
@@ -178,7 +174,7 @@ impl Target {
             found,
             tag: tag.map(|tag| (tag.tag.as_str(), tag.from)),
         };
-        let remote = self.now(addresses);
+        let remote = addresses.now();
         Ok(remote.put_manifest(repository.as_str(), put).await?)
     }
 }

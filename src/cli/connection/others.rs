@@ -6,6 +6,7 @@ use crate::cli::output::Failure;
 use secrecy::SecretString;
 use std::io::IsTerminal;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 const PASSWORD: &str = "ROADSTEAD_REGISTRY_PASSWORD";
 
@@ -20,11 +21,21 @@ pub struct OtherRegistry {
     /// Certificates (PEM) to trust for it, besides the system's
     #[arg(long, value_name = "FILE")]
     registry_cacert: Option<PathBuf>,
+    #[arg(skip)]
+    password: OnceLock<Option<SecretString>>,
 }
 
 impl OtherRegistry {
-    /// Of the user, when one is given.
+    /// Of the user, when one is given. It is asked for once, however often it is needed.
     pub fn password(&self) -> Result<Option<SecretString>, Failure> {
+        if let Some(known) = self.password.get() {
+            return Ok(known.clone());
+        }
+        let given = self.ask()?;
+        Ok(self.password.get_or_init(|| given).clone())
+    }
+
+    fn ask(&self) -> Result<Option<SecretString>, Failure> {
         match &self.registry_user {
             None => Ok(None),
             Some(user) if user.is_empty() => Ok(None),

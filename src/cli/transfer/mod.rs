@@ -1,12 +1,16 @@
 //! `roadstead import` and `roadstead export`: images from elsewhere, and to there.
 
 mod command;
+mod export;
+mod finish;
+mod how;
+mod import;
 mod notes;
 mod place;
 mod report;
 
-pub use command::Export;
 pub use command::Import;
-pub use command::export;
 pub use command::import;
+pub use export::Export;
+pub use export::export;
 pub use notes::list;

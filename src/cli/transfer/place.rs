@@ -44,10 +44,11 @@ pub(super) fn place(text: &str) -> Result<Place, Failure> {
             blobs::Place::Directory(path) => Ok(Place::Path(path)),
         };
     }
-    let is_path = text.starts_with(['.', '/']) || !text.contains("://") && Path::new(text).exists();
     let first = text.split('/').next().unwrap_or_default();
     let is_host = text.contains("://") || first.contains(['.', ':']) || first == "localhost";
-    if is_path {
+    let is_file =
+        Path::new(text).exists() || is_archive(text.as_ref()) && (first == text || !is_host);
+    if text.starts_with(['.', '/']) || !text.contains("://") && is_file {
         return Ok(Place::Path(text.into()));
     }
     if !is_host {
@@ -67,6 +68,12 @@ pub(super) fn place(text: &str) -> Result<Place, Failure> {
         false => "",
     };
     Ok(Place::Registry(address, format!("{library}{path}")))
+}
+
+pub(super) fn is_archive(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|end| end.eq_ignore_ascii_case("tar"))
+        && !path.is_dir()
 }
 
 pub(super) fn is_list(path: &Path) -> bool {
@@ -106,6 +113,7 @@ mod tests {
                 "docker.io/nginx:1.29",
                 registry("https://registry-1.docker.io", "library/nginx:1.29"),
             ),
+            ("new.tar", Place::Path("new.tar".into())),
             ("./images.tar", Place::Path("./images.tar".into())),
             ("/var/lib/registry", Place::Path("/var/lib/registry".into())),
         ] {

@@ -45,6 +45,8 @@ pub(super) struct Report {
     same: u64,
     copied: u64,
     bytes: u64,
+    /// Of those bytes, the ones that take no further room.
+    linked: u64,
     pub different: u64,
     /// The first thousand.
     differences: Vec<Difference>,
@@ -60,8 +62,22 @@ impl Report {
             same: count(&counts.same),
             copied: count(&counts.copied),
             bytes: count(&counts.bytes),
+            linked: count(&counts.linked),
             different: count(&counts.different),
             differences: counts.differences(),
+        }
+    }
+
+    pub fn has_no_difference(&self) -> Result<(), Failure> {
+        let Report {
+            different, images, ..
+        } = self;
+        match different {
+            0 => Ok(()),
+            _ => Err(Failure::limit(
+                format!("{different} of {images} images are not the same on both sides"),
+                "remove the causes, and run the command again: it copies only what is missing",
+            )),
         }
     }
 }
@@ -77,12 +93,17 @@ pub(super) fn render(report: &Report) -> String {
     } = report;
     let mut text = format!("{images} images in {repositories} repositories: {same} were the same");
     if !report.is_dry_run {
-        text.push_str(&format!(
-            ", {copied} copied ({})",
-            output::bytes(report.bytes)
-        ));
+        let linked = match report.linked {
+            0 => String::new(),
+            linked => format!(", {} of it linked", output::bytes(linked)),
+        };
+        let bytes = output::bytes(report.bytes);
+        text.push_str(&format!(", {copied} copied ({bytes}{linked})"));
     }
     text.push_str(&format!(", {different} differ\n"));
+    if *repositories == 0 {
+        text.push_str("no repository was found: check the filters, and the login, since a registry lists only what you may see\n");
+    }
     if !report.differences.is_empty() {
         let short = |digest: &Option<String>| {
             let digest = digest

@@ -1,10 +1,10 @@
 //! Whether the registry that an image comes from has a signature of it.
 
-use crate::oci::Digest;
+use crate::oci::{Digest, signature_tag};
 use crate::policy::Signers;
 use crate::registry::error::Error;
 use crate::registry::handle::Registry;
-use crate::registry::signature::{MOST, beside, bundle_holds, bundles, simple_holds, texts};
+use crate::registry::signature::{MOST, bundle_holds, bundles, simple_holds, texts};
 use crate::registry::upstream::remotes::{Origin, not_now};
 use crate::remote::RemoteError;
 
@@ -17,7 +17,7 @@ impl Registry {
         signers: &Signers,
     ) -> Result<bool, Error> {
         let (remote, there) = (&origin.remote, &origin.there);
-        match remote.manifest(there, &beside(image)).await {
+        match remote.manifest(there, &signature_tag(image)).await {
             Ok(found) => {
                 for (digest, signature) in texts(&found.bytes) {
                     let text = remote.small_blob(there, &digest).await.map_err(not_now)?;

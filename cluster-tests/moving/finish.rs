@@ -1,0 +1,63 @@
+//! The old registry is let go only when all that it has is here.
+
+use super::push;
+use crate::harness::client::{Client, Image};
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{done, json, roadstead, said};
+use crate::harness::distribution::Distribution;
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_ends_with_a_proof_and_not_before() {
+    let (theirs, ours) = (Distribution::start().await, Cluster::start(1).await);
+    let (host, here) = (theirs.host(), ours.client(0));
+    let (there, url) = (Client::new(&host), format!("http://{host}"));
+    let open = [
+        "upstream", "add", "old", &url, "--prefix", "", "--open", "true", "-o", "json",
+    ];
+    done(&roadstead(&ours, &open));
+    let proof = ours.dir().join("proof.txt");
+    let finish = |more: &[&str]| {
+        let words = [
+            "import",
+            "finish",
+            &host,
+            "-o",
+            "json",
+            "--proof",
+            proof.to_str().unwrap(),
+        ];
+        roadstead(&ours, &[&words, more].concat())
+    };
+    let of_nothing = finish(&[]);
+    assert!(
+        said(&of_nothing).contains("nothing is proven"),
+        "{}",
+        said(&of_nothing)
+    );
+
+    let [one, two, own] = ["one", "two", "own"].map(Image::small);
+    push(&there, "app:v1", &one).await;
+    push(&there, "app:v2", &two).await;
+    push(&here, "app:v2", &own).await;
+    push(&here, "app:v3", &own).await;
+    for (more, different) in [(&["--dry-run"][..], 2), (&[], 1)] {
+        let refused = finish(more);
+        assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
+        assert_eq!(json(&refused)["different"], different);
+    }
+    assert!(!proof.exists());
+    let of_some = done(&finish(&["--only", "app:v1"]));
+    assert_eq!(of_some["still_open"], json!(["old"]), "{of_some}");
+
+    let ended = done(&finish(&["--overwrite"]));
+    assert_eq!(ended["only_here"], json!(["app:v3"]), "{ended}");
+    assert_eq!(ended["removed"], json!(["old"]), "{ended}");
+    let listed = format!("app:v1 {}\napp:v2 {}\n", one.digest, two.digest);
+    assert_eq!(std::fs::read_to_string(&proof).unwrap(), listed);
+    push(&there, "app:late", &one).await;
+    assert_eq!(here.manifest("app", "late").await.unwrap().status(), 404);
+    drop(theirs);
+    here.pull("app", "v1", &one).await.unwrap();
+    here.pull("app", "v2", &two).await.unwrap();
+}

@@ -1,0 +1,88 @@
+//! `roadstead export`: from the cluster to a registry, a directory or an archive.
+
+use super::how::How;
+use super::place::{Place, is_archive, place};
+use crate::cli::connection::Client;
+use crate::cli::output::{Failure, Format, Progress};
+use crate::tasks::blocking;
+use crate::transfer::{Counts, Source, Target, Transfer, pack};
+use std::path::Path;
+use std::sync::Arc;
+
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    /// A registry, with what the repositories begin with there, a directory, or an archive (.tar)
+    target: String,
+    #[command(flatten)]
+    how: How,
+}
+
+pub async fn export(args: Export, client: Client, format: Format) -> Result<(), Failure> {
+    let what = format!("export {}", place(&args.target)?);
+    let pass = async |counts: &Arc<Counts>| args.pass(&client, counts).await;
+    args.how.repeat(&client, &what, format, pass).await
+}
+
+impl Export {
+    async fn pass(&self, client: &Client, counts: &Arc<Counts>) -> Result<(), Failure> {
+        let (target, prefix) = match place(&self.target)? {
+            Place::Path(path) if is_archive(&path) => {
+                return self.archive(client, counts, &path).await;
+            }
+            Place::Path(path) => (Target::directory(&path), String::new()),
+            Place::Bucket(address) => {
+                let why = format!("{address}: images are not written to buckets");
+                return Err(Failure::refused(
+                    why,
+                    "export to a directory, and copy that",
+                ));
+            }
+            Place::Registry(address, prefix) => {
+                (Target::registry(vec![self.how.other(&address)?]), prefix)
+            }
+        };
+        self.copy(client, counts, target, &prefix).await
+    }
+
+    async fn copy(
+        &self,
+        client: &Client,
+        counts: &Arc<Counts>,
+        target: Target,
+        prefix: &str,
+    ) -> Result<(), Failure> {
+        let (source, how) = (Source::registry(client.registries()?), &self.how);
+        let transfer = Transfer::new(source, target, how.choice(prefix)?, counts.clone());
+        let transfer = transfer.only_comparing(how.dry_run);
+        how.copy(transfer, counts, &mut Progress::new("export"))
+            .await
+    }
+
+    /// By way of layouts beside it. It is written only with all that was chosen.
+    async fn archive(
+        &self,
+        client: &Client,
+        counts: &Arc<Counts>,
+        file: &Path,
+    ) -> Result<(), Failure> {
+        if file.exists() && !self.how.overwrite {
+            let why = format!("{} is there already", file.display());
+            return Err(Failure::refused(
+                why,
+                "name another file, or give --overwrite",
+            ));
+        }
+        let parts = file.with_extension(format!("parts-{:08x}", rand::random::<u32>()));
+        let mut done = self
+            .copy(client, counts, Target::directory(&parts), "")
+            .await;
+        if done.is_ok() && counts.arrived() > 0 && counts.differences().is_empty() {
+            let (dir, to) = (parts.clone(), file.to_owned());
+            let packed = blocking(move || pack(&dir, &to)).await;
+            done = packed.map_err(|error| Failure::file("write", file, &error));
+        }
+        // There is none when nothing was copied.
+        let _ = std::fs::remove_dir_all(parts);
+        done
+    }
+}

@@ -1,0 +1,175 @@
+//! The end of a move: the rest is copied, both sides are read anew and compared, and only then the old registry is let go.
+
+use super::import::Inward;
+use super::place::Place;
+use super::report::{Report, render};
+use crate::api::types::{UpstreamRemoved, Upstreams};
+use crate::cli::connection::Client;
+use crate::cli::output::{Failure, Format};
+use crate::oci::Digest;
+use crate::transfer::Counts;
+use reqwest::Method;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const UPSTREAMS: &str = "/api/v1/upstreams";
+/// Of the tags that are only here; JSON has all.
+const SHOWN: usize = 5;
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("every", |every| every.hide(true)))]
+pub(super) struct Finish {
+    #[command(flatten)]
+    pub inward: Inward,
+    /// Write each tag with its digest to this file, when all are the same
+    #[arg(long, value_name = "FILE")]
+    proof: Option<PathBuf>,
+}
+
+#[derive(serde::Serialize)]
+struct Finished {
+    #[serde(flatten)]
+    report: Report,
+    is_proven: bool,
+    /// Tags of the same repositories that the source does not have.
+    only_here: Vec<String>,
+    /// Upstreams by which the source was asked for what was not here.
+    removed: Vec<String>,
+    still_open: Vec<String>,
+}
+
+impl Finish {
+    pub async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
+        let (inward, how) = (&self.inward, &self.inward.how);
+        if how.every.is_some() {
+            return Err(Failure::refused(
+                "a move is finished once",
+                "leave out --every",
+            ));
+        }
+        let mut counts = Arc::<Counts>::default();
+        if !how.dry_run {
+            let pass = async |counts: &Arc<Counts>| inward.pass(client, counts, false).await;
+            counts = how.run(client, &inward.name()?, pass).await?;
+        }
+        // Else it has the reasons, which a comparison does not know.
+        let is_compared = counts.differences().is_empty();
+        if is_compared {
+            counts = Arc::new(Counts::with_proof());
+            inward.pass(client, &counts, true).await?;
+        }
+        let report = Report::of(&counts, is_compared);
+        let proven = match report.images + report.different {
+            0 => Err(Failure::limit(
+                "nothing is proven: the source shows no image",
+                "check its address, and --registry-user",
+            )),
+            _ => report.has_no_difference(),
+        };
+        let mut finished = Finished {
+            report,
+            is_proven: proven.is_ok(),
+            only_here: Vec::new(),
+            removed: Vec::new(),
+            still_open: Vec::new(),
+        };
+        if finished.is_proven {
+            self.close(client, &counts.take_proof(), &mut finished)
+                .await?;
+        }
+        format.show(&finished, Finished::render)?;
+        proven
+    }
+
+    async fn close(
+        &self,
+        client: &Client,
+        proof: &BTreeMap<String, Digest>,
+        finished: &mut Finished,
+    ) -> Result<(), Failure> {
+        let (place, how) = (self.inward.place()?, &self.inward.how);
+        if let Some(file) = &self.proof {
+            write(file, proof).map_err(|error| Failure::file("write", file, &error))?;
+        }
+        finished.only_here = only_here(client, proof).await?;
+        let upstreams = match client.get::<Upstreams>(UPSTREAMS).await {
+            // Who may only push can still have the proof.
+            Err(failure) if failure.is_refused() => Vec::new(),
+            found => found?.upstreams,
+        };
+        for upstream in upstreams.into_iter().filter(|upstream| upstream.open) {
+            let is_all_here = how.takes_all()
+                && upstream.prefix == self.inward.prefix()
+                && place == Place::Registry(upstream.address, String::new());
+            if is_all_here && !how.dry_run {
+                let path = format!("{UPSTREAMS}/{}", upstream.name);
+                let removed: UpstreamRemoved = client.call(Method::DELETE, &path).await?;
+                finished.removed.push(removed.name);
+            } else {
+                finished.still_open.push(upstream.name);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn write(file: &Path, proof: &BTreeMap<String, Digest>) -> io::Result<()> {
+    let mut file = BufWriter::new(File::create(file)?);
+    for (image, digest) in proof {
+        writeln!(file, "{image} {digest}")?;
+    }
+    file.into_inner()?.sync_all()
+}
+
+async fn only_here(
+    client: &Client,
+    proof: &BTreeMap<String, Digest>,
+) -> Result<Vec<String>, Failure> {
+    let repositories: BTreeSet<&str> = proof
+        .keys()
+        .filter_map(|image| image.split(':').next())
+        .collect();
+    let (mut regions, mut found) = (client.registries()?, Vec::new());
+    for repository in repositories {
+        let tags = loop {
+            match regions[0].tags(repository).await {
+                Err(_) if regions.len() > 1 => drop(regions.remove(0)),
+                tags => {
+                    break tags.map_err(|error| Failure::failed("list the tags here", &error))?;
+                }
+            }
+        };
+        let images = tags.iter().map(|tag| format!("{repository}:{tag}"));
+        found.extend(images.filter(|image| !proof.contains_key(image)));
+    }
+    Ok(found)
+}
+
+impl Finished {
+    fn render(&self) -> String {
+        let mut text = render(&self.report);
+        if self.is_proven {
+            text += "proven: each of them is here, whole, with the digest that it has there\n";
+        }
+        if !self.only_here.is_empty() {
+            let (shown, more) = self.only_here.split_at(SHOWN.min(self.only_here.len()));
+            text += &format!("also here: {}", shown.join(", "));
+            text += &match more.len() {
+                0 => "\n".to_owned(),
+                more => format!(", and {more} more\n"),
+            };
+        }
+        for name in &self.removed {
+            text += &format!("the upstream {name} is removed: nothing is asked of it any more\n");
+        }
+        for name in &self.still_open {
+            text += &format!(
+                "the upstream {name} stays open; to end it: roadstead upstream remove {name}\n"
+            );
+        }
+        text
+    }
+}

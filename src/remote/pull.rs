@@ -1,0 +1,119 @@
+//! What is read from a registry of others: manifests and blobs.
+
+use super::client::{Ask, Remote};
+use super::error::RemoteError;
+use crate::oci::{Algorithm, Digest};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use reqwest::{Method, StatusCode, header};
+use std::io;
+
+const MANIFEST_MAX: usize = 4 << 20;
+const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
+     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
+
+/// A manifest as it came.
+#[derive(Clone, Debug)]
+pub struct Found {
+    pub digest: Digest,
+    pub bytes: Bytes,
+}
+
+impl Remote {
+    /// What the tag names, without what is counted against a limit; None: the registry does not say.
+    pub async fn digest(&self, repository: &str, tag: &str) -> Result<Option<Digest>, RemoteError> {
+        self.named(repository, tag, false).await
+    }
+
+    /// `is_any`: also an image of which one of our servers does not have all.
+    pub async fn named(
+        &self,
+        repository: &str,
+        tag: &str,
+        is_any: bool,
+    ) -> Result<Option<Digest>, RemoteError> {
+        let path = format!("{repository}/manifests/{tag}");
+        let mut ask = Ask::new(Method::HEAD, repository, &path).header(header::ACCEPT, MANIFESTS);
+        ask.is_any = is_any;
+        let answer = self.within(self.send(ask)).await?;
+        let digest = answer.headers().get("docker-content-digest");
+        Ok(digest.and_then(|digest| digest.to_str().ok()?.parse().ok()))
+    }
+
+    /// `reference`: a tag or a digest.
+    pub async fn manifest(&self, repository: &str, reference: &str) -> Result<Found, RemoteError> {
+        let path = format!("{repository}/manifests/{reference}");
+        let read = async {
+            let ask = Ask::get(repository, &path).header(header::ACCEPT, MANIFESTS);
+            let answer = self.send(ask).await?;
+            let said = answer.headers().get("docker-content-digest");
+            let said = said.and_then(|said| said.to_str().ok()?.parse::<Digest>().ok());
+            let wanted = reference.parse::<Digest>().ok().or(said);
+            let bytes = self.body(answer, MANIFEST_MAX).await?;
+            let algorithm = wanted.as_ref().map_or(Algorithm::Sha256, Digest::algorithm);
+            let digest = Digest::of(algorithm, &bytes);
+            match wanted.filter(|wanted| *wanted != digest) {
+                Some(wanted) => Err(self.wrong(format!("other bytes than those of {wanted}"))),
+                None => Ok(Found { digest, bytes }),
+            }
+        };
+        self.within(read).await
+    }
+
+    pub async fn blob_size(&self, repository: &str, digest: &Digest) -> Result<u64, RemoteError> {
+        let path = format!("{repository}/blobs/{digest}");
+        let ask = Ask::new(Method::HEAD, repository, &path);
+        let answer = self.within(self.send(ask)).await?;
+        let size = answer.headers().get(header::CONTENT_LENGTH);
+        let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
+        size.ok_or_else(|| self.wrong(format!("no size of {digest}")))
+    }
+
+    /// Its bytes from `offset` on, as they come.
+    pub async fn blob(
+        &self,
+        repository: &str,
+        digest: &Digest,
+        offset: u64,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, RemoteError> {
+        let path = format!("{repository}/blobs/{digest}");
+        let mut ask = Ask::get(repository, &path);
+        if offset > 0 {
+            ask = ask.header(header::RANGE, format!("bytes={offset}-"));
+        }
+        let answer = self.within(self.send(ask)).await?;
+        // Some send all of it whatever is asked for.
+        let mut before = match answer.status() {
+            StatusCode::PARTIAL_CONTENT => 0,
+            _ => offset,
+        };
+        let pieces = answer.bytes_stream().map(move |piece| {
+            let mut piece = piece.map_err(io::Error::other)?;
+            let skipped = usize::try_from(before)
+                .unwrap_or(usize::MAX)
+                .min(piece.len());
+            before -= skipped as u64;
+            Ok(piece.split_off(skipped))
+        });
+        Ok(pieces.boxed())
+    }
+
+    /// A blob that is small enough to be read at once.
+    pub async fn small_blob(
+        &self,
+        repository: &str,
+        digest: &Digest,
+    ) -> Result<Bytes, RemoteError> {
+        let path = format!("{repository}/blobs/{digest}");
+        let read = async {
+            let answer = self.send(Ask::get(repository, &path)).await?;
+            self.body(answer, MANIFEST_MAX).await
+        };
+        let bytes = self.within(read).await?;
+        match Digest::of(digest.algorithm(), &bytes) == *digest {
+            true => Ok(bytes),
+            false => Err(self.wrong(format!("other bytes than those of {digest}"))),
+        }
+    }
+}

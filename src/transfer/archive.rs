@@ -1,0 +1,76 @@
+//! Layouts into one file: an OCI archive in which each image has its whole name, and each blob is once.
+
+use super::layouts::{INDEX, NAME, TAG, layouts_in};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Read};
+use std::path::Path;
+
+fn append(
+    archive: &mut tar::Builder<BufWriter<File>>,
+    name: &Path,
+    size: u64,
+    bytes: impl Read,
+) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(size);
+    header.set_mode(0o644);
+    archive.append_data(&mut header, name, bytes)
+}
+
+/// What one repository's layout lists, by names that tell it from the others.
+fn listed(layout: &Path, repository: &str) -> io::Result<Vec<Value>> {
+    let mut index: Value = serde_json::from_slice(&fs::read(layout.join(INDEX))?)?;
+    let mut manifests: Vec<Value> = serde_json::from_value(index["manifests"].take())?;
+    for listed in &mut manifests {
+        let name = match listed["annotations"][TAG].as_str() {
+            Some(tag) => format!("{repository}:{tag}"),
+            None => format!(
+                "{repository}@{}",
+                listed["digest"].as_str().unwrap_or_default()
+            ),
+        };
+        listed["annotations"] = json!({TAG: name, NAME: format!("localhost/{name}")});
+    }
+    Ok(manifests)
+}
+
+/// Of the layouts in `dir`, which is on the same volume as `to`, and is used up. The file is whole, or as it was.
+pub fn pack(dir: &Path, to: &Path) -> io::Result<()> {
+    let (mut manifests, mut blobs) = (Vec::new(), BTreeMap::new());
+    for repository in layouts_in(dir)? {
+        let layout = dir.join(&repository);
+        manifests.extend(listed(&layout, &repository)?);
+        let algorithms = ["blobs/sha256", "blobs/sha512"].map(Path::new);
+        for below in algorithms.iter().filter(|it| layout.join(it).is_dir()) {
+            for blob in fs::read_dir(layout.join(below))? {
+                let blob = blob?;
+                blobs.insert(below.join(blob.file_name()), blob.path());
+            }
+        }
+    }
+    let packed = dir.join(".packed");
+    let mut archive = tar::Builder::new(BufWriter::with_capacity(1 << 20, File::create(&packed)?));
+    for (name, text) in [
+        ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
+        (INDEX, json!({"schemaVersion": 2, "manifests": manifests})),
+    ] {
+        let text = text.to_string();
+        append(
+            &mut archive,
+            name.as_ref(),
+            text.len() as u64,
+            text.as_bytes(),
+        )?;
+    }
+    for (name, path) in blobs {
+        let file = File::open(&path)?;
+        append(&mut archive, &name, file.metadata()?.len(), file)?;
+        // So the volume need not hold all of it twice.
+        fs::remove_file(path)?;
+    }
+    archive.into_inner()?.into_inner()?.sync_all()?;
+    fs::rename(packed, to)?;
+    File::open(dir.join(".."))?.sync_all()
+}

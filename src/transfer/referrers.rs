@@ -1,0 +1,101 @@
+//! Referrers in a registry that has no API for them: clients find them by an index under a tag of their subject, which
+//! whoever pushes one has to keep.
+
+use super::error::TransferError;
+use super::source::Source;
+use crate::oci::{Algorithm, Digest, Manifest, OCI_INDEX, children_of, referrers_tag};
+use crate::remote::{Found, Put, Remote, RemoteError};
+use serde_json::{Value, json};
+
+/// A repository of each side.
+pub(super) struct Sides<'a> {
+    pub source: (&'a Source, &'a str),
+    pub target: (&'a Remote, &'a str),
+}
+
+fn descriptor(found: &Found) -> Option<Value> {
+    let manifest = Manifest::parse(None, &found.bytes).ok()?;
+    let mut listed = json!({
+        "mediaType": manifest.media_type,
+        "digest": found.digest.to_string(),
+        "size": found.bytes.len(),
+        "annotations": manifest.annotations,
+    });
+    if let Some(kind) = manifest.artifact_type {
+        listed["artifactType"] = json!(kind);
+    }
+    Some(listed)
+}
+
+impl Sides<'_> {
+    async fn listed_at_source(&self, subject: &Digest) -> Result<Vec<Digest>, TransferError> {
+        let (source, there) = self.source;
+        match source.tagged(there, &referrers_tag(subject)).await? {
+            Some(index) => Ok(children_of(
+                &source.manifest(there, &index).await?.bytes,
+                &[],
+            )),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// The target's index has all that the source's has, and maybe more.
+    pub async fn has_all(&self, subject: &Digest) -> Result<bool, TransferError> {
+        let (remote, here) = self.target;
+        let index = remote.manifest(here, &referrers_tag(subject)).await?;
+        let (has, wanted) = (
+            children_of(&index.bytes, &[]),
+            self.listed_at_source(subject).await?,
+        );
+        Ok(!wanted.is_empty() && wanted.iter().all(|it| has.contains(it)))
+    }
+
+    /// Sees to it that these, which the target has, are found there.
+    pub async fn list(&self, subject: &Digest, referrers: &[Digest]) -> Result<(), TransferError> {
+        let (remote, here) = self.target;
+        if referrers.is_empty()
+            || remote.is_own()
+            || remote.listed_referrers(here, subject).await?.is_some()
+        {
+            return Ok(());
+        }
+        // Then the source's own index comes, as any tag does.
+        let comes = self.listed_at_source(subject).await?;
+        if referrers.iter().all(|it| comes.contains(it)) {
+            return Ok(());
+        }
+        let tag = referrers_tag(subject);
+        let before = match remote.manifest(here, &tag).await {
+            Err(RemoteError::NotThere(_)) => None,
+            found => Some(found?),
+        };
+        let mut index = match &before {
+            Some(before) => serde_json::from_slice(&before.bytes).unwrap_or_default(),
+            None => json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": []}),
+        };
+        let Some(listed) = index.get_mut("manifests").and_then(Value::as_array_mut) else {
+            let why = "it should list signatures, and is no index".to_owned();
+            return Err(TransferError::File(format!("{here}:{tag}"), why));
+        };
+        let had = listed.len();
+        for referrer in referrers.iter().map(Digest::to_string) {
+            if listed.iter().all(|it| it["digest"] != referrer) {
+                listed.extend(descriptor(&remote.manifest(here, &referrer).await?));
+            }
+        }
+        if listed.len() == had {
+            return Ok(());
+        }
+        let bytes = index.to_string();
+        let found = Found {
+            digest: Digest::of(Algorithm::Sha256, bytes.as_bytes()),
+            bytes: bytes.into(),
+        };
+        let put = Put {
+            media_type: OCI_INDEX,
+            found: &found,
+            tag: Some((&tag, before.as_ref().map(|before| &before.digest))),
+        };
+        Ok(remote.put_manifest(here, put).await?)
+    }
+}

@@ -1,0 +1,73 @@
+//! Choosing images by what they say of themselves: their labels, and their platforms.
+
+use super::error::TransferError;
+use super::source::Source;
+use crate::oci::{Digest, Platforms, children_of, is_platform, platform_of_config, platforms};
+use crate::policy::matches_glob;
+use serde_json::Value;
+
+/// An index is taken whole or not at all: a part of it would have another digest, and no signature.
+#[derive(Clone, Debug, Default)]
+pub struct Traits {
+    /// Keys, and globs of their values: it has all of them, as labels or as annotations.
+    pub labels: Vec<(String, String)>,
+    /// It runs on one of them.
+    pub platforms: Vec<String>,
+}
+
+fn json(bytes: &[u8]) -> Value {
+    serde_json::from_slice(bytes).unwrap_or_default()
+}
+
+impl Traits {
+    pub fn are_none(&self) -> bool {
+        self.labels.is_empty() && self.platforms.is_empty()
+    }
+
+    pub(super) async fn fit(
+        &self,
+        source: &Source,
+        repository: &str,
+        digest: &Digest,
+    ) -> Result<bool, TransferError> {
+        if self.are_none() {
+            return Ok(true);
+        }
+        let top = source.manifest(repository, digest).await?.bytes;
+        if let Platforms::InConfig(config) = platforms(&top) {
+            let config = source.config(repository, &config).await?;
+            let runs =
+                platform_of_config(&config).is_some_and(|it| is_platform(&it, &self.platforms));
+            return Ok((runs || self.platforms.is_empty()) && self.are_labels_in(&[&top, &config]));
+        }
+        for child in children_of(&top, &self.platforms) {
+            if self.are_labels_in(&[&top]) {
+                return Ok(true);
+            }
+            let image = match source.manifest(repository, &child).await {
+                Err(error) if error.is_not_there() => continue,
+                found => found?.bytes,
+            };
+            if let Platforms::InConfig(config) = platforms(&image) {
+                let config = source.config(repository, &config).await?;
+                if self.are_labels_in(&[&top, &image, &config]) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// `documents`: manifests and configurations.
+    fn are_labels_in(&self, documents: &[&[u8]]) -> bool {
+        let documents: Vec<Value> = documents.iter().map(|bytes| json(bytes)).collect();
+        self.labels.iter().all(|(key, glob)| {
+            let values = documents
+                .iter()
+                .flat_map(|it| [&it["annotations"][key], &it["config"]["Labels"][key]]);
+            values
+                .filter_map(Value::as_str)
+                .any(|value| matches_glob(glob.as_bytes(), value.as_bytes()))
+        })
+    }
+}
