@@ -1,0 +1,320 @@
+//! Images are scanned and signed, and policies say which are pulled: in every region, and for whoever is not the scanner.
+
+mod trivy;
+
+use crate::access::{call, is_done, policy, token};
+use crate::harness::client::{Client, Image};
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{command, said};
+use crate::harness::images::run;
+use crate::harness::wait::eventually;
+use crate::vetting::{Signer, list_contents};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use reqwest::Method;
+use roadstead::tasks::Tasks;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::net::TcpListener;
+
+const SOON: Duration = Duration::from_secs(30);
+/// Trivy's adapter takes these, letter for letter.
+const REPORTS: [&str; 2] = [
+    "application/vnd.security.vulnerability.report; version=1.1",
+    "application/vnd.security.sbom.report+json; version=1.0",
+];
+
+#[derive(Default)]
+struct Known {
+    /// By what is in the image.
+    findings: Vec<(&'static str, Value)>,
+    updated: &'static str,
+    scans: HashMap<String, (Value, u32)>,
+    count: usize,
+    /// Looks in place of those findings.
+    trivy: Option<trivy::Trivy>,
+}
+
+/// A scanner behind an adapter, as Harbor's interface has it: it pulls what it is to look at.
+#[derive(Clone)]
+struct Adapter {
+    url: String,
+    known: Arc<Mutex<Known>>,
+}
+
+impl Adapter {
+    async fn start() -> Adapter {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let adapter = Adapter {
+            url: format!("http://{}", listener.local_addr().unwrap()),
+            known: Arc::default(),
+        };
+        let routes = Router::new()
+            .route("/api/v1/metadata", get(about))
+            .route("/api/v1/scan", post(scan))
+            .route("/api/v1/scan/{id}/report", get(report))
+            .with_state(adapter.clone());
+        Tasks::new().spawn(async move {
+            let _ = axum::serve(listener, routes).await;
+        });
+        adapter
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap()
+    }
+}
+
+async fn about(State(adapter): State<Adapter>) -> Json<Value> {
+    let updated = adapter.known().updated;
+    Json(json!({
+        "scanner": {"name": "Test", "vendor": "nobody", "version": "1"},
+        "capabilities": [{"type": "vulnerability"}, {"type": "sbom"}],
+        "properties": {"harbor.scanner-adapter/vulnerability-database-updated-at": updated},
+    }))
+}
+
+async fn scan(State(adapter): State<Adapter>, headers: HeaderMap, body: String) -> Response {
+    let kind = headers[header::CONTENT_TYPE].to_str().unwrap();
+    assert!(
+        kind.starts_with("application/vnd.scanner.adapter.scan.request+json"),
+        "{kind}"
+    );
+    let asked: Value = serde_json::from_str(&body).unwrap();
+    let (registry, artifact) = (&asked["registry"], &asked["artifact"]);
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let url = format!(
+        "{}/v2/{}/manifests/{}",
+        text(&registry["url"]),
+        text(&artifact["repository"]),
+        text(&artifact["digest"])
+    );
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .build()
+        .unwrap();
+    let pulled = http
+        .get(url)
+        .header("authorization", text(&registry["authorization"]))
+        .send()
+        .await
+        .unwrap();
+    if !pulled.status().is_success() {
+        return (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            pulled.text().await.unwrap(),
+        )
+            .into_response();
+    }
+    let manifest = pulled.text().await.unwrap();
+    let mut known = adapter.known();
+    known.count += 1;
+    let found = known
+        .findings
+        .iter()
+        .filter(|(digest, _)| manifest.contains(digest));
+    let found: Vec<Value> = found.map(|(_, finding)| finding.clone()).collect();
+    let (found, contents) = match &known.trivy {
+        Some(trivy) => tokio::task::block_in_place(|| trivy.scan(&asked)),
+        None => (found, json!({"spdxVersion": "SPDX-2.3"})),
+    };
+    let id = format!("scan {}", known.count);
+    let report = match asked["enabled_capabilities"][0]["type"].as_str() {
+        Some("sbom") => {
+            json!({"media_type": "application/spdx+json", "sbom": contents})
+        }
+        // As Trivy's adapter says it.
+        _ if found.is_empty() => {
+            json!({"generated_at": "2026-01-01T00:00:00Z", "artifact": artifact, "scanner": {"name": "Test"}})
+        }
+        _ => json!({"vulnerabilities": found}),
+    };
+    known.scans.insert(id.clone(), (report, 1));
+    (StatusCode::ACCEPTED, Json(json!({"id": id}))).into_response()
+}
+
+async fn report(
+    State(adapter): State<Adapter>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    let accept = headers[header::ACCEPT].to_str().unwrap();
+    if !REPORTS.contains(&accept) {
+        return StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
+    }
+    let mut known = adapter.known();
+    let (report, left) = known.scans.get_mut(&id).unwrap();
+    if *left > 0 {
+        *left -= 1;
+        return (
+            StatusCode::FOUND,
+            [("refresh-after", "1"), ("location", "report")],
+        )
+            .into_response();
+    }
+    Json(report.clone()).into_response()
+}
+
+async fn pull(client: &Client, name: &str, tag: &str) -> (StatusCode, String, String) {
+    let answer = client.manifest(name, tag).await.unwrap();
+    let warning = answer
+        .headers()
+        .get("warning")
+        .map(|text| text.to_str().unwrap().to_owned());
+    (
+        answer.status(),
+        warning.unwrap_or_default(),
+        answer.text().await.unwrap(),
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_scanner_finds_keeps_an_image_from_being_pulled_in_every_region() {
+    let cluster =
+        Cluster::start_with_accounts(3, &[("ROADSTEAD_TEST__SCANNERS_EVERY", "500")]).await;
+    let (admin, adapter) = (cluster.client(0), Adapter::start().await);
+    let secret = token(&admin, "kube", &["acme/*:pull"]).await;
+    let kube = |i: usize| cluster.client(i).logged_in("kube", &secret);
+    let (good, bad) = (Image::small("good"), Image::small("bad"));
+    let finding = json!({"id": "CVE-2026-7", "package": "ssl", "version": "1.0", "fix_version": "1.1", "severity": "Critical"});
+    let digest: &'static str = bad.blobs[0].0.to_string().leak();
+    adapter.known().findings = vec![(digest, finding)];
+    policy(&admin, "acme", json!({"findings": "high"})).await;
+    for (tag, image) in [("good", &good), ("bad", &bad)] {
+        assert_eq!(
+            admin.push("acme/app", tag, image).await.unwrap(),
+            StatusCode::CREATED
+        );
+    }
+    let (status, _, told) = pull(&kube(0), "acme/app", "good").await;
+    assert!(
+        status == StatusCode::FORBIDDEN && told.contains("not scanned yet"),
+        "{told}"
+    );
+    let scanner =
+        json!({"url": adapter.url, "registry": format!("http://{}", cluster.registry(1))});
+    is_done(call(&admin, Method::PUT, "/api/v1/scanners/trivy", &scanner).await);
+    for i in 0..3 {
+        eventually("the good one is pulled there", SOON, || async {
+            (pull(&kube(i), "acme/app", "good").await.0 == StatusCode::OK).then_some(())
+        })
+        .await;
+        let told = eventually("the bad one is named there", SOON, || async {
+            let (status, _, told) = pull(&kube(i), "acme/app", "bad").await;
+            (status == StatusCode::FORBIDDEN && told.contains("CVE-2026-7")).then_some(told)
+        })
+        .await;
+        assert!(
+            told.contains("critical") && told.contains("fixed in 1.1") && told.contains("DENIED"),
+            "{told}"
+        );
+    }
+    let mut shown = command(&["image", "findings", "acme/app:bad", "--data-dir"]);
+    let shown = said(&run(shown.arg(cluster.data_dir(0))));
+    assert!(
+        shown.contains("1 critical") && shown.contains("pulls: "),
+        "{shown}"
+    );
+    // The report is beside the image, as what refers to it.
+    let referrers = admin
+        .json(&format!("/v2/acme/app/referrers/{}", bad.digest))
+        .await
+        .unwrap();
+    let kinds = referrers["manifests"].as_array().unwrap().iter();
+    let mut kinds: Vec<&str> = kinds
+        .map(|one| one["artifactType"].as_str().unwrap())
+        .collect();
+    kinds.sort_unstable();
+    assert_eq!(
+        kinds,
+        [
+            "application/spdx+json",
+            "application/vnd.security.vulnerability.report+json"
+        ]
+    );
+
+    policy(&admin, "acme", json!({"findings": "warn:high"})).await;
+    let (status, warning, _) = pull(&kube(0), "acme/app", "bad").await;
+    assert!(
+        status == StatusCode::OK && warning.contains("CVE-2026-7"),
+        "{status} {warning}"
+    );
+    policy(
+        &admin,
+        "acme",
+        json!({"findings": "high", "excepted": "CVE-2026-7:2199-01-01"}),
+    )
+    .await;
+    assert_eq!(
+        pull(&kube(0), "acme/app", "bad").await.0,
+        StatusCode::OK,
+        "for a while it does not count"
+    );
+    policy(&admin, "acme", json!({"excepted": "CVE-2026-7:2020-01-01"})).await;
+    assert_eq!(
+        pull(&kube(0), "acme/app", "bad").await.0,
+        StatusCode::FORBIDDEN,
+        "that is over"
+    );
+
+    // The scanner learns something new, and looks again.
+    let finding = json!({"id": "CVE-2026-8", "package": "zip", "version": "2", "severity": "High"});
+    let digest: &'static str = good.blobs[0].0.to_string().leak();
+    adapter.known().findings.push((digest, finding));
+    adapter.known().updated = "today";
+    eventually("what was good is no more", SOON, || async {
+        let (status, _, told) = pull(&kube(2), "acme/app", "good").await;
+        (status == StatusCode::FORBIDDEN && told.contains("CVE-2026-8")).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unsigned_image_is_not_pulled_until_somebody_has_signed_it() {
+    let cluster = Cluster::start(2).await;
+    let (client, other) = (cluster.client(0), cluster.client(1));
+    let (signer, stranger) = (Signer::new(), Signer::new());
+    policy(
+        &client,
+        "team",
+        json!({"signed-by": signer.key, "unsigned": "refuse"}),
+    )
+    .await;
+    let (one, two) = (Image::small("one"), Image::small("two"));
+    for (tag, image) in [("one", &one), ("two", &two)] {
+        assert_eq!(
+            client.push("team/app", tag, image).await.unwrap(),
+            StatusCode::CREATED
+        );
+    }
+    let (status, _, told) = pull(&other, "team/app", "one").await;
+    assert!(
+        status == StatusCode::FORBIDDEN && told.contains("no signature"),
+        "{told}"
+    );
+    stranger.sign_beside(&client, &one).await;
+    list_contents(&client, &two).await;
+    signer
+        .sign_by_bundle(&client, &two, "https://sigstore.dev/cosign/sign/v1")
+        .await;
+    eventually("its signature is seen", SOON, || async {
+        (pull(&other, "team/app", "two").await.0 == StatusCode::OK).then_some(())
+    })
+    .await;
+    assert_eq!(
+        pull(&other, "team/app", "one").await.0,
+        StatusCode::FORBIDDEN,
+        "a stranger signed it"
+    );
+    signer.sign_beside(&client, &one).await;
+    eventually("in both forms", SOON, || async {
+        (pull(&other, "team/app", "one").await.0 == StatusCode::OK).then_some(())
+    })
+    .await;
+}

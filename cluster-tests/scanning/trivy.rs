@@ -1,0 +1,141 @@
+//! A real Trivy behind the adapter of the tests. Its database knows one weakness, which is made up.
+
+use super::{Adapter, SOON, pull};
+use crate::access::{call, is_done, policy, token};
+use crate::harness::client::{Image, sha256};
+use crate::harness::cluster::Cluster;
+use crate::harness::images::must;
+use crate::harness::tools::go;
+use crate::harness::wait::eventually;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use reqwest::Method;
+use serde_json::{Value, json};
+use std::process::Command;
+use tempfile::TempDir;
+
+pub struct Trivy(TempDir);
+
+impl Trivy {
+    fn new() -> Trivy {
+        let cache = tempfile::tempdir().unwrap();
+        let source = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/cluster-tests/scanning/database"
+        );
+        must(
+            Command::new("go")
+                .args(["-C", source, "run", "."])
+                .arg(cache.path().join("db")),
+        );
+        Trivy(cache)
+    }
+
+    /// Findings as the interface has them, and what is in the image.
+    pub fn scan(&self, asked: &Value) -> (Vec<Value>, Value) {
+        let text = |at: &str| asked.pointer(at).unwrap().as_str().unwrap();
+        let login = STANDARD.decode(text("/registry/authorization").trim_start_matches("Basic "));
+        let login = String::from_utf8(login.unwrap()).unwrap();
+        let (user, password) = login.split_once(':').unwrap();
+        let host = text("/registry/url").trim_start_matches("http://");
+        let image = format!(
+            "{host}/{}@{}",
+            text("/artifact/repository"),
+            text("/artifact/digest")
+        );
+        let run = |format: &str| -> Value {
+            let mut trivy = go("trivy/bin/trivy");
+            trivy.args([
+                "image",
+                &image,
+                "--format",
+                format,
+                "--image-src=remote",
+                "--insecure",
+            ]);
+            trivy.args([
+                "--skip-db-update",
+                "--skip-version-check",
+                "--disable-telemetry",
+                "--offline-scan",
+            ]);
+            trivy.envs([("TRIVY_USERNAME", user), ("TRIVY_PASSWORD", password)]);
+            serde_json::from_str(&must(trivy.arg("--cache-dir").arg(self.0.path()))).unwrap()
+        };
+        let report = run("json");
+        let found = report["Results"][0]["Vulnerabilities"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let found = found.map(|it| json!({
+            "id": it["VulnerabilityID"], "package": it["PkgName"], "version": it["InstalledVersion"],
+            "fix_version": it["FixedVersion"], "severity": it["Severity"],
+        }));
+        (found.collect(), run("spdx-json"))
+    }
+}
+
+/// As much of an Alpine as Trivy reads.
+fn with_musl(version: &str) -> Image {
+    let mut layer = tar::Builder::new(Vec::new());
+    let installed = format!("P:musl\nV:{version}\nA:x86_64\no:musl\n\n");
+    for (name, text) in [
+        ("etc/alpine-release", "3.20.0\n"),
+        ("lib/apk/db/installed", &installed),
+    ] {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        layer
+            .append_data(&mut header, name, text.as_bytes())
+            .unwrap();
+    }
+    let layer = layer.into_inner().unwrap();
+    let layers = json!({"type": "layers", "diff_ids": [sha256(&layer).to_string()]});
+    Image::with_config(
+        &json!({"os": "linux", "architecture": "amd64", "rootfs": layers}),
+        vec![layer.into()],
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Trivy: `just long trivy`"]
+async fn trivy_pulls_by_its_own_account_and_what_it_finds_is_refused() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let (admin, adapter) = (cluster.client(0), Adapter::start().await);
+    adapter.known().trivy = Some(Trivy::new());
+    let kube = admin.logged_in("kube", &token(&admin, "kube", &["acme/*:pull"]).await);
+    policy(&admin, "acme", json!({"findings": "high"})).await;
+    let scanner =
+        json!({"url": adapter.url, "registry": format!("http://{}", cluster.registry(0))});
+    is_done(call(&admin, Method::PUT, "/api/v1/scanners/trivy", &scanner).await);
+    for (version, status, says) in [("1.2.5-r0", 403, "TEST-0001"), ("1.2.5-r1", 200, "layers")] {
+        let image = with_musl(version);
+        assert_eq!(admin.push("acme/app", version, &image).await.unwrap(), 201);
+        eventually("it is judged", 4 * SOON, || async {
+            let (answer, _, told) = pull(&kube, "acme/app", version).await;
+            (answer == status && told.contains(says)).then_some(())
+        })
+        .await;
+        let read = async |kind: &str, of: &str| {
+            admin
+                .json(&format!("/v2/acme/app/{kind}/{of}"))
+                .await
+                .unwrap()
+        };
+        let listed = read(
+            "referrers",
+            &format!("{}?artifactType=application/spdx+json", image.digest),
+        )
+        .await;
+        let kept = read(
+            "manifests",
+            listed["manifests"][0]["digest"].as_str().unwrap(),
+        )
+        .await;
+        let contents = read("blobs", kept["layers"][0]["digest"].as_str().unwrap()).await;
+        assert!(
+            contents.to_string().contains(&format!("musl@{version}")),
+            "{contents}"
+        );
+    }
+}
