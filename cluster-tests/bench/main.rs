@@ -9,10 +9,12 @@
 mod harness;
 
 mod blobs;
+mod bucket;
 mod elsewhere;
 mod manifests;
 mod memory;
 mod million;
+mod moving;
 mod others;
 mod rules;
 mod wire;
@@ -22,6 +24,7 @@ use harness::cluster::{Cluster, ROADSTEAD};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// What was measured, and in what: more is better of what is `/s`, and less of all else.
@@ -59,7 +62,7 @@ pub struct Row {
 
 type Bench = fn(&Bed) -> Vec<Row>;
 
-const ROWS: [(&str, Bench); 12] = [
+const ROWS: [(&str, Bench); 13] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -69,7 +72,8 @@ const ROWS: [(&str, Bench); 12] = [
     ("cold", blobs::cold),
     ("copies", blobs::copies),
     ("mirror", elsewhere::mirror),
-    ("import", elsewhere::import),
+    ("bucket", bucket::bucket),
+    ("import", moving::import),
     ("rules", rules::rules_of_a_policy),
     ("million", million::million),
 ];
@@ -89,11 +93,31 @@ impl Bed {
         self.runtime.block_on(cluster)
     }
 
+    /// One region with these settings.
+    pub fn cluster_with(&self, settings: &[(String, String)]) -> Cluster {
+        let env: Vec<_> = settings
+            .iter()
+            .map(|(key, value)| (&**key, &**value))
+            .collect();
+        self.run(Cluster::start_for_bench(
+            1,
+            &env,
+            false,
+            self.binary.clone(),
+        ))
+    }
+
     /// Regions whose links can be slowed.
     pub fn linked_cluster(&self, regions: usize) -> Cluster {
         let env = [("ROADSTEAD_TEST__REPAIR", "off")];
         let cluster = Cluster::start_for_bench(regions, &env, true, self.binary.clone());
         self.runtime.block_on(cluster)
+    }
+
+    pub fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(words);
+        command
     }
 
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {

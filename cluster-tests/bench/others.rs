@@ -83,7 +83,7 @@ impl Other {
     pub fn mirror_of(source: &Other) -> Other {
         let proxy = format!("proxy: {{ remoteurl: 'http://{}' }}\n", source.address);
         let program = Command::new("docker-registry");
-        Other::distribution_with("docker-registry", program, &proxy)
+        Other::distribution_with("docker-registry", program, &proxy, None)
     }
 
     /// It brings images when they are first wanted.
@@ -108,16 +108,32 @@ impl Other {
     }
 
     fn distribution(name: &'static str, program: Command) -> Other {
-        Other::distribution_with(name, program, "")
+        Other::distribution_with(name, program, "", None)
     }
 
-    /// On its file system driver.
-    fn distribution_with(name: &'static str, mut program: Command, more: &str) -> Other {
+    /// It passes the bytes on, as Roadstead does, and sends no client there.
+    pub fn on_bucket(objects: SocketAddr) -> Other {
+        let storage = format!(
+            "redirect: {{ disable: true }}, s3: {{ regionendpoint: 'http://{objects}', region: us-east-1, bucket: images, \
+             accesskey: test, secretkey: test, forcepathstyle: true, secure: false }}"
+        );
+        Other::distribution_with("distribution 3", tools::go("registry"), "", Some(storage))
+    }
+
+    /// Without `storage`, on its file system driver.
+    fn distribution_with(
+        name: &'static str,
+        mut program: Command,
+        more: &str,
+        storage: Option<String>,
+    ) -> Other {
         let (dir, address) = place();
         let at = dir.path().display();
+        let storage =
+            storage.unwrap_or_else(|| format!("filesystem: {{ rootdirectory: {at}/data }}"));
         let config = format!(
             "{more}version: 0.1\nlog: {{ level: error, accesslog: {{ disabled: true }} }}\n\
-             storage: {{ filesystem: {{ rootdirectory: {at}/data }}, cache: {{ blobdescriptor: inmemory }} }}\n\
+             storage: {{ {storage}, cache: {{ blobdescriptor: inmemory }} }}\n\
              http: {{ addr: '{address}' }}\n"
         );
         let file = write(dir.path(), "config.yml", &config);

@@ -155,7 +155,10 @@ impl Wire {
 
     pub fn put_manifest(&mut self, repository: &str, tag: &str, manifest: &[u8]) {
         let target = format!("/v2/{repository}/manifests/{tag}");
-        let header = format!("content-type: {}\r\n", crate::harness::client::IMAGE);
+        let header = format!(
+            "content-type: {}\r\n",
+            crate::harness::client::media_type(manifest)
+        );
         let put = self.send("PUT", &target, &header, manifest.into());
         assert_eq!(put.status, 201, "PUT {target}");
     }

@@ -56,6 +56,55 @@ impl Objects {
         Objects::start(kind, address, &mut command).await
     }
 
+    /// SeaweedFS, with its data in `dir`.
+    #[allow(dead_code, reason = "the bench uses it")]
+    pub async fn seaweedfs(dir: &Path) -> Objects {
+        let address = free_port(Ipv4Addr::LOCALHOST);
+        let mut command = go_daemon("seaweedfs/bin/weed");
+        command.args([
+            "server",
+            "-s3",
+            "-ip=127.0.0.1",
+            "-s3.port.iceberg=0",
+            "-master.telemetry=false",
+            "-volume.max=30",
+        ]);
+        command
+            .arg(format!("-s3.port={}", address.port()))
+            .arg("-dir")
+            .arg(dir)
+            .current_dir(dir);
+        for port in [
+            "master.port",
+            "volume.port",
+            "filer.port",
+            "master.port.grpc",
+            "volume.port.grpc",
+            "filer.port.grpc",
+            "s3.port.grpc",
+        ] {
+            command.arg(format!("-{port}={}", free_port(Ipv4Addr::LOCALHOST).port()));
+        }
+        command.envs([
+            ("AWS_ACCESS_KEY_ID", "test"),
+            ("AWS_SECRET_ACCESS_KEY", "test"),
+        ]);
+        let objects = Objects::start(Kind::S3, address, &mut command).await;
+        let mut create = Command::new("curl");
+        create.args([
+            "-fsS",
+            "--noproxy",
+            "*",
+            "-XPUT",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            "test:test",
+        ]);
+        super::images::must(create.arg(format!("http://{address}/images")));
+        objects
+    }
+
     /// Azurite.
     pub async fn azure() -> Objects {
         let address = free_port(Ipv4Addr::LOCALHOST);
