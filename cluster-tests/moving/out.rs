@@ -86,6 +86,8 @@ async fn an_archive_and_a_directory_have_all_repositories_also_one_inside_anothe
     must(patiently("skopeo").args(["copy", "--all", "--preserve-digests", &from, &to]));
     real.same_blobs_in(at("read").as_ref()).unwrap();
 
+    let of_nothing = export(&ours, &[&at("none.tar"), "--only", "none"]);
+    assert_eq!(of_nothing.status.code(), Some(1), "{}", said(&of_nothing));
     let again = export(&ours, &[&at("out.tar")]);
     assert_eq!(again.status.code(), Some(2), "{}", said(&again));
     moved(

@@ -1,6 +1,7 @@
 //! Layouts into one file: an OCI archive in which each image has its whole name, and each blob is once.
 
 use super::layouts::{INDEX, NAME, TAG, layouts_in};
+use super::output::blob;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,19 +20,25 @@ fn append(
     archive.append_data(&mut header, name, bytes)
 }
 
-/// What one repository's layout lists, by names that tell it from the others.
+/// The tags and referrers of one repository's layout, by names that tell them from those of others.
 fn listed(layout: &Path, repository: &str) -> io::Result<Vec<Value>> {
-    let mut index: Value = serde_json::from_slice(&fs::read(layout.join(INDEX))?)?;
-    let mut manifests: Vec<Value> = serde_json::from_value(index["manifests"].take())?;
-    for listed in &mut manifests {
+    let read = |name: &str| {
+        io::Result::<Value>::Ok(serde_json::from_slice(&fs::read(layout.join(name))?)?)
+    };
+    let mut manifests = Vec::new();
+    for mut listed in serde_json::from_value::<Vec<Value>>(read(INDEX)?["manifests"].take())? {
+        let digest = listed["digest"]
+            .as_str()
+            .unwrap_or_default()
+            .parse()
+            .map_err(io::Error::other)?;
         let name = match listed["annotations"][TAG].as_str() {
             Some(tag) => format!("{repository}:{tag}"),
-            None => format!(
-                "{repository}@{}",
-                listed["digest"].as_str().unwrap_or_default()
-            ),
+            None if read(&blob(&digest))?["subject"].is_null() => continue,
+            None => format!("{repository}@{digest}"),
         };
         listed["annotations"] = json!({TAG: name, NAME: format!("localhost/{name}")});
+        manifests.push(listed);
     }
     Ok(manifests)
 }

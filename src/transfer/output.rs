@@ -19,7 +19,7 @@ pub struct Output {
     changing: Mutex<()>,
 }
 
-fn blob(digest: &Digest) -> String {
+pub(super) fn blob(digest: &Digest) -> String {
     format!("blobs/{}/{}", digest.algorithm().as_str(), digest.hex())
 }
 
@@ -136,7 +136,7 @@ impl Output {
         self.write(&place, bytes, Some(digest)).await
     }
 
-    /// What a tag names is listed, and what refers to another manifest.
+    /// What a tag names is listed, what refers to another manifest, and what an index names: zot serves nothing else.
     pub async fn put_manifest(
         &self,
         repository: &RepositoryName,
@@ -146,7 +146,7 @@ impl Output {
     ) -> Result<(), TransferError> {
         let bytes = whole(found.bytes.to_vec());
         self.put_blob(repository, &found.digest, bytes).await?;
-        if tag.is_none() && manifest.subject.is_none() {
+        if tag.is_none() && manifest.subject.is_none() && !manifest.is_index {
             return Ok(());
         }
         let digest = found.digest.to_string();
@@ -165,6 +165,20 @@ impl Output {
             None => tag_of(other).is_some() || other["digest"] != digest.as_str(),
         });
         manifests.push(listed);
+        for child in manifest
+            .children
+            .iter()
+            .filter(|it| !manifest.blobs.contains(it))
+        {
+            let digest = child.digest.to_string();
+            if manifests.iter().all(|it| it["digest"] != digest)
+                && self.has(repository, &child.digest).await
+            {
+                manifests.push(
+                    json!({"mediaType": child.media_type, "digest": digest, "size": child.size}),
+                );
+            }
+        }
         let version = json!({"imageLayoutVersion": "1.0.0"}).to_string();
         let place = self.place(repository, "oci-layout");
         self.write(&place, whole(version.into()), None).await?;

@@ -76,7 +76,14 @@ impl Export {
         let mut done = self
             .copy(client, counts, Target::directory(&parts), "")
             .await;
-        if done.is_ok() && counts.arrived() > 0 && counts.differences().is_empty() {
+        if done.is_ok() && counts.differences().is_empty() {
+            if counts.arrived() == 0 {
+                let why = format!("{} is not written: no image was chosen", file.display());
+                return Err(Failure::limit(
+                    why,
+                    "check the filters, and what your account may pull",
+                ));
+            }
             let (dir, to) = (parts.clone(), file.to_owned());
             let packed = blocking(move || pack(&dir, &to)).await;
             done = packed.map_err(|error| Failure::file("write", file, &error));
