@@ -1,8 +1,9 @@
 //! Object stores of others, in memory, with one bucket: what a region keeps its blobs in.
 
+use super::client::sha256;
 use super::daemons::Daemon;
 use super::ports::free_port;
-use super::tools::go_daemon;
+use super::tools::{go_daemon, said};
 use super::wait::eventually;
 use aws_lc_rs::hmac;
 use base64::Engine;
@@ -90,18 +91,23 @@ impl Objects {
             ("AWS_SECRET_ACCESS_KEY", "test"),
         ]);
         let objects = Objects::start(Kind::S3, address, &mut command).await;
-        let mut create = Command::new("curl");
-        create.args([
-            "-fsS",
-            "--noproxy",
-            "*",
-            "-XPUT",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            "test:test",
-        ]);
-        super::images::must(create.arg(format!("http://{address}/images")));
+        // It listens before it has a volume to write to.
+        for (name, body) in [("images", ""), ("images/ready", &"x".repeat(10_000))] {
+            let put = || async {
+                let mut put = Command::new("curl");
+                put.args(["-fsS", "-m60", "--noproxy", "*", "-XPUT", "-d", body]);
+                put.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-u", "test:test"]);
+                put.arg("-H").arg(format!(
+                    "x-amz-content-sha256: {}",
+                    sha256(body.as_bytes()).hex()
+                ));
+                said(put.arg(format!("http://{address}/{name}"))).ok()
+            };
+            eventually("it takes objects", Duration::from_secs(120), put).await;
+        }
+        // Writes stall while it makes the bucket's volumes, for which it waits after its start.
+        let last = || async { dir.join("images_7.dat").metadata().ok() };
+        eventually("it has its volumes", Duration::from_secs(120), last).await;
         objects
     }
 
