@@ -3,8 +3,9 @@
 use super::push;
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{done, json, roadstead, said};
+use crate::harness::commands::{command, done, json, roadstead, said};
 use crate::harness::distribution::Distribution;
+use crate::harness::images::run;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,4 +61,38 @@ async fn a_move_ends_with_a_proof_and_not_before() {
     drop(theirs);
     here.pull("app", "v1", &one).await.unwrap();
     here.pull("app", "v2", &two).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upstream_stays_when_its_account_may_see_more_than_was_proven() {
+    let (theirs, ours) = (Distribution::start().await, Cluster::start(1).await);
+    push(&Client::new(&theirs.host()), "app:v1", &Image::small("one")).await;
+    let url = format!("http://{}", theirs.host());
+    let by = |user: &str, words: &[&str]| {
+        let mut command = command(words);
+        command.args([
+            "--registry-user",
+            user,
+            "-o",
+            "json",
+            "--server",
+            &ours.servers(),
+        ]);
+        done(&run(command.env("ROADSTEAD_REGISTRY_PASSWORD", "secret")))
+    };
+    by(
+        "ann",
+        &["upstream", "add", "old", &url, "--prefix=", "--open=true"],
+    );
+    for (user, fate) in [
+        ("", "still_open"),
+        ("bob", "still_open"),
+        ("ann", "removed"),
+    ] {
+        assert_eq!(
+            by(user, &["import", "finish", &url])[fate],
+            json!(["old"]),
+            "{user}"
+        );
+    }
 }

@@ -7,6 +7,7 @@ use crate::api::types::{UpstreamRemoved, Upstreams};
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
 use crate::oci::Digest;
+use crate::remote::Login;
 use crate::transfer::Counts;
 use reqwest::Method;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,8 +104,13 @@ impl Finish {
         for upstream in upstreams.into_iter().filter(|upstream| upstream.open) {
             let is_all_here = how.takes_all()
                 && upstream.prefix == self.inward.prefix()
-                && place == Place::Registry(upstream.address, String::new());
-            if is_all_here && !how.dry_run {
+                && place == Place::Registry(upstream.address.clone(), String::new());
+            // Another account may be shown repositories that were never compared.
+            let sees_the_same = match (&upstream.user, how.login_at(&upstream.address)?) {
+                (Some(theirs), Some(Login::Password { user, .. })) => *theirs == user,
+                (theirs, _) => theirs.is_none(),
+            };
+            if is_all_here && sees_the_same && !how.dry_run {
                 let path = format!("{UPSTREAMS}/{}", upstream.name);
                 let removed: UpstreamRemoved = client.call(Method::DELETE, &path).await?;
                 finished.removed.push(removed.name);

@@ -107,15 +107,19 @@ impl How {
             && self.repositories.is_none()
     }
 
-    pub fn other(&self, address: &str) -> Result<Remote, Failure> {
-        let login = match (&self.login.registry_user, self.login.password()?) {
+    pub fn login_at(&self, address: &str) -> Result<Option<Login>, Failure> {
+        Ok(match (&self.login.registry_user, self.login.password()?) {
             (Some(user), Some(password)) => Some(Login::Password {
                 user: user.clone(),
                 password,
             }),
             (Some(_), None) => None,
             (None, _) => docker_config::stored(address).login(),
-        };
+        })
+    }
+
+    pub fn other(&self, address: &str) -> Result<Remote, Failure> {
+        let login = self.login_at(address)?;
         let ca = self.login.ca()?.unwrap_or_default();
         let remote = Remote::new(address, login, &ca);
         remote.map_err(|error| Failure::refused(error.to_string(), "check --registry-cacert"))
