@@ -22,6 +22,8 @@ use tokio::sync::Semaphore;
 const CONNECTIONS: usize = 64;
 /// Then a connection takes no further request.
 const LONGEST: Duration = Duration::from_secs(600);
+/// For the one that is under way by then, which may carry a large layer of an import.
+const TO_FINISH: Duration = Duration::from_secs(6 * 3600);
 
 /// In the data directory.
 pub fn socket_in(data_dir: &Path) -> PathBuf {
@@ -67,7 +69,7 @@ async fn accept(listener: UnixListener, router: axum::Router, tasks: Tasks) {
             let to_its_end = async {
                 if tokio::time::timeout(LONGEST, &mut served).await.is_err() {
                     served.as_mut().graceful_shutdown();
-                    let _ = served.await;
+                    let _ = tokio::time::timeout(TO_FINISH, served).await;
                 }
             };
             stop.run_until_cancelled(to_its_end).await;
