@@ -3,7 +3,7 @@
 use super::client::{Ask, Remote};
 use super::error::RemoteError;
 use crate::oci::{Digest, referrers_tag};
-use reqwest::{Response, header};
+use reqwest::header;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -12,13 +12,10 @@ const A_PAGE: usize = 1000;
 /// Some registries give 50 names a page, whatever they are asked for.
 const MOST_PAGES: usize = 1000;
 
+/// A page of the catalog, or of tags.
 #[derive(Deserialize)]
-struct Catalog {
+struct Names {
     repositories: Option<Vec<String>>,
-}
-
-#[derive(Deserialize)]
-struct Tags {
     tags: Option<Vec<String>>,
 }
 
@@ -39,15 +36,24 @@ impl Index {
     }
 }
 
-/// Of a `Link` with `rel="next"`: the path and the query, to be asked of the same registry.
-fn next_page(answer: &Response) -> Option<String> {
-    let link = answer.headers().get(header::LINK)?.to_str().ok()?;
-    let (target, _) = link.strip_prefix('<')?.split_once('>')?;
-    let next = answer.url().join(target).ok()?;
-    let path = next.path().strip_prefix("/v2/")?.to_owned();
-    Some(match next.query() {
-        Some(query) => format!("{path}?{query}"),
-        None => path,
+fn with_query(path: &str, query: &str) -> String {
+    format!("{}?{query}", path.split('?').next().unwrap_or(path))
+}
+
+/// Where the list at `path` goes on, by a `Link` header. Only the query counts where there is one: Nexus and Artifactory
+/// name paths that they do not serve.
+fn next_page(path: &str, links: &str) -> Option<String> {
+    let mut links = links.split('<').filter_map(|link| link.split_once('>'));
+    let (target, _) = links.find(|(_, about)| {
+        let about = about.to_ascii_lowercase();
+        about.contains("next") || !about.contains("rel")
+    })?;
+    Some(match target.split_once('?') {
+        Some((_, query)) => with_query(path, query),
+        None => target
+            .split_once("/v2/")
+            .map_or(target, |(_, path)| path)
+            .to_owned(),
     })
 }
 
@@ -60,12 +66,36 @@ impl Remote {
     ) -> Result<(T, Option<String>), RemoteError> {
         let page = async {
             let answer = self.send(Ask::get(repository, path)).await?;
-            let next = next_page(&answer).filter(|next| next != path);
+            let mut links = answer.headers().get_all(header::LINK).iter();
+            let next = links.find_map(|links| next_page(path, links.to_str().ok()?));
             let body = self.body(answer, LIST_MAX).await?;
             let page = serde_json::from_slice(&body);
             Ok((page.map_err(|error| self.wrong(error.to_string()))?, next))
         };
         self.within(page).await
+    }
+
+    /// A full page may have another behind it also without a link: the groups of Nexus send none.
+    async fn names(
+        &self,
+        repository: &str,
+        path: &str,
+    ) -> Result<(Vec<String>, Option<String>), RemoteError> {
+        let (page, linked) = self.page::<Names>(repository, path).await?;
+        let names = page.tags.or(page.repositories).unwrap_or_default();
+        let behind = names.last().filter(|_| names.len() == A_PAGE).map(|last| {
+            let last: String = form_urlencoded::byte_serialize(last.as_bytes()).collect();
+            with_query(path, &format!("n={A_PAGE}&last={last}"))
+        });
+        match (linked, behind) {
+            (Some(next), _) if next != path => Ok((names, Some(next))),
+            (Some(_), _) if !names.is_empty() => {
+                Err(self.wrong("a list that does not go on".to_owned()))
+            }
+            // It knows no pages, and has sent the whole list once more.
+            (_, Some(next)) if next == path => Ok((Vec::new(), None)),
+            (_, behind) => Ok((names, behind)),
+        }
     }
 
     /// A part of a list is never taken for the whole.
@@ -80,8 +110,7 @@ impl Remote {
     ) -> Result<(Vec<String>, Option<String>), RemoteError> {
         let at = at.unwrap_or_else(|| format!("_catalog?n={A_PAGE}"));
         self.log_in_for_catalog().await?;
-        let (page, next) = self.page::<Catalog>("", &at).await?;
-        Ok((page.repositories.unwrap_or_default(), next))
+        self.names("", &at).await
     }
 
     pub async fn tags(&self, repository: &str) -> Result<Vec<String>, RemoteError> {
@@ -89,8 +118,8 @@ impl Remote {
         let mut at = Some(format!("{repository}/tags/list?n={A_PAGE}"));
         for _ in 0..MOST_PAGES {
             let Some(path) = at else { return Ok(all) };
-            let (page, next) = self.page::<Tags>(repository, &path).await?;
-            all.extend(page.tags.unwrap_or_default());
+            let (page, next) = self.names(repository, &path).await?;
+            all.extend(page);
             at = next;
         }
         Err(self.endless())
@@ -118,7 +147,7 @@ impl Remote {
                 page => page?,
             };
             all.extend(page.digests());
-            at = next;
+            at = next.filter(|next| *next != path);
         }
         Err(self.endless())
     }
@@ -153,6 +182,7 @@ mod tests {
     use axum::http::StatusCode;
     use axum::response::{IntoResponse, Response};
     use axum::routing::get;
+    use proptest::prelude::proptest;
     use serde_json::json;
     use std::collections::HashMap;
 
@@ -210,5 +240,19 @@ mod tests {
         assert_eq!(ask(3, None).await.unwrap().unwrap().len(), 3 * NAMES);
         assert!(ask(3, Some(0)).await.unwrap().is_none());
         assert!(ask(3, Some(1)).await.is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn a_list_goes_on_under_its_own_path_whatever_the_link_names(
+            before in r#"(</v2/a\?page=1>; rel="prev" ?, )?"#,
+            place in "(https://other[.]example)?(/repository/docker)?(/v2/[a-z/]{1,20})?",
+            query in "[a-z=&%,0-9]{1,30}",
+            about in r#"(; ?(rel="next"|rel=next|REL="Next"))?"#,
+        ) {
+            let next = next_page("a/tags/list?n=2", &format!("{before}<{place}?{query}>{about}"));
+            assert_eq!(next, Some(format!("a/tags/list?{query}")));
+            assert_eq!(next_page("a/tags/list", &before), None);
+        }
     }
 }
