@@ -130,12 +130,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FileError> {
         file.write_all(content)?;
         file.sync_all()?;
         std::fs::rename(&new, path)?;
-        match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => {
-                std::fs::File::open(parent)?.sync_all()
-            }
-            _ => Ok(()),
-        }
+        std::fs::File::open(path.with_file_name("."))?.sync_all()
     };
     write().map_err(failed)
 }
