@@ -73,10 +73,14 @@ impl Store {
             .path(dir)
             .cache_capacity(cache_mib << 20)
             .flush_every_ms(None);
-        let quiet = panic::take_hook();
+        // The hook is of the whole process: of two who swap it at once, one would put the silent one back.
+        static SWAP: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let turn = SWAP.lock().expect("no panic while held");
+        let usual = panic::take_hook();
         panic::set_hook(Box::new(|_| {}));
         let opened = panic::catch_unwind(AssertUnwindSafe(|| config.open()));
-        panic::set_hook(quiet);
+        panic::set_hook(usual);
+        drop(turn);
         let damaged = |what: String| OpenError::Damaged {
             path: dir.to_owned(),
             what,
