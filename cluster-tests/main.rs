@@ -27,7 +27,6 @@ mod drills;
 mod freshness;
 mod full_disk;
 mod garbage;
-mod harbor;
 mod harness;
 mod hostile;
 mod image;

@@ -1,8 +1,9 @@
 //! Quay, as its published source has it (`endpoints/v2`): the catalog asks for no login and shows a stranger nothing, the
-//! token server knows no scope for it, and lists come in pages of its own size. Also identity tokens, as Azure has them.
+//! token server knows no scope for it, and lists come in pages of its own size.
 
-use super::{Going, PATIENCE, moved};
-use crate::harness::client::{IMAGE, Image};
+use super::hosted::{Fields, REPOSITORIES, TAGS, header, image};
+use super::{Going, PATIENCE, serve};
+use crate::harness::client::IMAGE;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, said};
 use crate::harness::images::run;
@@ -12,24 +13,14 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use roadstead::tasks::Tasks;
 use serde_json::json;
-use std::collections::HashMap;
 use std::io::Write;
 use std::process::Stdio;
 
 /// acme+mover:secret
 const ROBOT: &str = "Basic YWNtZSttb3ZlcjpzZWNyZXQ=";
-const REPOSITORIES: [&str; 3] = ["acme/a", "acme/b", "acme/c"];
-const TAGS: [&str; 3] = ["v1", "v2", "v3"];
 /// A hundred there.
 const A_PAGE: usize = 2;
-
-type Fields = HashMap<String, String>;
-
-fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
-    headers.get(name).map_or("", |it| it.to_str().unwrap())
-}
 
 async fn token(Query(query): Query<Fields>, headers: HeaderMap) -> Response {
     let scope = query.get("scope").map_or("", String::as_str);
@@ -39,17 +30,6 @@ async fn token(Query(query): Query<Fields>, headers: HeaderMap) -> Response {
         ROBOT => Json(json!({"token": format!("robot/{scope}")})).into_response(),
         _ => StatusCode::UNAUTHORIZED.into_response(),
     }
-}
-
-async fn refreshed(form: String) -> Response {
-    let form: Fields = form_urlencoded::parse(form.as_bytes())
-        .into_owned()
-        .collect();
-    assert_eq!(
-        [&form["grant_type"], &form["refresh_token"]],
-        ["refresh_token", "identity"]
-    );
-    Json(json!({"access_token": format!("robot/{}", form["scope"])})).into_response()
 }
 
 fn page(path: &str, (list, all): (&str, &[&str]), query: &Fields, key: &str) -> Response {
@@ -75,7 +55,7 @@ async fn registry(
     let path = path.map(|path| path.0).unwrap_or_default();
     let scope = header(&headers, "authorization").strip_prefix("Bearer robot/");
     let may_pull = |name: &str| scope == Some(&format!("repository:acme/{name}:pull"));
-    let image = Image::small("of quay");
+    let image = image();
     match path.split('/').collect::<Vec<_>>()[..] {
         [""] if scope.is_some() => "true".into_response(),
         ["_catalog"] => page(
@@ -112,19 +92,16 @@ async fn registry(
     }
 }
 
-async fn quay() -> String {
+pub async fn quay() -> String {
     let routes = Router::new()
-        .route("/v2/auth", get(token).post(refreshed))
+        .route("/v2/auth", get(token))
         .route("/v2/", get(registry))
         .route("/v2/{*path}", get(registry));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let host = listener.local_addr().unwrap().to_string();
-    Tasks::new().spawn(async move { axum::serve(listener, routes).await.unwrap() });
-    host
+    serve(routes).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn private_repositories_of_quay_come_by_each_kind_of_login() {
+async fn private_repositories_of_quay_come_with_a_login_only() {
     let (quay, ours) = (quay().await, Cluster::start(1).await);
     let import = |more: &[&str]| {
         let mut import = command(&["import", &quay, "--server", &ours.servers()]);
@@ -164,11 +141,7 @@ async fn private_repositories_of_quay_come_by_each_kind_of_login() {
     .await;
     drop(going);
     ours.client(0)
-        .pull("acme/c", "v3", &Image::small("of quay"))
+        .pull("acme/web", "v3", &image())
         .await
         .unwrap();
-
-    let config = json!({"auths": {&quay: {"identitytoken": "identity"}}});
-    std::fs::write(ours.dir().join("config.json"), config.to_string()).unwrap();
-    moved(&run(&mut import(&["again", "-o", "json"])), 0, 9);
 }

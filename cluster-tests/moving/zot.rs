@@ -1,5 +1,6 @@
 //! A real zot as the target, and as the source by its address and by its directory.
 
+use super::page::follow;
 use super::{PATIENCE, export, import, layout, moved, push, referrers};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
@@ -56,9 +57,9 @@ async fn images_go_to_zot_and_come_back_with_their_signatures() {
     moved(&export(&ours, &[&host]), 2, 0);
     has_all(&host);
     for source in [&host, &root] {
-        let back = Cluster::start(1).await;
-        moved(&import(&back, &[source]), 0, 2);
+        let back = &follow("zot", &[source]).await[0];
         has_all(&back.registry(0));
+        moved(&import(back, &[source]), 2, 0);
     }
     moved(&export(&ours, &[&exported]), 0, 2);
     let (_zot, host) = zot(&exported).await;

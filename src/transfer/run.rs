@@ -31,6 +31,8 @@ pub struct Transfer {
     only_compares: bool,
     /// A tag that somebody has moved at the target is moved back.
     overwrites: bool,
+    /// A tag that names another image at the target is not chosen.
+    only_adds: bool,
     /// Images that a tag had before come first, so many at most.
     history: usize,
     /// Attached tags that came with their image, which may have several tags.
@@ -45,6 +47,7 @@ impl Transfer {
             choice,
             only_compares: false,
             overwrites: false,
+            only_adds: false,
             history: 0,
             followed: Mutex::default(),
         }
@@ -57,6 +60,11 @@ impl Transfer {
 
     pub fn overwriting(mut self, overwrites: bool) -> Transfer {
         self.overwrites = overwrites;
+        self
+    }
+
+    pub fn only_adding(mut self, only_adds: bool) -> Transfer {
+        self.only_adds = only_adds;
         self
     }
 
@@ -247,6 +255,10 @@ impl Transfer {
                 self.copier.copy_referrers(named, &source, 0).await?;
             }
             self.copier.counts.is_same(image.to_owned(), source);
+            return Ok(());
+        }
+        if self.only_adds && target.is_some() {
+            self.copier.counts.found.fetch_sub(1, Ordering::Relaxed);
             return Ok(());
         }
         // What the source does not know has been pushed to the target.

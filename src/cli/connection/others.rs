@@ -20,7 +20,7 @@ pub struct OtherRegistry {
     registry_password_stdin: bool,
     /// Certificates (PEM) to trust for it, besides the system's
     #[arg(long, value_name = "FILE")]
-    registry_cacert: Option<PathBuf>,
+    pub registry_cacert: Option<PathBuf>,
     #[arg(skip)]
     password: OnceLock<Option<SecretString>>,
 }

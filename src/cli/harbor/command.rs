@@ -3,6 +3,7 @@
 use super::plan::Change;
 use super::plan::Step;
 use super::plan::steps;
+use super::replicate::Replicate;
 use super::secrets;
 use super::server::Harbor;
 use crate::api::types::Accounts;
@@ -34,10 +35,13 @@ Harbor's API shows no passwords and no secrets of robots. With them, everybody a
     union all select name, secret, salt, 'sha256' from robot\"";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = SECRETS)]
+#[command(after_help = SECRETS, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Harbor's address
-    address: String,
+    #[arg(required = true)]
+    address: Option<String>,
     /// Passwords and secrets of robots, from Harbor's database
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
@@ -51,7 +55,16 @@ pub struct Args {
     login: OtherRegistry,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Run Harbor's replication policies with this cluster in its place, once or at their times
+    Replicate(Replicate),
+}
+
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
+    if let Some(Command::Replicate(replicate)) = args.command {
+        return replicate.run(client, format).await;
+    }
     let secrets = match &args.secrets {
         None => BTreeMap::new(),
         Some(file) => {
@@ -63,7 +76,10 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
             })?
         }
     };
-    let harbor = Harbor::new(&full_address(&args.address)?, &args.login)?;
+    let harbor = Harbor::new(
+        &full_address(&args.address.unwrap_or_default())?,
+        &args.login,
+    )?;
     let mut progress = Progress::new("harbor");
     let found = harbor.read(|project| progress.say(project)).await;
     progress.end();

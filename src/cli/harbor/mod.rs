@@ -1,7 +1,9 @@
 //! `roadstead harbor`: what Harbor's projects allow, taken over from its API.
 
 mod command;
+mod patterns;
 mod plan;
+mod replicate;
 mod replication;
 mod secrets;
 mod server;

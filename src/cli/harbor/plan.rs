@@ -256,7 +256,7 @@ pub fn steps(found: &Found, secrets: &BTreeMap<String, String>, now_s: u64) -> V
     for policy in &found.replications {
         steps.by_hand(
             format!("replication {}", text(&policy["name"])),
-            replication::command(policy),
+            replication::command(policy).unwrap_or_else(|why| why),
         );
     }
     steps.0
@@ -308,7 +308,7 @@ mod tests {
             replications: vec![
                 json!({"name": "out", "dest_registry": {"id": 3, "url": "https://partner.example.com"},
                 "filters": [{"type": "name", "value": "team/**"}, {"type": "tag", "value": "v*"}],
-                "trigger": {"type": "event_based"}}),
+                "trigger": {"type": "event_based"}, "enabled": true}),
             ],
         };
         let secrets = ["ann", "team+ci", "ci"];
@@ -327,7 +327,7 @@ mod tests {
                 "robot robot$team+ci | team/*:pull,push | new".to_owned(),
                 "robot robot$team+new | its secret is not in --secrets: make a new one with roadstead token create | by hand"
                     .to_owned(),
-                "replication out | roadstead export https://partner.example.com --only 'team/*:v*' --every 5m | by hand"
+                "replication out | roadstead export https://partner.example.com --only 'team/*:v*' --only-new --every 5m | by hand"
                     .to_owned(),
             ]
         );

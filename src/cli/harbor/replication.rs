@@ -1,127 +1,128 @@
-//! A replication policy of Harbor as the command that does the same. What differs is said in a remark behind it; for a
-//! filter that has no counterpart there is only the remark.
+//! A replication policy of Harbor as the `import` or `export` that does the same.
+//!
+//! What must stay true: it takes no image that the policy does not. Of a policy that is not understood nothing runs.
 
+use super::patterns;
 use crate::cli::output::quoted;
+use crate::cli::transfer::Job;
+use crate::oci::RepositoryName;
 use serde_json::Value;
-
-const MOST_GLOBS: usize = 1000;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// `team/{a,b}/**` is `team/a/*` and `team/b/*`.
-fn globs(pattern: &str) -> Result<Vec<String>, String> {
-    let mut done = Vec::new();
-    let mut left = vec![if pattern.is_empty() { "*" } else { pattern }.replace("**", "*")];
-    while let Some(glob) = left.pop() {
-        let braces = glob
-            .split_once('}')
-            .and_then(|(before, after)| Some((before.rsplit_once('{')?, after)));
-        match braces {
-            Some(((before, inner), after)) if done.len() < MOST_GLOBS => {
-                left.extend(inner.rsplit(',').map(|one| format!("{before}{one}{after}")));
-            }
-            _ if glob.contains(['{', '}', '[', '\\', ',', ':']) => {
-                return Err(format!("the pattern {pattern:?}"));
-            }
-            _ => done.push(glob),
-        }
-    }
-    Ok(done)
-}
-
 /// `--only` and `--except`; else the filter that has no counterpart.
-fn choice(policy: &Value) -> Result<String, String> {
-    let (mut names, mut tags, mut except) = (globs("")?, None, String::new());
+fn choice(policy: &Value) -> Result<Vec<String>, String> {
+    let (mut names, mut tags, mut except) = (None, None, Vec::new());
     for filter in policy["filters"].as_array().into_iter().flatten() {
         let value = &filter["value"];
         match text(&filter["type"]) {
             _ if value == "" || value.as_array().is_some_and(Vec::is_empty) => {}
-            "name" => names = globs(text(value))?,
+            "name" if names.is_none() => names = Some(patterns::of_names(text(value))?),
             "tag" if filter["decoration"] == "excludes" => {
-                let left_out = format!("*:{}", globs(text(value))?.join(",*:"));
-                except = format!(" --except {}", quoted(&left_out));
+                let left_out = patterns::of_tags(text(value))?.join(",*:");
+                except.extend(["--except".to_owned(), format!("*:{left_out}")]);
             }
-            "tag" => tags = Some(globs(text(value))?),
+            "tag" if tags.is_none() => tags = Some(patterns::of_tags(text(value))?),
             "resource" if value == "artifact" => {}
             // Its labels are in its database, and not in the images.
             kind => return Err(format!("the filter {kind:?} on {value}")),
         }
     }
+    let mut names = names.unwrap_or_else(|| vec!["*".to_owned()]);
     if let Some(tags) = tags {
         let with = |name| tags.iter().map(move |tag| format!("{name}:{tag}"));
         names = names.iter().flat_map(with).collect();
     }
-    Ok(format!("--only {}{except}", quoted(&names.join(","))))
+    Ok([vec!["--only".to_owned(), names.join(",")], except].concat())
 }
 
-pub fn command(policy: &Value) -> String {
-    let choice = match choice(policy) {
-        Ok(choice) => choice,
-        Err(what) => {
-            return format!("{what} has no counterpart: choose its images with --only or --label");
-        }
-    };
-    let namespace = text(&policy["dest_namespace"]);
-    let url = |side: &str| match text(&policy[side]["type"]) {
+/// The command and its arguments, none of which can be taken for a file or an option.
+fn places(policy: &Value, namespace: &str) -> Result<Vec<String>, String> {
+    let is_pull = policy["src_registry"]["id"].as_u64() > Some(0);
+    let other = &policy[if is_pull {
+        "src_registry"
+    } else {
+        "dest_registry"
+    }];
+    let address = match text(&other["type"]) {
         // It has the address of the web site.
-        "docker-hub" => "docker.io",
-        _ => text(&policy[side]["url"]).trim_end_matches('/'),
+        "docker-hub" => "https://docker.io",
+        _ => text(&other["url"]).trim_end_matches('/'),
     };
-    let is_pull = policy["src_registry"]["id"]
-        .as_u64()
-        .is_some_and(|id| id > 0);
-    let places = match (is_pull, namespace) {
-        (true, "") => format!("import {}", quoted(url("src_registry"))),
-        (true, _) => format!(
-            "import {} {}",
-            quoted(url("src_registry")),
-            quoted(namespace)
-        ),
-        (false, "") => format!("export {}", quoted(url("dest_registry"))),
-        (false, _) => format!(
-            "export {}",
-            quoted(&format!("{}/{namespace}", url("dest_registry")))
-        ),
-    };
-    let mut words = vec![format!("roadstead {places} {choice}")];
+    if !matches!(address.split_once("://"), Some(("http" | "https", host)) if !host.contains('/')) {
+        return Err(format!("{address:?} is not the address of a registry"));
+    }
+    if !namespace.is_empty() && namespace.parse::<RepositoryName>().is_err() {
+        return Err(format!("no repository can begin with {namespace:?}"));
+    }
+    Ok(match (is_pull, namespace) {
+        (true, "") => vec!["import".into(), address.into()],
+        (true, _) => vec!["import".into(), address.into(), namespace.into()],
+        (false, "") => vec!["export".into(), address.into()],
+        (false, _) => vec!["export".into(), format!("{address}/{namespace}")],
+    })
+}
+
+/// Of one run; else what is not understood.
+pub fn words(policy: &Value) -> Result<Vec<String>, String> {
+    let namespace = text(&policy["dest_namespace"]);
+    let mut words = places(policy, namespace)?;
+    let instead = "has no counterpart: choose its images with --only or --label";
+    words.extend(choice(policy).map_err(|what| format!("{what} {instead}"))?);
     match policy["dest_namespace_replace_count"].as_u64() {
         _ if namespace.is_empty() => {}
         Some(0) => {}
-        Some(parts) => words.push(format!("--flatten {parts}")),
-        None => words.push("--flatten all".to_owned()),
+        Some(parts) => words.extend(["--flatten".into(), parts.to_string()]),
+        None => words.extend(["--flatten".into(), "all".into()]),
     }
-    let speed = policy["speed"].as_u64().filter(|speed| *speed > 0);
-    words.extend(speed.map(|speed| format!("--rate {speed}KiB")));
-    let trigger = text(&policy["trigger"]["type"]);
-    let cron = format!(
-        "# there at {}",
-        policy["trigger"]["trigger_settings"]["cron"]
+    if let Some(speed @ 1..) = policy["speed"].as_u64() {
+        words.extend(["--rate".into(), format!("{speed}KiB")]);
+    }
+    words.push(
+        if policy["override"] == true {
+            "--overwrite"
+        } else {
+            "--only-new"
+        }
+        .into(),
     );
-    let mut filters = policy["filters"].as_array().into_iter().flatten();
-    let has_star = filters
-        .any(|it| it["type"] == "name" && text(&it["value"]).replace("**", "").contains('*'));
-    let more = [
-        (policy["override"] == true, "--overwrite"),
-        (
-            ["scheduled", "event_based"].contains(&trigger),
-            "--every 5m",
-        ),
-        (trigger == "scheduled", &cron),
-        (has_star, "# here a * also goes across a /"),
-        (
-            policy["replicate_deletion"] == true,
-            "# deletes are not passed on",
-        ),
-        (policy["enabled"] == false, "# switched off there"),
-    ];
-    words.extend(
-        more.iter()
-            .filter(|(holds, _)| *holds)
-            .map(|(_, word)| (*word).to_owned()),
-    );
-    words.join(" ")
+    Ok(words)
+}
+
+/// The option that makes it go on; none where Harbor runs it by hand.
+pub fn schedule(policy: &Value) -> Vec<String> {
+    let trigger = &policy["trigger"];
+    match text(&trigger["type"]) {
+        "scheduled" => vec![
+            "--cron".into(),
+            text(&trigger["trigger_settings"]["cron"]).into(),
+        ],
+        "event_based" => vec!["--every".into(), "5m".into()],
+        _ => Vec::new(),
+    }
+}
+
+/// For a shell, with what differs in a remark behind it; or what is not understood.
+pub fn command(policy: &Value) -> Result<String, String> {
+    let words = [words(policy)?, schedule(policy)].concat();
+    Job::read(&words)?;
+    let words: Vec<String> = words.iter().map(quoted).collect();
+    let mut line = format!("roadstead {}", words.join(" "));
+    // `deletion` is its older name.
+    if policy["replicate_deletion"] == true || policy["deletion"] == true {
+        line.push_str(" # deletes are not passed on");
+    }
+    if !is_enabled(policy) {
+        line.push_str(" # switched off there");
+    }
+    Ok(line)
+}
+
+/// What does not say so is not.
+pub fn is_enabled(policy: &Value) -> bool {
+    policy["enabled"] == true
 }
 
 #[cfg(test)]
@@ -135,26 +136,36 @@ mod tests {
         for (policy, said) in [
             (
                 json!({"src_registry": other, "dest_namespace": "base", "dest_namespace_replace_count": -1,
-                    "override": true, "speed": 512, "filters": [{"type": "name", "value": "library/{nginx,redis}"},
+                    "enabled": true, "override": true, "speed": 512, "filters": [{"type": "name", "value": "library/{nginx,redis}"},
                     {"type": "tag", "decoration": "excludes", "value": "{dev-*,tmp}"}]}),
                 "roadstead import https://other.example base --only library/nginx,library/redis \
                  --except '*:dev-*,*:tmp' --flatten all --rate 512KiB --overwrite",
             ),
             (
-                json!({"dest_registry": other, "dest_namespace": "a;b", "dest_namespace_replace_count": 1, "speed": -1,
+                json!({"dest_registry": other, "dest_namespace": "ours", "dest_namespace_replace_count": 1, "speed": -1,
                     "replicate_deletion": true, "trigger": {"type": "event_based"}}),
-                "roadstead export 'https://other.example/a;b' --only '*' --flatten 1 --every 5m # deletes are not passed on",
+                "roadstead export https://other.example/ours --only '*' --flatten 1 --only-new --every 5m \
+                 # deletes are not passed on # switched off there",
+            ),
+            (
+                json!({"src_registry": other, "dest_namespace": "--link"}),
+                r#"no repository can begin with "--link""#,
+            ),
+            (
+                json!({"dest_registry": {"url": "/etc"}}),
+                r#""/etc" is not the address of a registry"#,
             ),
             (
                 json!({"dest_registry": other, "filters": [{"type": "label", "value": ["ok"]}]}),
                 r#"the filter "label" on ["ok"] has no counterpart: choose its images with --only or --label"#,
             ),
             (
-                json!({"dest_registry": other, "filters": [{"type": "tag", "value": "v[0-9]"}]}),
-                r#"the pattern "v[0-9]" has no counterpart: choose its images with --only or --label"#,
+                json!({"dest_registry": other, "filters": [{"type": "tag", "value": "v[0-9]"}], "enabled": true,
+                    "trigger": {"type": "scheduled", "trigger_settings": {"cron": "0 0 2 * * *"}}}),
+                "roadstead export https://other.example --only '*:^v[0-9]$' --only-new --cron '0 0 2 * * *'",
             ),
         ] {
-            assert_eq!(command(&policy), said);
+            assert_eq!(command(&policy).unwrap_or_else(|why| why), said);
         }
     }
 }

@@ -92,15 +92,20 @@ impl Harbor {
         for page in 1..=MOST_PAGES {
             let page = format!("{path}{sign}page={page}&page_size={A_PAGE}");
             let Value::Array(found) = self.get(&page).await? else {
-                break;
+                return Ok(all);
             };
             let is_last = found.len() < A_PAGE;
             all.extend(found);
             if is_last {
-                break;
+                return Ok(all);
             }
         }
-        Ok(all)
+        let why = format!("{}{path} has more than {MOST_PAGES} pages", self.address);
+        Err(Failure::limit(why, "delete what is not needed there"))
+    }
+
+    pub async fn replications(&self) -> Result<Vec<Value>, Failure> {
+        self.all("/replication/policies").await
     }
 
     pub async fn read(&self, mut say: impl FnMut(&str)) -> Result<Found, Failure> {
@@ -129,7 +134,7 @@ impl Harbor {
         }
         found.users = self.all("/users").await?;
         found.quotas = self.all("/quotas").await?;
-        found.replications = self.all("/replication/policies").await?;
+        found.replications = self.replications().await?;
         Ok(found)
     }
 }

@@ -14,7 +14,7 @@ pub struct Export {
     /// A registry, with what the repositories begin with there, a directory, or an archive (.tar)
     target: String,
     #[command(flatten)]
-    how: How,
+    pub(super) how: How,
 }
 
 pub async fn export(args: Export, client: Client, format: Format) -> Result<(), Failure> {
@@ -24,7 +24,7 @@ pub async fn export(args: Export, client: Client, format: Format) -> Result<(), 
 }
 
 impl Export {
-    async fn pass(&self, client: &Client, counts: &Arc<Counts>) -> Result<(), Failure> {
+    pub(super) async fn pass(&self, client: &Client, counts: &Arc<Counts>) -> Result<(), Failure> {
         let (target, prefix) = match place(&self.target)? {
             Place::Path(path) if is_archive(&path) => {
                 return self.archive(client, counts, &path).await;

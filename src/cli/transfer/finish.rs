@@ -21,7 +21,7 @@ const UPSTREAMS: &str = "/api/v1/upstreams";
 const SHOWN: usize = 5;
 
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("every", |every| every.hide(true)))]
+#[command(mut_arg("every", |every| every.hide(true)), mut_arg("cron", |cron| cron.hide(true)))]
 pub(super) struct Finish {
     #[command(flatten)]
     pub inward: Inward,
@@ -45,10 +45,10 @@ struct Finished {
 impl Finish {
     pub async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
         let (inward, how) = (&self.inward, &self.inward.how);
-        if how.every.is_some() {
+        if how.schedule.repeats() {
             return Err(Failure::refused(
                 "a move is finished once",
-                "leave out --every",
+                "leave out --every and --cron",
             ));
         }
         let mut counts = Arc::<Counts>::default();
@@ -122,12 +122,13 @@ impl Finish {
     }
 }
 
-fn write(file: &Path, proof: &BTreeMap<String, Digest>) -> io::Result<()> {
-    let mut file = BufWriter::new(File::create(file)?);
+fn write(path: &Path, proof: &BTreeMap<String, Digest>) -> io::Result<()> {
+    let mut file = BufWriter::new(File::create(path)?);
     for (image, digest) in proof {
         writeln!(file, "{image} {digest}")?;
     }
-    file.into_inner()?.sync_all()
+    file.into_inner()?.sync_all()?;
+    File::open(path.with_file_name("."))?.sync_all()
 }
 
 async fn only_here(

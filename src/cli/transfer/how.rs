@@ -3,10 +3,12 @@
 use super::notes::Notes;
 use super::place::names;
 use super::report::{Report, broken_off, render, say};
+use super::schedule::Schedule;
 use crate::cli::connection::{Client, OtherRegistry, docker_config};
 use crate::cli::output::{self, Failure, Format, Progress};
 use crate::remote::{Login, Remote};
 use crate::transfer::{Choice, Counts, Names, Pattern, Rule, Traits, Transfer};
+use chrono::Utc;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +17,12 @@ const OFTEN: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct How {
-    /// Only these, for example 'team/*' or 'team/app:v*'
-    #[arg(long, value_delimiter = ',', value_name = "PATTERN")]
-    only: Vec<String>,
+    /// Only these, for example 'team/*' or 'team/app:v*'; a name or tag that begins with ^ is a regular expression
+    #[arg(long, value_delimiter = ',', value_parser = rule, value_name = "PATTERN")]
+    only: Vec<Rule>,
     /// Not these, for example '*:dev-*'
-    #[arg(long, value_delimiter = ',', value_name = "PATTERN")]
-    except: Vec<String>,
+    #[arg(long, value_delimiter = ',', value_parser = rule, value_name = "PATTERN")]
+    except: Vec<Rule>,
     /// Only images with this label or annotation, for example stage=release; given several times, with all of them
     #[arg(long, value_parser = label, value_name = "KEY[=PATTERN]")]
     label: Vec<(String, String)>,
@@ -39,32 +41,38 @@ pub(super) struct How {
     /// Replace images that were pushed to the target under the same tag since
     #[arg(long)]
     pub overwrite: bool,
+    /// Move no tag that the target has, even when it has moved at the source
+    #[arg(long, conflicts_with = "overwrite")]
+    only_new: bool,
     /// Copy nothing, and name what differs
     #[arg(long)]
     pub dry_run: bool,
-    /// Go on: do it again after so long each time, for example 5m, until it is stopped
-    #[arg(long, value_parser = output::duration, value_name = "TIME")]
-    pub every: Option<Duration>,
+    #[command(flatten)]
+    pub schedule: Schedule,
     #[command(flatten)]
     login: OtherRegistry,
 }
 
-/// `team/*` or `team/app:v*`.
-fn only(text: &str) -> Rule {
+/// `team/*`, `team/app:v*` or `team/app:^v[0-9]+$`.
+fn rule(text: &str) -> Result<Rule, regex::Error> {
     let (name, tag) = text.split_once(':').unwrap_or((text, ""));
-    let names = |glob: &str| Names {
-        these: match glob {
+    let names = |pattern: &str| {
+        let these = match pattern {
             "" => Vec::new(),
+            regex if regex.starts_with('^') => vec![Pattern::Regex(regex.parse()?)],
             name if !name.contains(['*', '?']) => vec![Pattern::Exactly(name.to_owned())],
             glob => vec![Pattern::Glob(glob.to_owned())],
-        },
-        ..Names::default()
+        };
+        Ok(Names {
+            these,
+            ..Names::default()
+        })
     };
-    Rule {
-        repositories: names(name),
-        tags: names(tag),
+    Ok(Rule {
+        repositories: names(name)?,
+        tags: names(tag)?,
         ..Rule::default()
-    }
+    })
 }
 
 fn label(text: &str) -> Result<(String, String), &'static str> {
@@ -99,9 +107,10 @@ pub(super) fn exactly(names: Vec<String>) -> Names {
 impl How {
     /// No option leaves an image out, or gives it another name.
     pub fn takes_all(&self) -> bool {
-        [&self.only, &self.except, &self.platform]
-            .iter()
-            .all(|given| given.is_empty())
+        self.only.is_empty()
+            && self.except.is_empty()
+            && self.platform.is_empty()
+            && !self.only_new
             && self.label.is_empty()
             && self.flatten.is_none()
             && self.repositories.is_none()
@@ -131,7 +140,12 @@ impl How {
             None => Vec::new(),
             Some(file) => {
                 let text = std::fs::read_to_string(file);
-                names(&text.map_err(|error| Failure::file("read", file, &error))?)
+                let named = names(&text.map_err(|error| Failure::file("read", file, &error))?);
+                if named.is_empty() {
+                    let why = format!("{} names no repository", file.display());
+                    return Err(Failure::refused(why, "write one a line, such as team/app"));
+                }
+                named
             }
         };
         Ok(Choice {
@@ -140,8 +154,8 @@ impl How {
                 prefix: prefix.trim_matches('/').to_owned(),
                 ..Rule::default()
             }],
-            only: self.only.iter().map(|text| only(text)).collect(),
-            except: self.except.iter().map(|text| only(text)).collect(),
+            only: self.only.clone(),
+            except: self.except.clone(),
             traits: Traits {
                 labels: self.label.clone(),
                 platforms: self.platform.clone(),
@@ -158,6 +172,7 @@ impl How {
     ) -> Result<(), Failure> {
         let transfer = transfer
             .overwriting(self.overwrite)
+            .only_adding(self.only_new)
             .at_most(self.rate.unwrap_or(0));
         let mut often = tokio::time::interval(OFTEN);
         let mut run = std::pin::pin!(transfer.run());
@@ -179,23 +194,23 @@ impl How {
         format: Format,
         copy: impl AsyncFn(&Arc<Counts>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        loop {
+        let mut next = self.schedule.first();
+        while let Some(at) = next {
+            self.schedule.wait(what, at).await;
             let ran = self.run(client, what, &copy).await.and_then(|counts| {
                 let report = Report::of(&counts, self.dry_run);
                 format.show(&report, render)?;
-                match self.dry_run {
-                    true => Ok(()),
-                    false => report.has_no_difference(),
-                }
+                report.outcome()
             });
-            let Some(every) = self.every else {
-                return ran;
-            };
-            if let Err(failure) = ran {
-                output::report(&failure, format);
+            match ran {
+                Err(failure) if self.schedule.repeats() => {
+                    output::report(&failure, format);
+                }
+                ran => ran?,
             }
-            tokio::time::sleep(every).await;
+            next = self.schedule.after(Utc::now());
         }
+        Ok(())
     }
 
     /// One run, of which the cluster is told.
@@ -209,7 +224,7 @@ impl How {
         match self.dry_run {
             true => copy(&counts).await?,
             false => {
-                let notes = Notes::new(client, what, self.every);
+                let notes = Notes::new(client, what, self.schedule.every);
                 notes.beside(&counts, copy(&counts)).await?;
             }
         }

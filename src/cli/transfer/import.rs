@@ -9,7 +9,7 @@ use crate::transfer::{Choice, Counts, Order, Source, Target, Transfer, TransferE
 use std::sync::Arc;
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Inward {
+pub struct Inward {
     /// A registry, one repository of it such as docker.io/library/nginx, its directory or bucket, an OCI layout, an archive
     /// of `docker save`, or a list (.yml, .json) of skopeo sync, regsync or zot
     #[arg(required = true)]
@@ -23,7 +23,7 @@ pub(super) struct Inward {
     #[arg(long)]
     link: bool,
     #[command(flatten)]
-    pub how: How,
+    pub(super) how: How,
 }
 
 fn readable(source: Result<Source, TransferError>) -> Result<Source, Failure> {
@@ -50,7 +50,7 @@ fn ordered(how: &How, order: &Order) -> Result<Source, Failure> {
 }
 
 impl Inward {
-    pub fn place(&self) -> Result<Place, Failure> {
+    pub(super) fn place(&self) -> Result<Place, Failure> {
         place(self.source.as_deref().unwrap_or_default())
     }
 

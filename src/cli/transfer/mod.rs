@@ -5,12 +5,16 @@ mod export;
 mod finish;
 mod how;
 mod import;
+mod job;
 mod notes;
 mod place;
 mod report;
+mod schedule;
 
 pub use command::Import;
 pub use command::import;
 pub use export::Export;
 pub use export::export;
+pub use job::Job;
 pub use notes::list;
+pub use report::{Report, render};

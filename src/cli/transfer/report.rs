@@ -38,7 +38,7 @@ pub(super) fn say(progress: &mut Progress, counts: &Counts) {
 }
 
 #[derive(Debug, serde::Serialize)]
-pub(super) struct Report {
+pub struct Report {
     is_dry_run: bool,
     repositories: u64,
     pub images: u64,
@@ -68,21 +68,26 @@ impl Report {
         }
     }
 
+    /// A dry run is there to name differences.
+    pub fn outcome(&self) -> Result<(), Failure> {
+        match self.is_dry_run {
+            true => Ok(()),
+            false => self.has_no_difference(),
+        }
+    }
+
     pub fn has_no_difference(&self) -> Result<(), Failure> {
-        let Report {
-            different, images, ..
-        } = self;
-        match different {
+        match self.different {
             0 => Ok(()),
-            _ => Err(Failure::limit(
-                format!("{different} of {images} images are not the same on both sides"),
+            different => Err(Failure::limit(
+                format!("{different} images or repositories are not the same on both sides"),
                 "remove the causes, and run the command again: it copies only what is missing",
             )),
         }
     }
 }
 
-pub(super) fn render(report: &Report) -> String {
+pub fn render(report: &Report) -> String {
     let Report {
         repositories,
         images,

@@ -1,0 +1,86 @@
+//! Who comes along, and who may import.
+
+use super::{PATIENCE, import, moved};
+use crate::harness::client::{Client, Image};
+use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
+use crate::harness::commands::{done, json, roadstead, said};
+use crate::harness::distribution::Distribution;
+use crate::harness::wait::eventually;
+
+/// Whoever had a password there has it here.
+#[tokio::test(flavor = "multi_thread")]
+async fn users_come_along_with_their_passwords() {
+    let ours = Cluster::start_with_accounts(2, &[]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("htpasswd");
+    // htpasswd -nbB ann "a secret of hers"
+    let ann = "ann:$2y$05$abcdefghijklmnopqrstuu/W4Y5EQ82gPkJzZAmO6/WVhJJXfdi5q";
+    std::fs::write(&file, format!("{ann}\r\nbob:$apr1$x$y\r\n")).unwrap();
+    let file = file.display().to_string();
+    let user = format!("admin:{ADMIN_PASSWORD}");
+    let import = |more: &[&str]| {
+        let words = ["user", "import", &file, "--grant", "team/*:pull,push"];
+        let output = roadstead(&ours, &[&words[..], &["--user", &user], more].concat());
+        assert!(output.status.success(), "{}", said(&output));
+        said(&output)
+    };
+    assert!(import(&["--dry-run"]).contains("ann   new"));
+    let told = import(&[]);
+    assert!(
+        told.contains("ann   may log in") && told.contains("bob   left out"),
+        "{told}"
+    );
+    assert!(import(&[]).contains("ann   is here already"));
+    let client = ours.client(1).anonymous();
+    let image = Image::small("ours");
+    let hers = client.logged_in("ann", "a secret of hers");
+    eventually("the other region knows her", PATIENCE, || async {
+        let pushed = hers.push("team/app", "v1", &image).await.ok()?;
+        (pushed == 201).then_some(())
+    })
+    .await;
+    let wrong = client.logged_in("ann", "a secret of his");
+    assert_eq!(
+        wrong.manifest("team/app", "v1").await.unwrap().status(),
+        401
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_may_push_may_import() {
+    let theirs = Distribution::start().await;
+    let ours = Cluster::start_with_accounts(1, &[]).await;
+    let image = Image::small("theirs");
+    let there = Client::new(&theirs.host());
+    assert_eq!(there.push("app", "v1", &image).await.unwrap(), 201);
+    let admin = format!("admin:{ADMIN_PASSWORD}");
+    let secret = |name: &str, grant: &str| {
+        let make = [
+            "token", "create", name, "--grant", grant, "--user", &admin, "-o", "json",
+        ];
+        let made = done(&roadstead(&ours, &make));
+        made["secret"].as_str().unwrap().to_owned()
+    };
+    let [may, may_not] = [secret("mover", "*:pull,push"), secret("reader", "*:pull")];
+    moved(
+        &import(&ours, &[&theirs.host(), "one", "--user", &admin]),
+        0,
+        1,
+    );
+    moved(
+        &import(&ours, &[&theirs.host(), "two", "--token", &may]),
+        0,
+        1,
+    );
+    moved(
+        &import(
+            &ours,
+            &[&theirs.host(), "two", "--user", &format!("mover:{may}")],
+        ),
+        1,
+        0,
+    );
+    let refused = import(&ours, &[&theirs.host(), "three", "--token", &may_not]);
+    assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
+    assert_eq!(json(&refused)["different"], 1);
+}

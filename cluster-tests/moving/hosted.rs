@@ -1,0 +1,196 @@
+//! Mocks of the registries that cannot run here, with the habits that their manuals and bug trackers describe: how they
+//! want a login, who gets a catalog, and how a list goes on.
+
+use super::serve;
+use crate::harness::client::{IMAGE, Image};
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use base64::Engine;
+use serde_json::json;
+use std::collections::HashMap;
+
+pub const SECRET: &str = "secret";
+pub const REPOSITORIES: [&str; 3] = ["acme/app", "acme/db", "acme/web"];
+pub const TAGS: [&str; 3] = ["v1", "v2", "v3"];
+
+pub type Fields = HashMap<String, String>;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Hosted {
+    /// No token is good for its catalog (docker/hub-feedback#2094).
+    DockerHub,
+    /// No catalog (oras-project/oras-go#621).
+    Ghcr,
+    /// The catalog is for administrators.
+    GitLab,
+    /// Its catalog takes a password, and no token (goharbor/harbor#13573).
+    Harbor,
+    /// No token server, and no page of more than 1000 (google/go-containerregistry#681).
+    Ecr,
+    /// `az acr login` leaves an identity token.
+    Acr,
+    /// Its challenge names no service. The mock also stands for all that send each list whole.
+    Google,
+    /// Its links lack the first part of the name (renovatebot/renovate#15080).
+    Artifactory,
+    /// It writes `BASIC`, and its links have the path of another port (sonatype/nexus-public#1011).
+    Nexus,
+    /// It cuts a list, and sends no link (sonatype/nexus-public#117).
+    NexusGroup,
+}
+
+use Hosted::*;
+
+pub fn image() -> Image {
+    Image::small("hosted")
+}
+
+pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).map_or("", |it| it.to_str().unwrap())
+}
+
+impl Hosted {
+    pub async fn start(self) -> String {
+        let routes = Router::new().route("/token", get(token).post(refreshed));
+        serve(routes.fallback(registry).with_state(self)).await
+    }
+
+    /// As `Basic` has it.
+    pub fn login(self) -> String {
+        let user = match self {
+            Ecr => "AWS",
+            Google => "oauth2accesstoken",
+            Harbor => "admin",
+            _ => "ann",
+        };
+        base64::engine::general_purpose::STANDARD.encode(format!("{user}:{SECRET}"))
+    }
+
+    /// None: who asks is let in.
+    fn challenge(self, scope: &str, headers: &HeaderMap) -> Option<String> {
+        let is_catalog = scope.starts_with("registry:");
+        let realm = format!("realm=\"http://{}/token\"", header(headers, "host"));
+        let (basic, bearer) = (
+            format!("Basic {}", self.login()),
+            format!("Bearer for/{scope}"),
+        );
+        let (good, challenge) = match self {
+            Ecr => (basic, "Basic realm=\"ecr\"".to_owned()),
+            Harbor if is_catalog => (basic, "Basic realm=\"harbor\"".to_owned()),
+            Nexus | NexusGroup => (basic, "BASIC realm=\"Sonatype Nexus\"".to_owned()),
+            DockerHub | Ghcr | GitLab | Artifactory if is_catalog => {
+                return Some(format!("Bearer {realm},error=\"insufficient_scope\""));
+            }
+            Google => (bearer, format!("Bearer {realm}")),
+            _ => (bearer, format!("Bearer {realm},service=\"registry\"")),
+        };
+        (!header(headers, "authorization").starts_with(&good)).then_some(challenge)
+    }
+
+    fn page(self, path: &str, list: &str, all: &[String], query: &Fields) -> Response {
+        let asked: usize = query["n"].parse().unwrap();
+        let size = match self {
+            Google => return Json(json!({list: all})).into_response(),
+            Ecr if asked > 1000 => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
+            NexusGroup => asked,
+            _ => 2,
+        };
+        let rest = &all[query
+            .get("last")
+            .map_or(0, |last| all.partition_point(|it| it <= last))..];
+        let body = Json(json!({list: rest[..rest.len().min(size)]}));
+        let path = match self {
+            _ if rest.len() <= size || self == NexusGroup => return body.into_response(),
+            Nexus => format!("/repository/docker{path}"),
+            Artifactory => path.replace("/acme", ""),
+            _ => path.to_owned(),
+        };
+        let next = format!("<{path}?n={size}&last={}>; rel=\"next\"", rest[size - 1]);
+        ([("link", next)], body).into_response()
+    }
+}
+
+async fn token(
+    State(of): State<Hosted>,
+    Query(query): Query<Fields>,
+    headers: HeaderMap,
+) -> Response {
+    match header(&headers, "authorization").strip_prefix("Basic ") {
+        None => Json(json!({"token": "nobody"})).into_response(),
+        Some(login) if login == of.login() => {
+            Json(json!({"token": format!("for/{}", query["scope"])})).into_response()
+        }
+        Some(_) => StatusCode::FORBIDDEN.into_response(),
+    }
+}
+
+async fn refreshed(form: String) -> Response {
+    let form: Fields = form_urlencoded::parse(form.as_bytes())
+        .into_owned()
+        .collect();
+    assert_eq!(
+        [&form["grant_type"], &form["refresh_token"]],
+        ["refresh_token", "identity"]
+    );
+    Json(json!({"access_token": format!("for/{}", form["scope"])})).into_response()
+}
+
+/// `acme/N` has N tags, and is in no catalog.
+fn tags(name: &str) -> Vec<String> {
+    match name.parse::<u32>() {
+        Ok(many) => (1..=many).map(|n| format!("t{n:04}")).collect(),
+        Err(_) => TAGS.map(str::to_owned).into(),
+    }
+}
+
+async fn registry(
+    State(of): State<Hosted>,
+    uri: Uri,
+    Query(query): Query<Fields>,
+    headers: HeaderMap,
+) -> Response {
+    let (path, image) = (uri.path(), image());
+    let parts: Vec<&str> = path.split('/').skip(1).collect();
+    let scope = match parts[..] {
+        ["v2", ""] => String::new(),
+        ["v2", "_catalog"] => "registry:catalog:*".to_owned(),
+        ["v2", "acme", name, _, _] => format!("repository:acme/{name}:pull"),
+        ["storage", digest] => {
+            let mut blobs = image.blobs.into_iter();
+            return blobs
+                .find(|it| it.0.to_string() == digest)
+                .unwrap()
+                .1
+                .into_response();
+        }
+        _ => return StatusCode::NOT_FOUND.into_response(),
+    };
+    if let Some(challenge) = of.challenge(&scope, &headers) {
+        return (StatusCode::UNAUTHORIZED, [("www-authenticate", challenge)]).into_response();
+    }
+    match parts[1..] {
+        [""] => "{}".into_response(),
+        ["_catalog"] => of.page(
+            path,
+            "repositories",
+            &REPOSITORIES.map(str::to_owned),
+            &query,
+        ),
+        [_, name, "tags", "list"] => of.page(path, "tags", &tags(name), &query),
+        [_, _, "manifests", reference] if !reference.starts_with("sha256-") => {
+            let digest = image.digest.to_string();
+            (
+                [("content-type", IMAGE), ("docker-content-digest", &digest)],
+                image.manifest,
+            )
+                .into_response()
+        }
+        [_, _, "blobs", digest] => {
+            Redirect::temporary(&format!("/storage/{digest}")).into_response()
+        }
+        _ => StatusCode::NOT_FOUND.into_response(),
+    }
+}

@@ -1,0 +1,153 @@
+//! "Where you come from" in `docs/moving-in.md`, as it is written. Only addresses and paths are those of the test.
+
+use super::hosted::{self, Hosted, REPOSITORIES, SECRET, TAGS};
+use super::{export, moved, push, quay};
+use crate::harness::client::Client;
+use crate::harness::cluster::{Cluster, ROADSTEAD};
+use crate::harness::commands::{command, said};
+use crate::harness::distribution::Distribution;
+use crate::harness::images::{must, run};
+use serde_json::json;
+use std::process::Command;
+
+/// The clouds' own commands, as far as they hand out a login.
+const CLOUDS: &str = r#"
+roadstead() { "$PROGRAM" "$@"; }
+aws() { echo "$ROADSTEAD_REGISTRY_PASSWORD"; }
+gcloud() { aws; }
+az() { echo '{"auths": {"'"$THERE"'": {"identitytoken": "identity"}}}' >config.json; }
+"#;
+
+/// Headings, each with its blocks for a shell.
+fn sections() -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
+    let mut parts = include_str!("../../docs/moving-in.md").split("\n## ");
+    let part = parts
+        .find(|part| part.starts_with("Where you come from"))
+        .unwrap();
+    part.split("\n### ").skip(1).map(|section| {
+        let blocks = section
+            .split("```")
+            .filter_map(|block| block.strip_prefix("sh\n"));
+        (section.lines().next().unwrap(), blocks.collect())
+    })
+}
+
+/// Runs each block of the section with a cluster of its own, and with one of `sources` for what it imports.
+pub async fn follow(heading: &str, sources: &[&str]) -> Vec<Cluster> {
+    let (_, blocks) = sections().find(|section| section.0 == heading).unwrap();
+    assert_eq!(blocks.len(), sources.len(), "{heading}");
+    let mut clusters = Vec::new();
+    for (block, source) in blocks.into_iter().zip(sources) {
+        let [_, import] = block.split("roadstead import ").collect::<Vec<_>>()[..] else {
+            panic!("one import in each block, so that no real registry is asked: {block}");
+        };
+        let block = block.replace(import.split_whitespace().next().unwrap(), source);
+        let ours = Cluster::start(1).await;
+        let names = format!("\u{feff}{}\r\n", REPOSITORIES.join("\r\n"));
+        std::fs::write(ours.dir().join("names.txt"), names).unwrap();
+        let mut shell = Command::new("bash");
+        shell
+            .args(["-ec", &[CLOUDS, &block].concat()])
+            .current_dir(ours.dir());
+        must(shell.envs([
+            ("PROGRAM", ROADSTEAD),
+            ("THERE", source),
+            ("DOCKER_CONFIG", "."),
+            ("ROADSTEAD_SERVER", &ours.servers()),
+            ("ROADSTEAD_REGISTRY_PASSWORD", SECRET),
+        ]));
+        clusters.push(ours);
+    }
+    clusters
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_section_brings_every_image() {
+    let (theirs, other) = (Distribution::start().await, Cluster::start(1).await);
+    let (image, dir) = (hosted::image(), tempfile::tempdir().unwrap());
+    let all = REPOSITORIES
+        .map(|name| TAGS.map(|tag| (name, tag)))
+        .concat();
+    for (name, tag) in &all {
+        for client in [Client::new(&theirs.host()), other.client(0)] {
+            push(&client, &format!("{name}:{tag}"), &image).await;
+        }
+    }
+    let file = |name: &str| dir.path().join(name).display().to_string();
+    moved(&export(&other, &[&file("zot")]), 0, 9);
+    let images = json!({"acme/app": [], "acme/db": TAGS, "acme/web": []});
+    let list = json!({theirs.host(): {"tls-verify": false, "images": images}});
+    std::fs::write(file("sync.yml"), list.to_string()).unwrap();
+
+    for (heading, _) in sections() {
+        let sources = match heading {
+            "registry:2" => vec![theirs.host(), theirs.dir().display().to_string()],
+            "Harbor" => vec![Hosted::Harbor.start().await],
+            "GitLab" => vec![Hosted::GitLab.start().await],
+            "Artifactory" => vec![Hosted::Artifactory.start().await],
+            "Nexus" => vec![Hosted::Nexus.start().await],
+            "Docker Hub" => vec![Hosted::DockerHub.start().await],
+            "GitHub's container registry" => vec![Hosted::Ghcr.start().await],
+            "Amazon ECR" => vec![Hosted::Ecr.start().await],
+            "Azure Container Registry" => vec![Hosted::Acr.start().await],
+            "Google Artifact Registry" => vec![Hosted::Google.start().await],
+            "Quay" => vec![quay::quay().await],
+            // `zot.rs` has the directory of a real one.
+            "zot" => vec![file("zot")],
+            "Another Roadstead cluster" => vec![other.registry(0)],
+            "A list of another tool" => vec![file("sync.yml")],
+            "An archive" => {
+                moved(&export(&other, &[&file("app.tar")]), 0, 9);
+                vec![file("app.tar")]
+            }
+            new => panic!("nothing tries the section {new:?}"),
+        };
+        let sources: Vec<&str> = sources.iter().map(String::as_str).collect();
+        for ours in follow(heading, &sources).await {
+            let client = ours.client(0);
+            for (name, tag) in &all {
+                let pulled = client.pull(name, tag, &image).await;
+                assert!(pulled.is_ok(), "{heading}, {name}:{tag}: {pulled:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_list_is_never_taken_for_the_whole() {
+    let ours = Cluster::start(1).await;
+    let import = |words: &[&str]| {
+        let mut import = command(&["import", "-o", "json", "--registry-user", "ann"]);
+        import.args(words).args(["--server", &ours.servers()]);
+        run(import.env("ROADSTEAD_REGISTRY_PASSWORD", SECRET))
+    };
+    let group = Hosted::NexusGroup.start().await;
+    for (tags, last) in [(1000, 1), (2001, 4)] {
+        let name = format!("{group}/acme/{tags}");
+        moved(&import(&[&name, "--only", "*:^t[12]00[01]$"]), 0, last);
+    }
+    let mut whole = command(&[
+        "import",
+        "-o",
+        "json",
+        "--only",
+        "*:t1000",
+        "--registry-user",
+        "oauth2accesstoken",
+    ]);
+    whole
+        .arg(Hosted::Google.start().await + "/acme/1000")
+        .args(["--server", &ours.servers()]);
+    moved(&run(whole.env("ROADSTEAD_REGISTRY_PASSWORD", SECRET)), 1, 0);
+
+    let hub = Hosted::DockerHub.start().await;
+    for (words, code, told) in [
+        (["--only", "acme/*"], 1, "--repositories"),
+        (["--repositories", "/dev/null"], 2, "names no repository"),
+    ] {
+        let refused = import(&[&[&*hub], &words[..]].concat());
+        assert_eq!(refused.status.code(), Some(code), "{}", said(&refused));
+        assert!(said(&refused).contains(told), "{}", said(&refused));
+    }
+    moved(&import(&[&hub, "--only", "acme/app,acme/db:v3"]), 0, 4);
+}

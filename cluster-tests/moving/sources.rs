@@ -1,0 +1,181 @@
+//! Each kind of source: a registry, its directory and its bucket, archives, and the lists of other tools.
+
+use super::{import, layout, moved};
+use crate::answers::answer;
+use crate::harness::client::{Client, Image};
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{command, done, roadstead, said};
+use crate::harness::distribution::Distribution;
+use crate::harness::images::{must, run};
+use crate::harness::objects::Objects;
+use crate::harness::tools::{Skopeo, Tool, patiently};
+use serde_json::json;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_moves_in_from_its_directory_and_by_its_api() {
+    let (theirs, ours) = (Distribution::start().await, Cluster::start(2).await);
+    let dir = tempfile::tempdir().unwrap();
+    let images = [
+        ("team/app", "v1", layout(&dir, "one", &["amd64"])),
+        ("team/app", "v2", layout(&dir, "two", &["amd64", "arm64"])),
+        (
+            "library/deep/er",
+            "latest",
+            layout(&dir, "three", &["amd64"]),
+        ),
+    ];
+    for (repository, tag, image) in &images {
+        let to = format!("{}/{repository}:{tag}", theirs.host());
+        Skopeo.push(image, &to).unwrap();
+    }
+    let plan = done(&import(&ours, &[&theirs.host(), "--dry-run"]));
+    assert_eq!(plan["different"], 3, "{plan}");
+    assert_eq!(plan["differences"][0]["why"], "missing");
+
+    let place = theirs.dir().display().to_string();
+    moved(&import(&ours, &[&place]), 0, 3);
+    let told = done(&roadstead(&ours, &["transfers", "-o", "json"]));
+    let told = &told["transfers"][0];
+    assert_eq!(told["name"], format!("import {place}"));
+    let report = ["is_running", "images", "copied", "different"].map(|it| &told["report"][it]);
+    assert_eq!(
+        report,
+        [&json!(false), &json!(3), &json!(3), &json!(0)],
+        "{told}"
+    );
+    let again = moved(&import(&ours, &[&theirs.host()]), 3, 0);
+    assert_eq!(again["bytes"], 0, "nothing is sent twice");
+    moved(&import(&ours, &[&theirs.host(), "old"]), 0, 3);
+    let some = [&theirs.host(), "some", "--only", "team/app:v2,*/deep/*"];
+    moved(&import(&ours, &some), 0, 2);
+    let one = format!("{}/team/app:v1", theirs.host());
+    moved(&import(&ours, &[&one, "one"]), 0, 1);
+    drop(theirs);
+    for prefix in ["", "old/"] {
+        for (repository, tag, image) in &images {
+            let from = format!("{}/{prefix}{repository}:{tag}", ours.registry(1));
+            Skopeo.pull(&from, image).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_a_tag_was_comes_along() {
+    let (theirs, ours) = (Distribution::start().await, Cluster::start(1).await);
+    let there = Client::new(&theirs.host());
+    let images = [1, 2, 3, 4].map(|n| Image::small(&format!("build {n}")));
+    for image in &images {
+        let pushed = there.push("team/app", "main", image).await.unwrap();
+        assert_eq!(pushed, 201);
+    }
+    let place = theirs.dir().display().to_string();
+    moved(&import(&ours, &[&place, "--history", "2"]), 0, 1);
+    let history = answer(&ours, 0, &["tag", "history", "team/app:main"]);
+    let digests = history["moves"].as_array().unwrap().iter();
+    let digests: Vec<_> = digests.map(|one| one["digest"].clone()).collect();
+    let last = [3, 2, 1].map(|n: usize| json!(images[n].digest.to_string()));
+    assert_eq!(digests, last, "{history}");
+    answer(&ours, 0, &["tag", "rollback", "team/app:main", "--to", "2"]);
+    let client = ours.client(0);
+    let back = client.manifest("team/app", "main").await.unwrap();
+    assert_eq!(back.bytes().await.unwrap(), images[1].manifest);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archives_of_docker_save_and_its_like_are_read() {
+    let ours = Cluster::start(1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let image = layout(&dir, "image", &["amd64"]);
+    let archive = |kind: &str, more: &[&str]| {
+        let path = dir.path().join(format!("{kind}.tar"));
+        let path = path.display().to_string();
+        let [name, options @ ..] = more else {
+            unreachable!("it has a name")
+        };
+        let mut copy = patiently("skopeo");
+        copy.arg("copy").args(options);
+        copy.arg(format!("oci:{}", image.tagged()));
+        must(copy.arg(format!("{kind}:{path}:{name}")));
+        path
+    };
+    let saved = archive("docker-archive", &["docker.io/team/saved:v1"]);
+    moved(&import(&ours, &[&saved]), 0, 1);
+    let whole = archive("oci-archive", &["v2", "--preserve-digests"]);
+    moved(&import(&ours, &[&whole, "team/whole"]), 0, 1);
+    Skopeo
+        .pull(&format!("{}/team/whole:v2", ours.registry(0)), &image)
+        .unwrap();
+    // Its manifest was made anew, and its layers and configuration are the same.
+    let files = tempfile::tempdir().unwrap();
+    let to = format!("oci:{}:t", files.path().display());
+    let from = format!("docker://{}/team/saved:v1", ours.registry(0));
+    let mut copy = patiently("skopeo");
+    must(copy.args([
+        "copy",
+        "--preserve-digests",
+        "--src-tls-verify=false",
+        &from,
+        &to,
+    ]));
+    for blob in &image.images[0].blobs {
+        let hex = blob.digest.trim_start_matches("sha256:");
+        assert!(
+            files.path().join("blobs/sha256").join(hex).exists(),
+            "{hex}"
+        );
+    }
+    let compressed = dir.path().join("saved.tar.gz");
+    must(
+        std::process::Command::new("sh")
+            .args(["-c", "gzip -c \"$0\" > \"$1\"", &saved])
+            .arg(&compressed),
+    );
+    let refused = import(&ours, &[&compressed.display().to_string()]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(said(&refused).contains("gunzip"), "{}", said(&refused));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_of_another_tool_is_read_as_it_is() {
+    let (theirs, ours) = (Distribution::start().await, Cluster::start(1).await);
+    let there = Client::new(&theirs.host());
+    let image = Image::small("listed");
+    for tag in ["v1.0", "v2.0", "latest"] {
+        assert_eq!(there.push("team/app", tag, &image).await.unwrap(), 201);
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let list = dir.path().join("sync.yml");
+    let text = format!(
+        "{}:\n  tls-verify: false\n  images-by-semver:\n    team/app: \">= 2\"\n",
+        theirs.host()
+    );
+    std::fs::write(&list, text).unwrap();
+    moved(&import(&ours, &[&list.display().to_string(), "old"]), 0, 1);
+    ours.client(0)
+        .pull("old/team/app", "v2.0", &image)
+        .await
+        .unwrap();
+    std::fs::write(&list, "a.example:\n  imagse: {}\n").unwrap();
+    let refused = import(&ours, &[&list.display().to_string()]);
+    assert_eq!(refused.status.code(), Some(2));
+    assert!(said(&refused).contains("line 2"), "{}", said(&refused));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_registry_moves_in_from_its_bucket() {
+    let (objects, ours) = (Objects::s3().await, Cluster::start(1).await);
+    let theirs = Distribution::start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let image = layout(&dir, "image", &["amd64", "arm64"]);
+    Skopeo
+        .push(&image, &format!("{}/team/app:v1", theirs.host()))
+        .unwrap();
+    objects.upload(&theirs.dir(), "old").await;
+    drop(theirs);
+    let mut import = command(&["import", "s3://images/old", "-o", "json"]);
+    import.args(["--server", &ours.servers()]);
+    import.envs(objects.credentials());
+    moved(&run(&mut import), 0, 1);
+    let here = format!("{}/team/app:v1", ours.registry(0));
+    Skopeo.pull(&here, &image).unwrap();
+}

@@ -1,0 +1,125 @@
+//! Harbor's patterns as those of `--only`, which take the same names. There `*` and `?` stop at a `/`, and only a `**`
+//! that is a whole part of the name goes across.
+
+const MOST: usize = 1000;
+
+/// `team/{a,b}` is `team/a` and `team/b`: names that need no catalog.
+fn without_braces(pattern: &str) -> Option<Vec<String>> {
+    let (mut done, mut left) = (Vec::new(), vec![pattern.to_owned()]);
+    while let Some(one) = left.pop() {
+        let braces = one
+            .split_once('}')
+            .and_then(|(before, after)| Some((before.rsplit_once('{')?, after)));
+        match braces {
+            Some(((before, inner), after)) if done.len() < MOST => {
+                left.extend(inner.rsplit(',').map(|one| format!("{before}{one}{after}")));
+            }
+            _ if one.is_empty() || one.starts_with(['^', '-']) => return None,
+            _ if one.contains(['{', '}', '\\', ',', ':']) => return None,
+            _ => done.push(one),
+        }
+    }
+    Some(done)
+}
+
+/// Of what stands between two slashes.
+fn regex_of_part(part: &str) -> String {
+    let (mut regex, mut is_in_class) = (String::new(), false);
+    for letter in part.chars() {
+        match (letter, is_in_class) {
+            ('*', false) => regex.push_str("[^/]*"),
+            ('?', false) => regex.push_str("[^/]"),
+            ('^', true) if regex.ends_with('[') => regex.push_str("^/"),
+            ('[', false) | (']', true) | ('-', _) => regex.push(letter),
+            _ => regex.push_str(&regex::escape(&letter.to_string())),
+        }
+        is_in_class = letter == '[' || is_in_class && letter != ']';
+    }
+    regex
+}
+
+fn regex(glob: &str) -> String {
+    let part = |part: &str| match (part, part.strip_suffix('/')) {
+        ("**", _) => ".+".to_owned(),
+        ("**/", _) => "(.+/)?".to_owned(),
+        (_, Some(part)) => regex_of_part(part) + "/",
+        (_, None) => regex_of_part(part),
+    };
+    format!(
+        "^{}$",
+        glob.split_inclusive('/').map(part).collect::<String>()
+    )
+}
+
+/// A glob where that says the same, since people read it.
+fn translated(pattern: &str, is_plain: impl Fn(&str) -> bool) -> Result<Vec<String>, String> {
+    let globs = without_braces(pattern).ok_or_else(|| format!("the pattern {pattern:?}"))?;
+    let one = |glob: String| match is_plain(&glob) {
+        true => glob.replace("**", "*"),
+        false => regex(&glob),
+    };
+    Ok(globs.into_iter().map(one).collect())
+}
+
+pub fn of_names(pattern: &str) -> Result<Vec<String>, String> {
+    translated(pattern, |glob| {
+        glob == "**"
+            || !glob
+                .strip_suffix("/**")
+                .unwrap_or(glob)
+                .contains(['*', '?', '['])
+    })
+}
+
+pub fn of_tags(pattern: &str) -> Result<Vec<String>, String> {
+    translated(pattern, |glob| !glob.contains(['[', '/']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::matches_glob;
+    use proptest::prelude::proptest;
+
+    fn takes(pattern: &str, name: &str) -> bool {
+        of_names(pattern)
+            .unwrap()
+            .iter()
+            .any(|one| match one.starts_with('^') {
+                true => regex::Regex::new(one).unwrap().is_match(name),
+                false => matches_glob(one.as_bytes(), name.as_bytes()),
+            })
+    }
+
+    #[test]
+    fn a_pattern_takes_no_more_than_it_does_there() {
+        for (pattern, taken, left) in [
+            ("library/*", "library/hello-world", "library/my/hello-world"),
+            ("library/**", "library/my/hello-world", "library2/a"),
+            ("{library,goharbor}/**", "goharbor/core", "google/a"),
+            ("team/app**", "team/app2", "team/app/secret"),
+            ("**/app", "app", "team/myapp"),
+            ("a/**/b.c", "a/x/y/b.c", "a/bxc"),
+            ("1.?", "1.0", "1.01"),
+            ("v[0-9]*", "v1-b", "vx"),
+            ("a[^0-9]b", "a-b", "a/b"),
+        ] {
+            assert!(takes(pattern, taken) && !takes(pattern, left), "{pattern}");
+        }
+        for wrong in ["a{b", "{,a}", "^a", "a:b", &"{a,b}".repeat(40)] {
+            assert!(of_names(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn without_a_double_star_each_part_is_matched_by_itself(
+            pattern in "[a.?]\\*?(/?[a.?]\\*?){0,2}",
+            name in "[a.b](/?[a.b]){0,3}",
+        ) {
+            let [globs, parts] = [&pattern, &name].map(|it| it.split('/').collect::<Vec<_>>());
+            let each = globs.iter().zip(&parts).all(|(glob, part)| matches_glob(glob.as_bytes(), part.as_bytes()));
+            assert_eq!(takes(&pattern, &name), globs.len() == parts.len() && each);
+        }
+    }
+}

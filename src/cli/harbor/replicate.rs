@@ -1,0 +1,147 @@
+//! `roadstead harbor replicate`: Harbor's replication policies, run with this cluster in Harbor's place. One at a time.
+//!
+//! What must stay true: the login for Harbor goes to no other registry.
+
+use super::replication;
+use super::server::Harbor;
+use crate::cli::connection::{Client, OtherRegistry, full_address};
+use crate::cli::output::{self, Failure, Format};
+use crate::cli::transfer::{Job, Report, render};
+use chrono::Utc;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "The other registries are asked with the logins that `docker login` keeps: Harbor gives out none."
+)]
+pub struct Replicate {
+    /// Harbor's address
+    address: String,
+    /// Only these policies, also if they are switched off there [default: all that are switched on]
+    #[arg(value_name = "POLICY")]
+    policies: Vec<String>,
+    /// Go on until it is stopped: run each at its own times, and none that Harbor runs by hand
+    #[arg(long, conflicts_with = "dry_run")]
+    scheduled: bool,
+    /// Copy nothing, and name what differs
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    login: OtherRegistry,
+}
+
+struct Policy {
+    name: String,
+    /// Does the same without Harbor.
+    command: String,
+    job: Job,
+}
+
+/// What one run came to.
+#[derive(serde::Serialize)]
+struct Ran<'a> {
+    policy: &'a str,
+    command: &'a str,
+    #[serde(flatten)]
+    report: Report,
+}
+
+fn name(policy: &Value) -> &str {
+    policy["name"].as_str().unwrap_or_default()
+}
+
+impl Policy {
+    fn title(&self) -> String {
+        format!("replication {}", self.name)
+    }
+
+    async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
+        let report = self.job.run(client, &self.title()).await?;
+        let (policy, command) = (&*self.name, &*self.command);
+        let ran = Ran {
+            policy,
+            command,
+            report,
+        };
+        format.show(&ran, |ran| {
+            format!("{policy}: {command}\n{}\n", render(&ran.report))
+        })?;
+        ran.report.outcome()
+    }
+}
+
+impl Replicate {
+    pub async fn run(self, client: Client, format: Format) -> Result<(), Failure> {
+        let harbor = Harbor::new(&full_address(&self.address)?, &self.login)?;
+        let policies = self.chosen(&harbor.replications().await?)?;
+        let first = |(at, policy): (usize, &Policy)| Some((policy.job.schedule().first()?, at));
+        let mut due: BTreeSet<_> = policies.iter().enumerate().filter_map(first).collect();
+        let mut failed = 0;
+        while let Some((time, at)) = due.pop_first() {
+            let (policy, schedule) = (&policies[at], policies[at].job.schedule());
+            schedule.wait(&policy.title(), time).await;
+            if let Err(failure) = policy.run(&client, format).await {
+                let error = failure.body().error;
+                let why = format!("{}: {}", policy.name, error.message);
+                output::report(&Failure::limit(why, error.next), format);
+                failed += 1_usize;
+            }
+            due.extend(schedule.after(Utc::now()).map(|time| (time, at)));
+        }
+        match failed {
+            0 => Ok(()),
+            _ => Err(Failure::limit(
+                format!("{failed} of {} policies failed", policies.len()),
+                "remove the causes, and run the command again: it copies only what is missing",
+            )),
+        }
+    }
+
+    /// Refused before anything is copied, unless all of them are understood.
+    fn chosen(&self, all: &[Value]) -> Result<Vec<Policy>, Failure> {
+        let next = "name the policies to run; `roadstead harbor ADDRESS --dry-run` lists them";
+        let is_known = |named: &&String| all.iter().any(|policy| name(policy) == *named);
+        if let Some(unknown) = self.policies.iter().find(|named| !is_known(named)) {
+            return Err(Failure::refused(
+                format!("Harbor has no policy {unknown:?}"),
+                next,
+            ));
+        }
+        let (mut chosen, mut wrong) = (Vec::new(), Vec::new());
+        for policy in all.iter().filter(|policy| self.wants(policy)) {
+            match self.read(policy) {
+                Ok(policy) => chosen.push(policy),
+                Err(why) => wrong.push(format!("{}: {why}", name(policy))),
+            }
+        }
+        match (wrong.is_empty(), chosen.is_empty()) {
+            (false, _) => Err(Failure::refused(wrong.join("; "), next)),
+            (_, true) => Err(Failure::refused("there is no policy to run", next)),
+            _ => Ok(chosen),
+        }
+    }
+
+    fn wants(&self, policy: &Value) -> bool {
+        if !self.policies.is_empty() {
+            return self.policies.iter().any(|named| named == name(policy));
+        }
+        replication::is_enabled(policy)
+            && !(self.scheduled && replication::schedule(policy).is_empty())
+    }
+
+    fn read(&self, policy: &Value) -> Result<Policy, String> {
+        let mut words = replication::words(policy)?;
+        if self.scheduled {
+            words.extend(replication::schedule(policy));
+        }
+        words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
+        let ca = self.login.registry_cacert.iter();
+        words.extend(ca.map(|file| format!("--registry-cacert={}", file.display())));
+        Ok(Policy {
+            name: name(policy).to_owned(),
+            command: replication::command(policy)?,
+            job: Job::read(&words)?,
+        })
+    }
+}

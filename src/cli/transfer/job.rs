@@ -1,0 +1,52 @@
+//! An `import` or `export` that another command runs, from the words that a person would type.
+
+use super::export::Export;
+use super::how::How;
+use super::import::Inward;
+use super::report::Report;
+use super::schedule::Schedule;
+use crate::cli::connection::Client;
+use crate::cli::output::Failure;
+use crate::transfer::Counts;
+use clap::Parser;
+use std::sync::Arc;
+
+#[derive(Parser)]
+#[command(no_binary_name = true)]
+pub enum Job {
+    Import(Inward),
+    Export(Export),
+}
+
+impl Job {
+    /// Else the first line of what the command would say.
+    pub fn read(words: &[String]) -> Result<Job, String> {
+        Job::try_parse_from(words).map_err(|error| {
+            let said = error.to_string();
+            let first = said.lines().next().unwrap_or_default();
+            first.trim_start_matches("error: ").to_owned()
+        })
+    }
+
+    fn how(&self) -> &How {
+        match self {
+            Job::Import(import) => &import.how,
+            Job::Export(export) => &export.how,
+        }
+    }
+
+    pub fn schedule(&self) -> &Schedule {
+        &self.how().schedule
+    }
+
+    /// Once. `roadstead transfers` lists it as `name`.
+    pub async fn run(&self, client: &Client, name: &str) -> Result<Report, Failure> {
+        let how = self.how();
+        let pass = async |counts: &Arc<Counts>| match self {
+            Job::Import(import) => import.pass(client, counts, how.dry_run).await,
+            Job::Export(export) => export.pass(client, counts).await,
+        };
+        let counts = how.run(client, name, pass).await?;
+        Ok(Report::of(&counts, how.dry_run))
+    }
+}

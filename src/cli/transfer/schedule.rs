@@ -1,0 +1,82 @@
+//! When a transfer runs that goes on until it is stopped.
+
+use chrono::{DateTime, Utc};
+use croner::Cron;
+use croner::parser::CronParser;
+use std::io::Write;
+use std::time::Duration;
+
+#[derive(Debug, clap::Args)]
+#[group(multiple = false)]
+pub struct Schedule {
+    /// Go on: do it again after so long each time, for example 5m, until it is stopped
+    #[arg(long, value_parser = crate::units::duration, value_name = "TIME")]
+    pub(super) every: Option<Duration>,
+    /// Go on: do it at these times of UTC, for example '30 2 * * *'; of six fields the first is seconds
+    #[arg(long, value_parser = cron, value_name = "TIMES")]
+    cron: Option<Box<Cron>>,
+}
+
+fn cron(text: &str) -> Result<Box<Cron>, String> {
+    // Harbor and regsync take `0/15` for `*/15`.
+    let parser = CronParser::builder().sloppy_ranges(true).build();
+    let cron = parser.parse(text).map_err(|error| error.to_string())?;
+    match cron.find_next_occurrence(&Utc::now(), false) {
+        Ok(_) => Ok(Box::new(cron)),
+        Err(_) => Err("that time never comes".to_owned()),
+    }
+}
+
+impl Schedule {
+    pub fn repeats(&self) -> bool {
+        self.every.is_some() || self.cron.is_some()
+    }
+
+    pub fn first(&self) -> Option<DateTime<Utc>> {
+        match self.cron {
+            Some(_) => self.after(Utc::now()),
+            None => Some(Utc::now()),
+        }
+    }
+
+    /// The run after one that ended then. Times that passed while it ran are left out.
+    pub fn after(&self, ended: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        match &self.cron {
+            Some(cron) => cron.find_next_occurrence(&ended, false).ok(),
+            None => ended.checked_add_signed(chrono::Duration::from_std(self.every?).ok()?),
+        }
+    }
+
+    /// Says on stderr what it waits for, where nothing else would.
+    pub async fn wait(&self, what: &str, until: DateTime<Utc>) {
+        if self.cron.is_some() {
+            let _ = writeln!(std::io::stderr(), "{what}: next at {until}");
+        }
+        tokio::time::sleep((until - Utc::now()).to_std().unwrap_or_default()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_harbor_and_regsync_write_them() {
+        let friday = "2026-12-25T10:07:00.5Z".parse().unwrap();
+        for (text, next) in [
+            ("30 2 * * *", "2026-12-26 02:30:00 UTC"),
+            ("0 0 0 * * 0", "2026-12-27 00:00:00 UTC"),
+            ("0 0/15 * * * ?", "2026-12-25 10:15:00 UTC"),
+            ("0 7 10 * * *", "2026-12-26 10:07:00 UTC"),
+            ("0 0 6 1 * MON", "2026-12-28 06:00:00 UTC"),
+            ("@hourly", "2026-12-25 11:00:00 UTC"),
+        ] {
+            let (every, cron) = (None, Some(cron(text).unwrap()));
+            let found = Schedule { every, cron }.after(friday);
+            assert_eq!(found.unwrap().to_string(), next, "{text}");
+        }
+        for wrong in ["", "nightly", "61 * * * *", "0 0 30 2 *"] {
+            assert!(cron(wrong).is_err(), "{wrong}");
+        }
+    }
+}
