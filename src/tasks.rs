@@ -1,6 +1,7 @@
 //! Who owns spawned tasks: a node's tracker, so that stopping waits for every one of them.
 
 use crate::request_id;
+use std::any::Any;
 use std::io;
 use std::pin::Pin;
 use std::task::Context;
@@ -93,10 +94,11 @@ impl Tasks {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let work: Box<dyn FnOnce() -> io::Result<T> + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work)
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let done = tokio::task::spawn_blocking(work)
         .await
-        .map_err(io::Error::other)?
+        .map_err(io::Error::other)?;
+    *done.downcast().expect("the type that was boxed")
 }
 
 /// Of `Tasks::to_the_end`.
