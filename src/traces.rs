@@ -132,15 +132,20 @@ mod otlp {
     }
 
     /// What was done is over. Work that goes on behind the answer is no part of it.
-    pub fn end(span: &Span, name: &str, about: &[(&'static str, String)], failed: bool) {
+    pub fn end<const N: usize>(
+        span: &Span,
+        name: &str,
+        about: impl FnOnce() -> [(&'static str, String); N],
+        failed: bool,
+    ) {
         let context = span.context();
         let span = context.span();
         if !span.is_recording() {
             return;
         }
         span.update_name(name.to_owned());
-        for (key, value) in about.iter().filter(|(_, value)| !value.is_empty()) {
-            span.set_attribute(KeyValue::new(*key, value.clone()));
+        for (key, value) in about().into_iter().filter(|(_, value)| !value.is_empty()) {
+            span.set_attribute(KeyValue::new(key, value));
         }
         if failed {
             span.set_status(Status::error(""));
@@ -176,5 +181,11 @@ mod none {
         None
     }
 
-    pub fn end(_span: &Span, _name: &str, _about: &[(&'static str, String)], _failed: bool) {}
+    pub fn end<const N: usize>(
+        _span: &Span,
+        _name: &str,
+        _about: impl FnOnce() -> [(&'static str, String); N],
+        _failed: bool,
+    ) {
+    }
 }

@@ -24,7 +24,7 @@ use axum::http::StatusCode;
 use axum::routing::{delete, get, post, put};
 
 /// The routes under `/api`; everything else goes to `registry`. Each handler takes a `Caller`.
-pub fn router(api: Api, registry: axum::Router) -> axum::Router {
+pub fn router(api: Api, registry: axum::routing::MethodRouter) -> axum::Router {
     let pages = sign_in::pages(api.clone());
     routes(api).merge(pages).fallback_service(registry)
 }

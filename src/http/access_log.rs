@@ -62,14 +62,16 @@ impl Drop for Line {
         } = self;
         let (status, took) = (self.status.as_u16(), self.began.elapsed());
         self.metrics.note(route, status, took);
-        let about = [
-            ("http.request.method", method.to_string()),
-            ("http.response.status_code", status.to_string()),
-            ("roadstead.request", id.to_string()),
-            ("roadstead.repository", repository.clone()),
-            ("roadstead.reference", reference.clone()),
-        ];
-        traces::end(&self.span, route, &about, status >= 500);
+        let about = || {
+            [
+                ("http.request.method", method.to_string()),
+                ("http.response.status_code", status.to_string()),
+                ("roadstead.request", id.to_string()),
+                ("roadstead.repository", repository.clone()),
+                ("roadstead.reference", reference.clone()),
+            ]
+        };
+        traces::end(&self.span, route, about, status >= 500);
         let ms = took.as_millis();
         let received = self.received.load(Ordering::Relaxed);
         let is_cut = self.unsent > 0;

@@ -166,11 +166,10 @@ pub(super) async fn get_manifest(
         response
     } else {
         let length = manifest.bytes.len().to_string();
-        let response = with(
-            Response::new(Body::from(manifest.bytes)),
-            header::CONTENT_TYPE,
-            manifest.media_type,
-        );
+        let mut response = Response::new(Body::from(manifest.bytes));
+        // Also for those that every answer gets.
+        response.headers_mut().reserve(12);
+        let response = with(response, header::CONTENT_TYPE, manifest.media_type);
         with(response, header::CONTENT_LENGTH, length)
     };
     response

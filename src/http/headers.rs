@@ -36,7 +36,7 @@ pub fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 }
 
 pub fn etag(digest: &Digest) -> HeaderValue {
-    value(format!("\"{digest}\""))
+    value(["\"", digest.algorithm().as_str(), ":", digest.hex(), "\""].concat())
 }
 
 /// The tags of all `If-Match` or `If-None-Match` lines without their quotes; `*` as it is. A line

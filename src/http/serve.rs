@@ -12,10 +12,10 @@ use crate::login::Login;
 use crate::registry::Registry;
 use crate::request_id::RequestId;
 use crate::telemetry::HttpMetrics;
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
+use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, Method, StatusCode, header};
@@ -27,23 +27,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// `/v2/…`, `/token` and `/healthz`. axum only carries: routing is by `path.rs`, from the raw path.
-pub fn router(registry: Registry, login: Login, metrics: HttpMetrics) -> Router {
-    Router::new()
-        .fallback(serve)
-        .with_state((registry, login, metrics))
+pub fn router(registry: Registry, login: Login, metrics: HttpMetrics) -> MethodRouter {
+    any(serve).with_state(Arc::new((registry, login, metrics)))
 }
 
 async fn serve(
-    State((registry, login, metrics)): State<(Registry, Login, HttpMetrics)>,
+    State(state): State<Arc<(Registry, Login, HttpMetrics)>>,
     request: Request,
 ) -> Response {
+    let (registry, login, metrics) = &*state;
     let id = RequestId::random();
     let (request, body) = request.into_parts();
     let received = Arc::new(AtomicU64::new(0));
     let declared = body.size_hint().exact();
     let body = Incoming::new(counted(body, received.clone()), declared);
     let method = request.method.clone();
-    let routed = meant::route(&registry, &login, &request);
+    let routed = meant::route(registry, login, &request);
     let named = routed.as_ref().ok();
     let text = |named: Option<String>| named.unwrap_or_default();
     let span = id.span("client", &request.headers);
@@ -63,11 +62,11 @@ async fn serve(
         received,
         sent: 0,
         unsent: 0,
-        metrics,
+        metrics: metrics.clone(),
     };
     let answering = async {
         let answer = match routed {
-            Ok(route) => dispatch(&registry, &login, route, &request, body, &mut line.who).await,
+            Ok(route) => dispatch(registry, login, route, &request, body, &mut line.who).await,
             Err(refused) => Err(Failure::from(refused)),
         };
         answer.unwrap_or_else(|mut failure| {
@@ -75,7 +74,8 @@ async fn serve(
             failure.into_response(id)
         })
     };
-    let mut response = id.serve(span, answering).await;
+    // Pinned here, or each wrapper would copy its kilobytes.
+    let mut response = id.serve(span, std::pin::pin!(answering)).await;
     line.status = response.status();
     let set = response.headers_mut();
     set.insert(

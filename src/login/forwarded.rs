@@ -98,7 +98,7 @@ impl ReverseProxies {
             _ if request.extensions.get::<Secure>().is_some() => "https",
             _ => "http",
         };
-        Some(format!("{scheme}://{}", called?))
+        Some([scheme, "://", called?].concat())
     }
 }
 

@@ -1,24 +1,13 @@
 //! What clients of a region hear that is down for a drill.
 
-use crate::peers::Isolation;
 use axum::Json;
-use axum::extract::Request;
-use axum::extract::State;
-use axum::middleware::Next;
 use axum::response::IntoResponse;
 use axum::response::Response;
 use http::StatusCode;
 use http::header;
 
 /// In the form of the OCI distribution specification, which clients show to people.
-pub async fn refuse_clients(
-    State(isolation): State<Isolation>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if !isolation.refuses_clients() {
-        return next.run(request).await;
-    }
+pub async fn refuse_clients() -> Response {
     let message = "this region is down for a drill: use another one";
     let body = serde_json::json!({"errors": [{"code": "UNAVAILABLE", "message": message}]});
     let headers = [(header::RETRY_AFTER, "5")];

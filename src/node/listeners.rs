@@ -15,9 +15,12 @@ use crate::server;
 use crate::server::Connection;
 use crate::server::Limits;
 use crate::server::ListenError;
+use crate::server::Routes;
 use crate::server::Server;
+use axum::routing::{MethodRouter, any};
 use tokio::net::TcpListener;
 use tokio::net::TcpStream;
+use tower::Service;
 
 /// Bound before anything is written, so that a wrong address costs nothing.
 pub struct Listeners {
@@ -39,13 +42,18 @@ pub fn serve_registry(
     config: &Config,
     listener: TcpListener,
     tls: Option<ListenerTls>,
-    registry: axum::Router,
+    registry: MethodRouter,
     api: Api,
 ) -> Result<Server, NodeError> {
     let isolation = api.peers.isolation().clone();
-    let refuse = axum::middleware::from_fn_with_state(isolation, refuse_clients);
     let pages = console::router().map_err(NodeError::State)?;
-    let routes = api::router(api, registry).merge(pages).layer(refuse);
+    let all = api::router(api, registry.clone()).merge(pages);
+    let routes = Routes::new(move |request| match request.uri().path() {
+        _ if isolation.refuses_clients() => any(refuse_clients).call(request),
+        // Nearly all requests: they need not miss every other route first.
+        path if path.starts_with("/v2/") => registry.clone().call(request),
+        _ => all.clone().call(request),
+    });
     let limits = Limits::registry(config.connections_per_address);
     warn_if_open(config);
     Server::http("registry", listener, limits, tls, routes).map_err(NodeError::Serve)

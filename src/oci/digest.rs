@@ -75,7 +75,13 @@ impl Digest {
     }
 
     pub fn bytes(&self) -> Vec<u8> {
-        hex::decode(&*self.hex).expect("a digest holds well-formed hex")
+        // Every key of the metadata needs this. The digits are checked, and a branch on random ones is mispredicted.
+        let value = |digit: u8| (digit & 15) + 9 * (digit >> 6);
+        let (pairs, _) = self.hex.as_bytes().as_chunks();
+        pairs
+            .iter()
+            .map(|&[high, low]| value(high) << 4 | value(low))
+            .collect()
     }
 }
 
@@ -107,8 +113,8 @@ impl FromStr for Digest {
         let invalid = || DigestInvalid(shorten(text));
         let (algorithm, hex) = text.split_once(':').ok_or_else(invalid)?;
         let algorithm: Algorithm = algorithm.parse().map_err(|_| invalid())?;
-        let is_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
-        if hex.len() != algorithm.hex_len() || !hex.bytes().all(is_hex) {
+        let is_hex = |b: u8| b.is_ascii_digit() | matches!(b, b'a'..=b'f');
+        if hex.len() != algorithm.hex_len() || !hex.bytes().fold(true, |all, b| all & is_hex(b)) {
             return Err(invalid());
         }
         Ok(Digest {

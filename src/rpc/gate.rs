@@ -177,7 +177,7 @@ async fn logged(request: Request, next: Next) -> Response {
     tracing::debug!(%method, path, status, ms, "answered a node");
     // Without the id of an upload or the digest of a blob: what is the same has the same name.
     let name: String = path.split('/').take(3).collect::<Vec<_>>().join("/");
-    traces::end(&Span::current(), &name, &[], status >= 500);
+    traces::end(&Span::current(), &name, || [], status >= 500);
     response
 }
 

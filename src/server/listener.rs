@@ -4,6 +4,7 @@
 use super::clients::Clients;
 use super::clients::Limits;
 use super::connection::Connection;
+use super::routes::Routes;
 use super::serve;
 use crate::certs::ListenerTls;
 use crate::tasks::Tasks;
@@ -52,8 +53,9 @@ impl Server {
         listener: TcpListener,
         limits: Limits,
         tls: Option<ListenerTls>,
-        router: axum::Router,
+        router: impl Into<Routes>,
     ) -> io::Result<Server> {
+        let router = router.into();
         Server::start(name, listener, limits, move |stream, connection| {
             serve::serve(stream, tls.clone(), router.clone(), connection)
         })
@@ -160,7 +162,7 @@ impl Accepting {
                     requests: requests.clone(),
                 },
             );
-            let cut = self.cut.clone();
+            let cut = self.cut.child_token();
             self.tasks.spawn(async move {
                 tokio::select! {
                     () = served => {}

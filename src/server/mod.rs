@@ -10,6 +10,7 @@ mod connection;
 mod framing;
 mod listener;
 mod min_rate;
+mod routes;
 mod serve;
 mod socket;
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub use connection::Connection;
 pub use listener::ListenError;
 pub use listener::Server;
 pub use listener::bind;
+pub use routes::Routes;
 
 /// What the fuzz targets reach, and nobody else may.
 #[cfg(any(fuzzing, test))]

@@ -6,6 +6,7 @@ use super::body::ResponseBody;
 use super::body::SharedBody;
 use super::body::StreamExecutor;
 use super::connection::Connection;
+use super::routes::Routes;
 use super::socket::Socket;
 use crate::certs::ListenerTls;
 use crate::topology::Client;
@@ -31,7 +32,6 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
-use tower::Service;
 
 /// Request line and fields together. Tokens with many scopes are the longest of what comes.
 const HEAD_MAX: usize = 32 << 10;
@@ -41,7 +41,7 @@ const STREAMS: u32 = 128;
 const WINDOW: u32 = 1 << 20;
 /// What is kept of one answer for a client that does not take it.
 const SEND_BUFFER: usize = 128 << 10;
-/// StreamExecutor that a client opened and reset before this node had looked at them; more end the
+/// Streams that a client opened and reset before this node had looked at them; more end the
 /// connection ("rapid reset"), as do more resets by this node, which only a broken client brings on.
 const RESETS_WAITING: usize = 32;
 const RESETS_OWN: usize = 128;
@@ -57,7 +57,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 pub(super) async fn serve(
     stream: TcpStream,
     tls: Option<ListenerTls>,
-    router: axum::Router,
+    router: Routes,
     mut connection: Connection,
 ) {
     let Some(tls) = tls else {
@@ -80,7 +80,7 @@ pub(super) async fn serve(
 }
 
 /// Serves requests with `router` until the client leaves, or keeps still for too long.
-pub(super) async fn serve_plain<S>(io: S, router: axum::Router, connection: Connection)
+pub(super) async fn serve_plain<S>(io: S, router: Routes, connection: Connection)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -107,7 +107,8 @@ where
         .max_header_list_size(HEAD_MAX as u32)
         .max_pending_accept_reset_streams(RESETS_WAITING)
         .max_local_error_reset_streams(RESETS_OWN);
-    let stop = connection.stop.clone();
+    // Its own: each poll takes the lock of a token, and so does each clone.
+    let (stop, connection) = (connection.stop.child_token(), Arc::new(connection));
     let service = hyper::service::service_fn({
         let requests = requests.clone();
         move |request| {
@@ -182,8 +183,8 @@ impl Drop for UnderWay {
 
 async fn answer(
     mut request: Request<Incoming>,
-    mut router: axum::Router,
-    connection: Connection,
+    router: Routes,
+    connection: Arc<Connection>,
     under_way: UnderWay,
 ) -> Result<Response<Body>, Infallible> {
     if head_size(&request) > HEAD_MAX {
@@ -196,8 +197,8 @@ async fn answer(
     // closed.
     let turn = match is_http_2 {
         true => Some((
-            connection.requests_of_client.acquire_owned().await,
-            connection.requests.acquire_owned().await,
+            connection.requests_of_client.clone().acquire_owned().await,
+            connection.requests.clone().acquire_owned().await,
         )),
         false => None,
     };
@@ -209,7 +210,7 @@ async fn answer(
     let (head, sent) = request.into_parts();
     let lent = SharedBody::new(RequestBody::new(sent));
     let request = Request::from_parts(head, Body::new(lent.clone()));
-    let Ok(response) = router.call(request).await;
+    let response = router.answer(request).await;
     let is_refused = response.status().is_client_error() || response.status().is_server_error();
     if is_refused && !is_asked_for {
         lent.drain().await;

@@ -86,7 +86,7 @@ fn connect(router: axum::Router, room: usize) -> DuplexStream {
         requests: Arc::new(Semaphore::new(8)),
     };
     let tasks = connection.tasks.clone();
-    tasks.spawn(serve::serve_plain(theirs, router, connection));
+    tasks.spawn(serve::serve_plain(theirs, router.into(), connection));
     ours
 }
 

@@ -95,7 +95,7 @@ pub const TAGS: &[u8] = b"g";
 
 /// Kinds of which there are few however much is stored, and which each push reads: the members,
 /// their requests, policies, accounts and what they may do, and what there is once.
-pub const FEW: &[u8] = b"AHctoqpsjwWaSGKCJOYPIVMR";
+pub const FEW: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -123,7 +123,8 @@ pub fn take_node(bytes: &[u8]) -> Option<(NodeId, &[u8])> {
 }
 
 fn with_digest(kind: u8, digest: &Digest) -> Vec<u8> {
-    let mut key = vec![kind];
+    let mut key = Vec::with_capacity(80);
+    key.push(kind);
     push_digest(&mut key, digest);
     key
 }

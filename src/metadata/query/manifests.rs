@@ -16,6 +16,13 @@ pub struct StoredManifest {
     pub bytes: Bytes,
 }
 
+/// What a pull needs of a `ManifestRecord`: the list of its blobs is passed over.
+#[derive(prost::Message)]
+struct MediaType {
+    #[prost(string, tag = "1")]
+    media_type: String,
+}
+
 impl View {
     pub fn repositories(&self, after: Option<&str>, limit: usize) -> io::Result<Vec<String>> {
         self.names(keys::REPOSITORIES, after, limit)
@@ -96,7 +103,7 @@ impl View {
         if !self.has_manifest(repository, digest)? {
             return Ok(None);
         }
-        let record = self.message::<pb::ManifestRecord>(&keys::manifest(digest))?;
+        let record = self.message::<MediaType>(&keys::manifest(digest))?;
         let bytes = self.tree.get(&keys::manifest_bytes(digest))?;
         Ok(record.zip(bytes).map(|(record, bytes)| StoredManifest {
             digest: digest.clone(),

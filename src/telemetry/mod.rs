@@ -1,6 +1,8 @@
 //! Every metric, in one place, and the logs. No global: each node has its own registry, so that
 //! several nodes can live in one process (the simulation).
 
+mod fields;
+
 use crate::stderr;
 use crate::topology::RegionName;
 use crate::traces::Traces;
@@ -114,6 +116,7 @@ pub fn log_to_stderr(level: &str, json: bool, traces: Option<&Traces>) -> io::Re
     let logs = match json {
         true => logs.json().flatten_event(true).boxed(),
         false => logs
+            .fmt_fields(fields::Fields)
             .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
             .boxed(),
     };

@@ -1,0 +1,30 @@
+//! Who answers the requests of a listener: a router, or a choice among several.
+
+use axum::extract::Request;
+use axum::response::Response;
+use axum::routing::future::RouteFuture;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tower::Service;
+
+#[derive(Clone)]
+pub struct Routes(Arc<dyn Fn(Request) -> RouteFuture<Infallible> + Send + Sync>);
+
+impl Routes {
+    pub fn new(
+        call: impl Fn(Request) -> RouteFuture<Infallible> + Send + Sync + 'static,
+    ) -> Routes {
+        Routes(Arc::new(call))
+    }
+
+    pub(super) async fn answer(&self, request: Request) -> Response {
+        let Ok(response) = (self.0)(request).await;
+        response
+    }
+}
+
+impl From<axum::Router> for Routes {
+    fn from(router: axum::Router) -> Routes {
+        Routes::new(move |request| router.clone().call(request))
+    }
+}
