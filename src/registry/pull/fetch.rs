@@ -235,7 +235,12 @@ impl Registry {
                     {
                         self.make_way(from, piece.len() as u64).await;
                     }
+                    let is_first = upload.is_empty();
                     upload.append(piece).await?;
+                    // Or a reader's first byte would wait for two batches of the disk.
+                    if is_first {
+                        upload.flush().await?;
+                    }
                 }
                 _ => break,
             }
