@@ -62,19 +62,13 @@ fn pushes_survive_cuts_and_power_loss_and_the_regions_agree() {
         .ok()
         .and_then(|seeds| seeds.parse().ok())
         .unwrap_or(5);
-    for seed in 1..=seeds {
-        run_child(seed);
+    let first = run_child(1);
+    assert_eq!(first, run_child(1), "two runs of seed 1 differ");
+    let trace = |line: &str| line.rsplit(' ').next().map(str::to_owned);
+    for seed in 2..=seeds {
+        let other = run_child(seed);
+        assert_ne!(trace(&first), trace(&other), "the seed changes nothing");
     }
-}
-
-#[test]
-fn the_same_seed_gives_the_same_run() {
-    if std::env::var(SEED).is_ok() {
-        return;
-    }
-    let (first, again, other) = (run_child(1), run_child(1), run_child(2));
-    assert_eq!(first, again, "two runs of seed 1 differ");
-    assert_ne!(first, other, "the seed changes nothing");
 }
 
 /// What one run printed of itself: its last line, with the hash of its trace.

@@ -119,9 +119,13 @@ pub fn sha256(bytes: &[u8]) -> Digest {
 
 /// Bytes that do not compress and that a seed gives again.
 pub fn random_bytes(seed: u64, len: usize) -> Bytes {
-    use rand::{RngExt, SeedableRng};
-    let mut bytes = vec![0; len];
-    rand::rngs::StdRng::seed_from_u64(seed).fill(&mut bytes[..]);
+    // AES is assembler, and fast also here, where the generators of `rand` are compiled without optimization.
+    use aws_lc_rs::cipher::{AES_128, EncryptingKey, EncryptionContext, UnboundCipherKey};
+    let key = UnboundCipherKey::new(&AES_128, &u128::from(seed).to_le_bytes());
+    let (mut bytes, from_zero) = (vec![0; len], EncryptionContext::Iv128([0; 16].into()));
+    key.and_then(EncryptingKey::ctr)
+        .and_then(|key| key.less_safe_encrypt(&mut bytes, from_zero))
+        .expect("a key of 16 bytes");
     Bytes::from(bytes)
 }
 

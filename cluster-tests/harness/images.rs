@@ -1,7 +1,7 @@
 //! Real images and real clients: buildah builds from Debian's busybox-static, skopeo and podman
 //! push and pull. Each builds once per test process.
 
-use rand::{RngExt, SeedableRng};
+use super::client::random_bytes;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::OnceLock;
@@ -77,14 +77,7 @@ pub fn busybox() -> &'static Path {
 pub fn large() -> &'static Path {
     static IMAGE: OnceLock<PathBuf> = OnceLock::new();
     IMAGE.get_or_init(|| {
-        let mut rng = rand::rngs::StdRng::seed_from_u64(1);
-        let layers: Vec<Vec<u8>> = (0..4)
-            .map(|_| {
-                let mut layer = vec![0; 52 << 20];
-                rng.fill(&mut layer[..]);
-                layer
-            })
-            .collect();
+        let layers = [0, 1, 2, 3].map(|seed| random_bytes(seed, 52 << 20).into());
         build("large", &layers)
     })
 }

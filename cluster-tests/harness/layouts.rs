@@ -1,6 +1,7 @@
 //! Made-up images as OCI layouts, which most clients read and write: any number of platforms, of
 //! layers, and of bytes in a layer. A layer is a tar with one file, `data/N`.
 
+use super::client::random_bytes;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -240,12 +241,10 @@ fn image(
         let mut tar = Hashed::new(File::create(&path).expect("create layer"));
         let mut content = Hashed::new(std::io::sink());
         tar.put(&tar_head(&format!("data/{i}"), *size));
-        let mut piece = vec![0; MIB];
         while content.len < *size {
-            let n = MIB.min(size - content.len);
-            rng.fill(&mut piece[..n]);
-            tar.put(&piece[..n]);
-            content.put(&piece[..n]);
+            let piece = random_bytes(rng.random(), MIB.min(size - content.len));
+            tar.put(&piece);
+            content.put(&piece);
         }
         tar.put(&vec![0; size.next_multiple_of(512) - size + 1024]);
         let layer = Descriptor {
