@@ -67,6 +67,11 @@ pub fn give_room(file: &File, at: u64, bytes: u64) {
     let _ = fallocate(file, FallocateFlags::KEEP_SIZE, at, bytes);
 }
 
+/// Its name is on disk then; also of a path that names no directory.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
 /// Whether a volume of so many bytes takes no more blobs.
 pub fn takes_no_blobs(total: u64, free: u64) -> bool {
     free < needed(reserve(total), Room::Blobs)

@@ -3,6 +3,7 @@
 
 use super::checksums;
 use crate::durability;
+use crate::durability::sync_parent;
 use crate::oci::Algorithm;
 use crate::oci::Digest;
 use crate::topology::NodeId;
@@ -49,13 +50,6 @@ pub fn place_of(digest: &Digest) -> PathBuf {
 
 pub fn checksums_of(path: &Path) -> PathBuf {
     path.with_extension("crc")
-}
-
-pub fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path
-        .parent()
-        .ok_or_else(|| io::Error::other("a blob without a directory"))?;
-    File::open(parent)?.sync_all()
 }
 
 pub fn create_dir(path: &Path) -> io::Result<()> {

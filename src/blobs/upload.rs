@@ -6,11 +6,11 @@
 
 use super::checksums;
 use super::checksums::Checksums;
-use super::files::sync_parent;
 use super::upload_reader::Progress;
 use super::upload_reader::UploadReader;
 use crate::durability;
 use crate::durability::Room;
+use crate::durability::sync_parent;
 use crate::fault::Fault;
 use crate::oci::Algorithm;
 use crate::oci::Digest;

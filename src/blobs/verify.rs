@@ -137,7 +137,7 @@ fn write_checksums(path: &Path, temporary: &Path, encoded: &[u8]) -> io::Result<
         durability::sync_failed("block checksums", &error);
     }
     fs::rename(temporary, files::checksums_of(path))?;
-    if let Err(error) = files::sync_parent(path) {
+    if let Err(error) = durability::sync_parent(path) {
         durability::sync_failed("blob directory", &error);
     }
     Ok(())

@@ -2,6 +2,7 @@
 //! read again when a file changes.
 
 use super::tls::provider;
+use crate::durability::sync_parent;
 use crate::tasks::Tasks;
 use rustls::InconsistentKeys;
 use rustls::pki_types::CertificateDer;
@@ -130,7 +131,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FileError> {
         file.write_all(content)?;
         file.sync_all()?;
         std::fs::rename(&new, path)?;
-        std::fs::File::open(path.with_file_name("."))?.sync_all()
+        sync_parent(path)
     };
     write().map_err(failed)
 }
