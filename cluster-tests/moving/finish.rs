@@ -47,6 +47,7 @@ async fn a_move_ends_with_a_proof_and_not_before() {
         assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
         assert_eq!(json(&refused)["different"], different);
     }
+    assert_eq!(finish(&["--only-new"]).status.code(), Some(2));
     assert!(!proof.exists());
     let of_some = done(&finish(&["--only", "app:v1"]));
     assert_eq!(of_some["still_open"], json!(["old"]), "{of_some}");

@@ -186,6 +186,7 @@ async fn replication_policies_run_once_or_at_their_times_and_take_no_more_than_t
         2,
         "labelled: the filter \"label\"",
     );
+    ends(&["base", "--scheduled"], 2, "runs it by hand");
     ends(&["partner", "--dry-run"], 0, "missing");
     assert_eq!(
         there.json("/v2/_catalog").await.unwrap()["repositories"],

@@ -40,6 +40,8 @@ pub enum Hosted {
     Nexus,
     /// It cuts a list, and sends no link (sonatype/nexus-public#117).
     NexusGroup,
+    /// None that is known: it cuts a list, and always sends its beginning.
+    Stuck,
 }
 
 use Hosted::*;
@@ -95,6 +97,7 @@ impl Hosted {
         let size = match self {
             Google => return Json(json!({list: all})).into_response(),
             Ecr if asked > 1000 => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
+            Stuck => return Json(json!({list: all[..asked]})).into_response(),
             NexusGroup => asked,
             _ => 2,
         };

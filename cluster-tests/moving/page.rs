@@ -140,6 +140,17 @@ async fn a_part_of_a_list_is_never_taken_for_the_whole() {
         .args(["--server", &ours.servers()]);
     moved(&run(whole.env("ROADSTEAD_REGISTRY_PASSWORD", SECRET)), 1, 0);
 
+    let stuck = import(&[
+        &(Hosted::Stuck.start().await + "/acme/2001"),
+        "--only",
+        "*:t0001",
+    ]);
+    assert!(
+        !stuck.status.success() && said(&stuck).contains("does not go on"),
+        "{}",
+        said(&stuck)
+    );
+
     let hub = Hosted::DockerHub.start().await;
     for (words, code, told) in [
         (["--only", "acme/*"], 1, "--repositories"),

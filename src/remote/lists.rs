@@ -19,6 +19,12 @@ struct Names {
     tags: Option<Vec<String>>,
 }
 
+impl Names {
+    fn all(self) -> Vec<String> {
+        self.tags.or(self.repositories).unwrap_or_default()
+    }
+}
+
 #[derive(Deserialize)]
 struct Index {
     manifests: Option<Vec<Named>>,
@@ -82,18 +88,23 @@ impl Remote {
         path: &str,
     ) -> Result<(Vec<String>, Option<String>), RemoteError> {
         let (page, linked) = self.page::<Names>(repository, path).await?;
-        let names = page.tags.or(page.repositories).unwrap_or_default();
+        let names = page.all();
+        let stuck = || self.wrong("a list that does not go on".to_owned());
         let behind = names.last().filter(|_| names.len() == A_PAGE).map(|last| {
             let last: String = form_urlencoded::byte_serialize(last.as_bytes()).collect();
             with_query(path, &format!("n={A_PAGE}&last={last}"))
         });
         match (linked, behind) {
             (Some(next), _) if next != path => Ok((names, Some(next))),
-            (Some(_), _) if !names.is_empty() => {
-                Err(self.wrong("a list that does not go on".to_owned()))
+            (Some(_), _) if !names.is_empty() => Err(stuck()),
+            // The same page once more: the whole list, unless a longer page has more.
+            (_, Some(next)) if next == path => {
+                let longer = with_query(path, &format!("n={}", A_PAGE + 1));
+                let (page, _) = self.page::<Names>(repository, &longer).await?;
+                (page.all().len() == A_PAGE)
+                    .then(|| (Vec::new(), None))
+                    .ok_or_else(stuck)
             }
-            // It knows no pages, and has sent the whole list once more.
-            (_, Some(next)) if next == path => Ok((Vec::new(), None)),
             (_, behind) => Ok((names, behind)),
         }
     }

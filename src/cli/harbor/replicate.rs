@@ -133,7 +133,11 @@ impl Replicate {
     fn read(&self, policy: &Value) -> Result<Policy, String> {
         let mut words = replication::words(policy)?;
         if self.scheduled {
-            words.extend(replication::schedule(policy));
+            let schedule = replication::schedule(policy);
+            if schedule.is_empty() {
+                return Err("Harbor runs it by hand: run it without --scheduled".to_owned());
+            }
+            words.extend(schedule);
         }
         words.extend(self.dry_run.then(|| "--dry-run".to_owned()));
         let ca = self.login.registry_cacert.iter();

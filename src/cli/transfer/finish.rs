@@ -6,6 +6,7 @@ use super::report::{Report, render};
 use crate::api::types::{UpstreamRemoved, Upstreams};
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
+use crate::durability::sync_parent;
 use crate::oci::Digest;
 use crate::remote::Login;
 use crate::transfer::Counts;
@@ -22,6 +23,7 @@ const SHOWN: usize = 5;
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("every", |every| every.hide(true)), mut_arg("cron", |cron| cron.hide(true)))]
+#[command(mut_arg("only_new", |only_new| only_new.hide(true)))]
 pub(super) struct Finish {
     #[command(flatten)]
     pub inward: Inward,
@@ -49,6 +51,12 @@ impl Finish {
             return Err(Failure::refused(
                 "a move is finished once",
                 "leave out --every and --cron",
+            ));
+        }
+        if how.only_new {
+            return Err(Failure::refused(
+                "a proof cannot leave out the tags that differ",
+                "leave out --only-new",
             ));
         }
         let mut counts = Arc::<Counts>::default();
@@ -128,7 +136,7 @@ fn write(path: &Path, proof: &BTreeMap<String, Digest>) -> io::Result<()> {
         writeln!(file, "{image} {digest}")?;
     }
     file.into_inner()?.sync_all()?;
-    File::open(path.with_file_name("."))?.sync_all()
+    sync_parent(path)
 }
 
 async fn only_here(

@@ -43,7 +43,7 @@ pub(super) struct How {
     pub overwrite: bool,
     /// Move no tag that the target has, even when it has moved at the source
     #[arg(long, conflicts_with = "overwrite")]
-    only_new: bool,
+    pub only_new: bool,
     /// Copy nothing, and name what differs
     #[arg(long)]
     pub dry_run: bool,
@@ -110,7 +110,6 @@ impl How {
         self.only.is_empty()
             && self.except.is_empty()
             && self.platform.is_empty()
-            && !self.only_new
             && self.label.is_empty()
             && self.flatten.is_none()
             && self.repositories.is_none()

@@ -6,6 +6,7 @@ use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Progress};
 use crate::remote::{Login, Remote};
 use crate::transfer::{Choice, Counts, Order, Source, Target, Transfer, TransferError, read_list};
+use std::io::Write;
 use std::sync::Arc;
 
 #[derive(Debug, clap::Args)]
@@ -83,6 +84,9 @@ impl Inward {
                 let next = "`roadstead import --help` says which lists are read";
                 let orders = read_list(&path, self.prefix());
                 let orders = orders.map_err(|error| Failure::refused(error.to_string(), next))?;
+                for key in orders.iter().flat_map(|order| &order.unread) {
+                    let _ = writeln!(std::io::stderr(), "{}: {key}", path.display());
+                }
                 let of = |order: Order| {
                     let (source, rules) = (ordered(&self.how, &order)?, order.choice.rules);
                     Ok((

@@ -1,5 +1,5 @@
 //! Lists of images that people keep for other tools, read as they are: those of `skopeo sync` and regsync, and the part
-//! `sync` of zot's configuration. What is not understood is refused, with its line.
+//! `sync` of zot's configuration. What is not understood is named, with its line.
 
 mod order;
 mod regsync;
@@ -31,7 +31,7 @@ pub fn read(path: &Path, prefix: &str) -> Result<Vec<Order>, TransferError> {
         Kind {
             extensions: Some(_),
             ..
-        } => zot::orders(parse(text)?, dir, prefix),
+        } => zot::orders(text, dir, prefix),
         _ => skopeo::orders(parse(text)?, prefix),
     };
     read().map_err(|why| TransferError::File(path.display().to_string(), why))
@@ -163,5 +163,23 @@ sync:
             .err()
             .unwrap();
         assert!(told.contains("imagse") && told.contains("line 2"), "{told}");
+        let zot = |keys: &str| {
+            format!(
+                "{{\"extensions\": {{\"sync\": {{\"registries\": [\n\n{{\"urls\": [\"a\"], {keys}}}]}}}}}}"
+            )
+        };
+        for text in [
+            "a.example:\n  images-by-tag-regex:\n    app: (\n",
+            "a.example:\n  images-by-semver:\n    app: new\n",
+            "version: 1\nsync:\n  - source: a.example/x\n    type: chart\n",
+            "sync: [{source: a.example, type: registry}]\ncreds:\n  - {registry: a.example, tls: insecure}\n",
+            &zot(r#""onlySigned": true"#),
+            &zot(r#""content": [{"prefix": "a", "tags": {"regex": "("}}]"#),
+        ] {
+            let told = orders("list.yml", text).err().unwrap();
+            assert!(told.contains("line 3: "), "{told}");
+        }
+        let read = orders("config.json", &zot("\n\"contnet\": [{\"prefix\": \"a\"}]")).unwrap();
+        assert_eq!(read[0].unread, ["line 4: \"contnet\" has no effect here"]);
     }
 }

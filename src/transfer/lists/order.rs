@@ -4,6 +4,7 @@ use crate::transfer::choice::Choice;
 use regex::Regex;
 use secrecy::SecretString;
 use serde::de::DeserializeOwned;
+use serde_saphyr::Spanned;
 use std::path::Path;
 
 /// What is to come from one registry.
@@ -14,10 +15,18 @@ pub struct Order {
     /// PEM.
     pub ca: String,
     pub choice: Choice,
+    /// Keys that have no effect here, each with its line.
+    pub unread: Vec<String>,
 }
 
 pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     serde_saphyr::from_str(text).map_err(|error| error.to_string())
+}
+
+/// What is wrong with an entry, with the line in which that begins.
+pub(super) fn in_line<T>(entry: &Spanned<T>) -> impl Fn(String) -> String + Copy + use<T> {
+    let line = entry.referenced.line();
+    move |why| format!("line {line}: {why}")
 }
 
 pub(super) fn regex(text: &str) -> Result<Regex, String> {

@@ -1,9 +1,10 @@
 //! regsync: from where to where, for images, repositories and registries.
 
-use super::order::{Order, join, regex, versions};
+use super::order::{Order, in_line, join, regex, versions};
 use crate::transfer::choice::{Names, Pattern, Rule};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_saphyr::Spanned;
 use std::collections::BTreeMap;
 
 /// What is ignored changes nothing of what is to come: when it runs, and how hard it may ask.
@@ -11,12 +12,12 @@ use std::collections::BTreeMap;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[allow(dead_code, reason = "what is ignored is taken, and changes nothing")]
 pub(super) struct Config {
-    version: Option<u32>,
+    version: Option<Spanned<u32>>,
     #[serde(default)]
-    creds: Vec<Host>,
+    creds: Vec<Spanned<Host>>,
     #[serde(default)]
     defaults: Defaults,
-    sync: Vec<Sync>,
+    sync: Vec<Spanned<Sync>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -191,23 +192,32 @@ fn rule(sync: &Sync, prefix: &str) -> Result<(String, Rule), String> {
 }
 
 pub(super) fn orders(config: Config, prefix: &str) -> Result<Vec<Order>, String> {
-    if let Some(other) = config.version.filter(|version| *version > 1) {
-        return Err(format!("version {other} is not known here"));
+    if let Some(other) = config.version.filter(|version| version.value > 1) {
+        return Err(in_line(&other)(format!(
+            "version {} is not known here",
+            other.value
+        )));
     }
     let mut rules: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
     for sync in &config.sync {
-        let (host, rule) = rule(sync, prefix)?;
+        let (host, rule) = rule(&sync.value, prefix).map_err(in_line(sync))?;
         rules.entry(host).or_default().push(rule);
     }
     let order = |(host, rules): (String, Vec<Rule>)| {
-        let known = config.creds.iter().find(|known| known.registry == host);
+        let known = config
+            .creds
+            .iter()
+            .find(|known| known.value.registry == host);
         let mut order = Order {
             registry: host.clone(),
             login: None,
             ca: String::new(),
             choice: rules.into(),
+            unread: Vec::new(),
         };
         if let Some(known) = known {
+            let (wrong, known) = (in_line(known), &known.value);
+            let filled_in = |text| filled_in(text).map_err(wrong);
             let at = match known.hostname.as_str() {
                 "" => host,
                 at => at.to_owned(),
@@ -215,9 +225,9 @@ pub(super) fn orders(config: Config, prefix: &str) -> Result<Vec<Order>, String>
             order.registry = match known.tls.as_str() {
                 "disabled" => format!("http://{at}"),
                 "insecure" => {
-                    return Err(format!(
+                    return Err(wrong(format!(
                         "{at}: tls: insecure is not taken; give its certificate as regcert"
-                    ));
+                    )));
                 }
                 _ => at,
             };

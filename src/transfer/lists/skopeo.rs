@@ -1,8 +1,9 @@
 //! `skopeo sync --src yaml`: for each registry its repositories, with their tags.
 
-use super::order::{Order, certificates, regex, versions};
+use super::order::{Order, certificates, in_line, regex, versions};
 use crate::transfer::choice::{Names, Pattern, Rule};
 use serde::Deserialize;
+use serde_saphyr::Spanned;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -11,8 +12,8 @@ use std::path::PathBuf;
 #[derive(Default)]
 pub(super) struct Registry {
     images: BTreeMap<String, Option<Vec<String>>>,
-    images_by_tag_regex: BTreeMap<String, String>,
-    images_by_semver: BTreeMap<String, String>,
+    images_by_tag_regex: BTreeMap<String, Spanned<String>>,
+    images_by_semver: BTreeMap<String, Spanned<String>>,
     credentials: Option<Credentials>,
     tls_verify: Option<bool>,
     cert_dir: Option<PathBuf>,
@@ -51,12 +52,13 @@ pub(super) fn orders(
         }
         for (repository, pattern) in &registry.images_by_tag_regex {
             let mut rule = rule(repository);
-            rule.tags.these.push(Pattern::Regex(regex(pattern)?));
+            let pattern = regex(&pattern.value).map_err(in_line(pattern))?;
+            rule.tags.these.push(Pattern::Regex(pattern));
             rules.push(rule);
         }
         for (repository, range) in &registry.images_by_semver {
             rules.push(Rule {
-                versions: Some(versions(range)?),
+                versions: Some(versions(&range.value).map_err(in_line(range))?),
                 ..rule(repository)
             });
         }
@@ -72,6 +74,7 @@ pub(super) fn orders(
                 None => String::new(),
             },
             choice: rules.into(),
+            unread: Vec::new(),
         })
     };
     registries.into_iter().map(order).collect()

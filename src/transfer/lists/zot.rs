@@ -1,40 +1,50 @@
 //! The part `extensions.sync` of zot's configuration.
 
-use super::order::{Order, certificates, join, regex};
+use super::order::{Order, certificates, in_line, join, parse, regex};
 use crate::transfer::choice::{Names, Pattern, Rule};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_saphyr::Spanned;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 #[derive(Deserialize)]
-pub(super) struct Config {
-    extensions: Extensions,
+struct Config<R> {
+    extensions: Extensions<R>,
 }
 
 #[derive(Deserialize)]
-struct Extensions {
-    sync: Sync,
+struct Extensions<R> {
+    sync: Sync<R>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[allow(dead_code, reason = "what is ignored is taken, and changes nothing")]
-struct Sync {
+struct Sync<R> {
     enable: Option<IgnoredAny>,
     credentials_file: Option<PathBuf>,
     download_dir: Option<IgnoredAny>,
-    registries: Vec<Registry>,
+    registries: Vec<R>,
 }
 
-/// What is left out says when and how fast it is asked.
+/// The keys of a `Registry`. Others are named and not refused: most say when and how fast it is asked.
+const READ: [&str; 6] = [
+    "urls",
+    "URLs",
+    "content",
+    "certDir",
+    "platforms",
+    "onlySigned",
+];
+
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Registry {
     #[serde(alias = "URLs")]
     urls: Vec<String>,
     #[serde(default)]
-    content: Vec<Content>,
+    content: Vec<Spanned<Content>>,
     cert_dir: Option<PathBuf>,
     platforms: Option<Vec<String>>,
     only_signed: Option<bool>,
@@ -106,38 +116,50 @@ impl Content {
     }
 }
 
-pub(super) fn orders(config: Config, dir: &Path, prefix: &str) -> Result<Vec<Order>, String> {
-    let sync = config.extensions.sync;
+pub(super) fn orders(text: &str, dir: &Path, prefix: &str) -> Result<Vec<Order>, String> {
+    let sync = parse::<Config<Spanned<Registry>>>(text)?.extensions.sync;
+    let keys: Config<BTreeMap<String, Spanned<IgnoredAny>>> = parse(text)?;
     let mut logins: BTreeMap<String, Login> = match &sync.credentials_file {
         None => BTreeMap::new(),
         Some(file) => {
             let file = dir.join(file);
             let text = std::fs::read_to_string(&file);
             let text = text.map_err(|error| format!("{}: {error}", file.display()))?;
-            super::order::parse(&text)?
+            parse(&text)?
         }
     };
     let mut orders = Vec::new();
-    for registry in sync.registries {
+    for (registry, keys) in sync
+        .registries
+        .into_iter()
+        .zip(keys.extensions.sync.registries)
+    {
+        let (wrong, registry) = (in_line(&registry), registry.value);
+        let unread = keys.iter().filter(|(key, _)| !READ.contains(&key.as_str()));
+        let unread =
+            unread.map(|(key, value)| in_line(value)(format!("{key:?} has no effect here")));
         // The others have the same images.
-        let url = registry.urls.first().ok_or("a registry has no urls")?;
+        let url = registry
+            .urls
+            .first()
+            .ok_or_else(|| wrong("a registry has no urls".to_owned()))?;
         if registry
             .platforms
             .is_some_and(|platforms| !platforms.is_empty())
         {
-            return Err(format!(
+            return Err(wrong(format!(
                 "{url}: platforms are not chosen here: all of an image come"
-            ));
+            )));
         }
         if registry.only_signed == Some(true) {
-            return Err(format!(
+            return Err(wrong(format!(
                 "{url}: onlySigned is a policy here: signed-by, of an upstream"
-            ));
+            )));
         }
         let rules: Result<Vec<Rule>, String> = registry
             .content
             .iter()
-            .map(|content| content.rule(prefix))
+            .map(|content| content.value.rule(prefix).map_err(in_line(content)))
             .collect();
         let mut rules = rules?;
         if rules.is_empty() {
@@ -156,6 +178,7 @@ pub(super) fn orders(config: Config, dir: &Path, prefix: &str) -> Result<Vec<Ord
                 None => String::new(),
             },
             choice: rules.into(),
+            unread: unread.collect(),
         });
     }
     Ok(orders)
