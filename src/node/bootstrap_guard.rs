@@ -4,18 +4,33 @@
 //! without any images. Before bootstrapping, it therefore listens for peers that expect an earlier
 //! node of its region at this address, and probes the addresses in `cluster.join`.
 //!
-//! A cluster is created only if none is found or the operator forces it.
+//! A cluster is created only if none is found or the operator forces it. A silent address may
+//! belong to a member that is down, so the node waits for it.
+//!
+//! Nothing that the node learns here is authenticated. A node that uses certificates therefore
+//! accepts only evidence that a cluster exists. On loopback without certificates, where every peer
+//! is trusted, it also believes peers that are waiting to join and have no cluster.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use futures_util::future::join_all;
+use http::HeaderMap;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::membership::JoinError;
 use crate::consensus::membership::identity;
 use crate::db::kv::Kv;
-use crate::model::topology::RegionName;
+use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::certs;
-use crate::net::peers::Connector;
+use crate::net::peers::envelope::{Guard, Mismatch};
+use crate::net::peers::{Connector, Identity, Peers, envelope};
 use crate::node::config::{Config, JoinMode};
 use crate::node::error::NodeError;
 use crate::util::tasks::Tasks;
@@ -24,11 +39,16 @@ use crate::util::tasks::Tasks;
 const LISTEN_PERIOD: Duration = Duration::from_secs(4);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer names its target immediately. A silent connection must not block the next one for long.
-const CLIENT_HELLO_TIMEOUT: Duration = Duration::from_millis(500);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The addresses in `cluster.join` that may belong to a cluster member.
+type Unknown = watch::Sender<BTreeSet<String>>;
 
 /// Returns `Ok` if the node may proceed, and an error if it would bootstrap although its cluster
-/// exists. The check is skipped without peer certificates, that is, on loopback.
+/// exists. A node on loopback without certificates or join addresses starts without a check.
 pub async fn check_no_existing_cluster(
     config: &Config,
     kv: &Kv,
@@ -41,72 +61,178 @@ pub async fn check_no_existing_cluster(
     let (JoinMode::Bootstrap, Some(region)) = (&config.entrance, &config.region) else {
         return Ok(());
     };
-    if !is_new || config.force_new_cluster || !config.has_certificates() {
+    if !is_new || config.force_new_cluster {
         return Ok(());
     }
-    let found = tokio::select! {
-        evidence = wait_for_peer_call(listener, region) => Some(evidence),
-        found = probe_join_addresses(config, connector) => found,
-        () = tasks.stopped() => return Err(JoinError::Stopped.into()),
-    };
-    match found {
-        None => Ok(()),
-        Some(evidence) => Err(NodeError::ClusterExists {
-            region: region.clone(),
-            who: evidence,
-        }),
+    let listen = listener.local_addr().map_err(NodeError::Serve)?;
+    let others = other_addresses(config, listen).await;
+    if others.is_empty() && !config.has_certificates() {
+        return Ok(());
     }
+    // A loopback source address cannot reach another machine.
+    let unbound = Connector::tcp(None);
+    let connector = if listen.ip().is_loopback() {
+        &unbound
+    } else {
+        connector
+    };
+    // Without an address, the probes cannot be mistaken for the calls of a node that waits to join.
+    let probe_tasks = Tasks::new();
+    let prober = anonymous_identity(region);
+    let peers = Peers::new(prober, connector.clone(), None, None, &probe_tasks)?;
+
+    let unknown = Unknown::new(others);
+    let all_are_empty = async {
+        sleep(LISTEN_PERIOD).await;
+        drop(unknown.subscribe().wait_for(BTreeSet::is_empty).await);
+    };
+    let cluster_exists = |who| NodeError::ClusterExists {
+        region: region.clone(),
+        who,
+    };
+    let trusts_peers = !config.has_certificates();
+    let result = tokio::select! {
+        biased;
+        () = tasks.stopped() => Err(JoinError::Stopped.into()),
+        who = wait_for_member_call(listener, region, trusts_peers.then_some(&unknown)) => Err(cluster_exists(who)),
+        who = probe_until_member_responds(&unknown, connector, &peers) => Err(cluster_exists(who)),
+        () = all_are_empty => Ok(()),
+    };
+    probe_tasks.stop_and_wait().await;
+    result
 }
 
-/// Waits until a peer connects that expects a member of `region` here, and describes that peer.
-async fn wait_for_peer_call(listener: &TcpListener, region: &RegionName) -> String {
+/// Returns the addresses in `cluster.join` that lead neither to `listen` nor to this node's
+/// advertised address. All nodes may share one list.
+async fn other_addresses(config: &Config, listen: SocketAddr) -> BTreeSet<String> {
+    let mut others = BTreeSet::new();
+    for address in &config.others {
+        let is_own = config.peer_advertise.as_ref() == Some(address)
+            || timeout(PROBE_TIMEOUT, lookup_host(address.as_str()))
+                .await
+                .is_ok_and(|found| found.is_ok_and(|mut found| found.any(|one| one == listen)));
+        if !is_own {
+            others.insert(address.clone());
+        }
+    }
+    others
+}
+
+/// Returns an identity that no other node knows, with no address and no cluster.
+fn anonymous_identity(region: &RegionName) -> Identity {
+    let node = NodeId(rand::random());
+    Identity::new(node, region.clone(), Role::Voter, 0, String::new(), None)
+}
+
+/// What an incoming connection reveals about the peer that opened it.
+enum Caller {
+    /// The peer belongs to a cluster. Holds the rest of a sentence about the peer.
+    Member(String),
+    /// The peer has no cluster and is waiting to join one. Holds its advertised address.
+    Joining(String),
+}
+
+/// Waits until a cluster member connects, and describes it. Meanwhile removes the peers that are
+/// waiting to join from `unknown`, if given. Such peers respond to no probe.
+async fn wait_for_member_call(
+    listener: &TcpListener,
+    region: &RegionName,
+    unknown: Option<&Unknown>,
+) -> String {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
             continue;
         };
-        let target =
-            tokio::time::timeout(CLIENT_HELLO_TIMEOUT, certs::read_server_name(stream)).await;
-        if let Ok(Some((node, target_region))) = target
-            && target_region == *region
-        {
-            return format!(
-                "a peer at {} expects node {node} at this address",
-                from.ip()
-            );
+        let caller = timeout(FIRST_MESSAGE_TIMEOUT, identify_caller(stream, region)).await;
+        match (caller, unknown) {
+            (Ok(Some(Caller::Member(evidence))), _) => {
+                return format!("a peer at {} {evidence}", from.ip());
+            }
+            (Ok(Some(Caller::Joining(address))), Some(unknown)) => {
+                unknown.send_if_modified(|unknown| unknown.remove(&address));
+            }
+            _ => {}
         }
     }
 }
 
-/// Probes the other addresses in `cluster.join` until a member responds, and describes that member.
-/// Without such addresses, returns `None` after [`LISTEN_PERIOD`].
-async fn probe_join_addresses(config: &Config, connector: &Connector) -> Option<String> {
-    let own_address = config.peer_advertise.as_ref();
-    let others: Vec<_> = config
-        .others
-        .iter()
-        .filter(|address| Some(*address) != own_address)
-        .collect();
-    if others.is_empty() {
-        tokio::time::sleep(LISTEN_PERIOD).await;
-        return None;
+/// Reads the TLS server name or, without TLS, the identity headers of the first call.
+async fn identify_caller(stream: TcpStream, region: &RegionName) -> Option<Caller> {
+    let mut first_byte = [0];
+    stream.peek(&mut first_byte).await.ok()?;
+    if first_byte == [TLS_HANDSHAKE] {
+        let (node, target_region) = certs::read_server_name(stream).await?;
+        let evidence = format!("expects node {node} at this address");
+        return (target_region == *region).then_some(Caller::Member(evidence));
     }
-    loop {
-        for address in &others {
-            let probe =
-                async { certs::probe_certificate((connector.0)((*address).clone()).await?).await };
-            if let Ok(Ok(node)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await {
-                return Some(format!(
-                    "region {} at {address} is a cluster member",
-                    node.region
-                ));
-            }
+    let headers = read_request_headers(stream).await?;
+    // A new cluster differs from any that the caller can name.
+    let founder = anonymous_identity(region);
+    founder.set_cluster(identity::new_cluster());
+    match Guard::default().check(&headers, &founder, true) {
+        Ok(_) => envelope::advertised_address(&headers).map(|own| Caller::Joining(own.address)),
+        Err(Mismatch::Cluster { found, .. }) => {
+            Some(Caller::Member(format!("belongs to cluster {found:?}")))
         }
-        tracing::warn!(
-            ?others,
-            "failed to reach any node in cluster.join; will retry, because this node has no data \
-             and a cluster may already exist (`--force-new-cluster` skips this check)"
-        );
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        Err(_) => None,
     }
+}
+
+/// Returns the headers of the first HTTP/2 request, and closes the connection without a response.
+async fn read_request_headers(stream: TcpStream) -> Option<HeaderMap> {
+    let (sender, mut received) = mpsc::channel(1);
+    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        // Only the first request is needed.
+        let _ = sender.try_send(request.into_parts().0.headers);
+        std::future::ready(Err::<http::Response<String>, _>("this node is starting"))
+    });
+    let server = http2::Builder::new(TokioExecutor::new());
+    tokio::select! {
+        biased;
+        headers = received.recv() => headers,
+        _ = server.serve_connection(TokioIo::new(stream), service) => None,
+    }
+}
+
+/// Probes the `unknown` addresses until a member responds, and describes that member.
+async fn probe_until_member_responds(
+    unknown: &Unknown,
+    connector: &Connector,
+    peers: &Peers,
+) -> String {
+    loop {
+        let addresses = unknown.borrow().clone();
+        let probes = addresses
+            .iter()
+            .map(|address| probe(address, connector, peers));
+        if let Some(member) = join_all(probes).await.into_iter().flatten().next() {
+            return member;
+        }
+        let others = unknown.borrow().clone();
+        if !others.is_empty() {
+            tracing::warn!(
+                ?others,
+                "failed to reach these nodes in cluster.join; will retry, because this node has no \
+                 data and a cluster may already exist (`--force-new-cluster` skips this check)"
+            );
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Describes the cluster member at `address`, if one responds with or without TLS.
+async fn probe(address: &str, connector: &Connector, peers: &Peers) -> Option<String> {
+    let certificate =
+        async { certs::probe_certificate((connector.0)(address.to_owned()).await?).await };
+    let (certificate, hello) = tokio::join!(
+        timeout(PROBE_TIMEOUT, certificate),
+        peers.hello(address, PROBE_TIMEOUT)
+    );
+    if let Ok(Ok(node)) = certificate {
+        let region = node.region;
+        return Some(format!("region {region} at {address} is a cluster member"));
+    }
+    let cluster = hello.ok()?.cluster_id;
+    (!cluster.is_empty()).then(|| format!("the node at {address} belongs to cluster {cluster:?}"))
 }
