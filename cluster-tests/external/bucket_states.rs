@@ -14,12 +14,12 @@ use crate::harness::admin::put_policy;
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::roadstead;
+use crate::harness::disks::Host;
 use crate::harness::flaky::{Fault, Flaky};
 use crate::harness::object_stores::{TestObjectStore, blob_key};
 use crate::harness::replicas::blob_file;
 use crate::harness::signer::Signer;
 use crate::harness::wait::eventually;
-use crate::power::disks::Host;
 
 const APP: &str = "team/app";
 const TIMEOUT: Duration = Duration::from_secs(120);

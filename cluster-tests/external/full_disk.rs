@@ -11,9 +11,9 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
+use crate::harness::disks::{Disk, Host};
 use crate::harness::rounds;
 use crate::harness::wait::eventually;
-use crate::power::disks::{Disk, Host};
 
 pub const GIB: u64 = 1 << 30;
 const REPOSITORY: &str = "full/app";

@@ -1,17 +1,19 @@
-//! Network fault injection: a TCP proxy in front of each node's peer listener, which can partition
-//! or throttle the links between nodes.
+//! Network fault injection: a TCP proxy in front of each node's peer listener, which can break,
+//! throttle or delay the links between nodes.
 //!
 //! The proxy identifies a caller by its source IP, because each node connects from the IP of its
 //! own peer listener.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -23,6 +25,16 @@ const BURST: Duration = Duration::from_millis(10);
 /// router with fair queuing.
 const MIN_THROTTLED_BYTES: usize = 8 << 10;
 
+/// The data that a slow or distant link buffers in each direction of each connection. Like socket
+/// buffers and TCP relays, it hides the link's rate from a sender until it is full.
+const BUFFER_BYTES: u32 = 4 << 20;
+
+/// How long one connection occupies a slow link before the next one gets its turn.
+const TURN: Duration = Duration::from_millis(10);
+
+/// A source and a destination.
+type Pair = (IpAddr, IpAddr);
+
 /// The inbound bandwidth of each node, shared by all its connections.
 #[derive(Default)]
 struct Ingress {
@@ -32,14 +44,65 @@ struct Ingress {
     free_at: HashMap<IpAddr, Instant>,
 }
 
+/// The traffic that is black-holed. As on a dead link, connections stay open.
+#[derive(Default)]
+struct Loss {
+    /// No data flows from the source to the destination, on any connection.
+    data: HashSet<Pair>,
+    /// No data flows in either direction on connections that the source dials.
+    dials: HashSet<Pair>,
+}
+
+/// One direction of one connection.
+#[derive(Clone, Copy)]
+struct Flow {
+    dialed: Pair,
+    direction: Pair,
+}
+
+impl Loss {
+    fn drops(&self, flow: Flow) -> bool {
+        self.data.contains(&flow.direction) || self.dials.contains(&flow.dialed)
+    }
+}
+
+/// One direction of a slow link, shared by all connections between two nodes.
+struct SlowLink {
+    bytes_per_second: u64,
+    free_at: Instant,
+}
+
+/// The latency of all links, and the bandwidth of the slow ones.
+#[derive(Default)]
+struct Shape {
+    round_trip: Duration,
+    slow: HashMap<Pair, SlowLink>,
+}
+
+/// Queues `bytes` on a link that is busy until `free_at`, and returns when they have been sent.
+/// Returns `None` if the rate is 0, which is unlimited.
+fn reserve(free_at: &mut Instant, bytes: usize, bytes_per_second: u64) -> Option<Instant> {
+    let nanos = (bytes as u64 * 1_000_000_000).checked_div(bytes_per_second)?;
+    // Count from when the link became free, so that late wakeups do not accumulate.
+    *free_at = (*free_at).max(Instant::now() - BURST) + Duration::from_nanos(nanos);
+    Some(*free_at)
+}
+
+/// Waits until `time`, without the timer's rounding delay if that has passed.
+async fn wait_until(time: Option<Instant>) {
+    if let Some(time) = time.filter(|time| *time > Instant::now()) {
+        tokio::time::sleep_until(time).await;
+    }
+}
+
 /// The fault settings that all proxies of a cluster share.
 #[derive(Clone)]
 pub struct Links {
-    /// The partitioned pairs of source and destination.
-    cut: watch::Sender<HashSet<(IpAddr, IpAddr)>>,
+    loss: watch::Sender<Loss>,
     /// Bytes per second for each direction of each connection; 0 is unlimited.
     rate: Arc<Mutex<u64>>,
     ingress: Arc<Mutex<Ingress>>,
+    shape: Arc<Mutex<Shape>>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
@@ -47,25 +110,55 @@ pub struct Links {
 impl Links {
     pub fn new() -> Links {
         Links {
-            cut: watch::Sender::new(HashSet::new()),
+            loss: watch::Sender::default(),
             rate: Arc::new(Mutex::new(0)),
             ingress: Arc::default(),
+            shape: Arc::default(),
             tracker: TaskTracker::new(),
             stop: CancellationToken::new(),
         }
     }
 
-    /// Partitions `a` and `b` in both directions. As on a dead link, no data is delivered and
-    /// connections stay open.
-    pub fn cut(&self, a: IpAddr, b: IpAddr) {
-        self.cut.send_modify(|cut| {
-            cut.insert((a, b));
-            cut.insert((b, a));
-        });
+    /// Drops the data that flows from `from` to `to`, on all connections.
+    pub fn drop_data(&self, from: IpAddr, to: IpAddr) {
+        self.loss.send_modify(|loss| loss.data.extend([(from, to)]));
     }
 
+    /// Black-holes the new and existing connections that `from` dials to `to`.
+    pub fn drop_dials(&self, from: IpAddr, to: IpAddr) {
+        self.loss
+            .send_modify(|loss| loss.dials.extend([(from, to)]));
+    }
+
+    /// Limits the total bandwidth from `from` to `to`. A rate of 0 removes the limit.
+    pub fn slow_down(&self, from: IpAddr, to: IpAddr, bytes_per_second: u64) {
+        let slow = &mut self.shape().slow;
+        if bytes_per_second == 0 {
+            slow.remove(&(from, to));
+        } else {
+            let free_at = Instant::now();
+            slow.insert(
+                (from, to),
+                SlowLink {
+                    bytes_per_second,
+                    free_at,
+                },
+            );
+        }
+    }
+
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.shape().round_trip = round_trip;
+    }
+
+    /// Repairs all broken and slow links. The round trip and the limits remain.
     pub fn heal(&self) {
-        self.cut.send_modify(HashSet::clear);
+        self.shape().slow.clear();
+        self.loss.send_replace(Loss::default());
+    }
+
+    fn shape(&self) -> MutexGuard<'_, Shape> {
+        self.shape.lock().expect("no panic while held")
     }
 
     /// Limits the bandwidth of each direction of each connection.
@@ -85,11 +178,24 @@ impl Links {
         if bytes < MIN_THROTTLED_BYTES {
             return None;
         }
-        let nanos = (bytes as u64 * 1_000_000_000).checked_div(ingress.rate)?;
-        let idle_since = Instant::now() - BURST;
-        let free_at = ingress.free_at.entry(to).or_insert(idle_since);
-        *free_at = (*free_at).max(idle_since) + Duration::from_nanos(nanos);
-        Some(*free_at)
+        let rate = ingress.rate;
+        let free_at = ingress.free_at.entry(to).or_insert(Instant::now() - BURST);
+        reserve(free_at, bytes, rate)
+    }
+
+    /// Reserves one turn on a slow link for up to `bytes`. Returns how many bytes fit, and when they
+    /// have been sent.
+    fn reserve_turn(&self, direction: Pair, bytes: usize) -> (usize, Option<Instant>) {
+        let mut shape = self.shape();
+        let Some(link) = shape.slow.get_mut(&direction) else {
+            return (bytes, None);
+        };
+        let turn_bytes = link.bytes_per_second as f64 * TURN.as_secs_f64();
+        let bytes = bytes.min(turn_bytes.ceil() as usize);
+        (
+            bytes,
+            reserve(&mut link.free_at, bytes, link.bytes_per_second),
+        )
     }
 
     /// Starts a proxy that forwards to `target`, and returns its address.
@@ -114,72 +220,106 @@ impl Links {
     }
 
     async fn proxy_connection(self, client: TcpStream, from: IpAddr, target: SocketAddr) {
-        let pair = (from, target.ip());
-        let mut cut = self.cut.subscribe();
-        // A dead link also drops connection attempts, so the caller times out.
-        while cut.borrow_and_update().contains(&pair) {
-            tokio::select! {
-                changed = cut.changed() => if changed.is_err() { return },
-                () = self.stop.cancelled() => return,
-            }
-        }
-        let Ok(server) = TcpStream::connect(target).await else {
-            return;
+        let dialed = (from, target.ip());
+        let outbound = Flow {
+            dialed,
+            direction: dialed,
         };
-        let _ = client.set_nodelay(true);
-        let _ = server.set_nodelay(true);
-        let (client_read, client_write) = client.into_split();
-        let (server_read, server_write) = server.into_split();
-        tokio::select! {
-            () = self.pump(client_read, server_write, pair, pair.1) => {}
-            () = self.pump(server_read, client_write, pair, pair.0) => {}
-            () = self.stop.cancelled() => {}
-        }
-    }
-
-    /// Copies one direction of a connection, applying partitions and bandwidth limits.
-    async fn pump(
-        &self,
-        mut from: tokio::net::tcp::OwnedReadHalf,
-        mut to: tokio::net::tcp::OwnedWriteHalf,
-        pair: (IpAddr, IpAddr),
-        receiver: IpAddr,
-    ) {
-        let mut cut = self.cut.subscribe();
-        let mut buffer = vec![0; 64 * 1024];
-        let mut was_cut = false;
-        let mut free_at = Instant::now();
-        loop {
-            let Ok(n) = from.read(&mut buffer).await else {
+        let inbound = Flow {
+            dialed,
+            direction: (target.ip(), from),
+        };
+        let forward = async {
+            // A dead link also drops connection attempts, so the caller times out.
+            self.wait_until_intact(outbound).await;
+            let handshake = self.shape().round_trip;
+            wait_until(Some(Instant::now() + handshake)).await;
+            let Ok(server) = TcpStream::connect(target).await else {
                 return;
             };
-            if n == 0 {
-                return;
+            let _ = client.set_nodelay(true);
+            let _ = server.set_nodelay(true);
+            let (client_read, client_write) = client.into_split();
+            let (server_read, server_write) = server.into_split();
+            tokio::select! {
+                () = self.pump(client_read, server_write, outbound) => {}
+                () = self.pump(server_read, client_write, inbound) => {}
             }
-            while cut.borrow_and_update().contains(&pair) {
-                was_cut = true;
-                if cut.changed().await.is_err() {
+        };
+        self.stop.run_until_cancelled(forward).await;
+    }
+
+    /// Waits until `flow` is not black-holed, and returns whether it was.
+    async fn wait_until_intact(&self, flow: Flow) -> bool {
+        let was_broken = self.loss.borrow().drops(flow);
+        if was_broken {
+            let _ = self
+                .loss
+                .subscribe()
+                .wait_for(|loss| !loss.drops(flow))
+                .await;
+        }
+        was_broken
+    }
+
+    /// Copies one direction of a connection through a buffer, the bandwidth limits and the delay.
+    async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, flow: Flow) {
+        // Each chunk holds permits until it is delivered, which bounds both queues.
+        let space = Semaphore::new(BUFFER_BYTES as usize);
+        let (enqueue, mut queued) = mpsc::unbounded_channel();
+        let (send, mut in_flight) = mpsc::unbounded_channel();
+        let read = async {
+            let (enqueue, mut buffer) = (enqueue, vec![0; 64 << 10]);
+            while let Ok(n @ 1..) = from.read(&mut buffer).await {
+                // Other links hold one chunk at a time, so that the sender feels their limits.
+                let cost = if self.has_buffer(flow) {
+                    n as u32
+                } else {
+                    BUFFER_BYTES
+                };
+                let permit = space.acquire_many(cost).await.expect("never closed");
+                let _ = enqueue.send((Bytes::copy_from_slice(&buffer[..n]), permit));
+            }
+        };
+        let throttle = async {
+            let (send, mut free_at) = (send, Instant::now());
+            while let Some((mut chunk, permit)) = queued.recv().await {
+                let rate = *self.rate.lock().expect("no panic while held");
+                wait_until(reserve(&mut free_at, chunk.len(), rate)).await;
+                wait_until(self.reserve_ingress(flow.direction.1, chunk.len())).await;
+                let permit = Arc::new(permit);
+                while !chunk.is_empty() {
+                    let (bytes, sent_at) = self.reserve_turn(flow.direction, chunk.len());
+                    wait_until(sent_at).await;
+                    let arrival = Instant::now() + self.shape().round_trip / 2;
+                    let _ = send.send((arrival, chunk.split_to(bytes), Arc::clone(&permit)));
+                }
+            }
+        };
+        let deliver = async {
+            while let Some((arrival, bytes, _permit)) = in_flight.recv().await {
+                wait_until(Some(arrival)).await;
+                // A real link would have lost the segments and the connection with them.
+                if self.wait_until_intact(flow).await || to.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
-            // A real link would have lost the segments and the connection with them.
-            if was_cut {
-                return;
-            }
-            let rate = *self.rate.lock().expect("no panic while held");
-            if let Some(nanos) = (n as u64 * 1_000_000_000).checked_div(rate) {
-                // Count from when the link became free, so that late wakeups do not accumulate.
-                let idle_since = Instant::now() - BURST;
-                free_at = free_at.max(idle_since) + Duration::from_nanos(nanos);
-                tokio::time::sleep_until(free_at).await;
-            }
-            if let Some(arrival) = self.reserve_ingress(receiver, n) {
-                tokio::time::sleep_until(arrival).await;
-            }
-            if to.write_all(&buffer[..n]).await.is_err() {
-                return;
-            }
+            // A dead link does not report that the sender closed the connection.
+            self.wait_until_intact(flow).await;
+        };
+        let fill = async {
+            tokio::join!(read, throttle);
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = fill => {}
+            () = deliver => {}
         }
+    }
+
+    fn has_buffer(&self, flow: Flow) -> bool {
+        let shape = self.shape();
+        !shape.round_trip.is_zero() || shape.slow.contains_key(&flow.direction)
     }
 }
 

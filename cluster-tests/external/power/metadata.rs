@@ -11,9 +11,9 @@ use reqwest::Method;
 use tokio::task::JoinSet;
 
 use super::TIMEOUT;
-use super::disks::{FileSystem, Host};
 use crate::harness::client::{Client, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::disks::{FileSystem, Host};
 use crate::harness::wait::eventually;
 use crate::harness::{catch_up, rounds, seed};
 

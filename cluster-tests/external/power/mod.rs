@@ -1,19 +1,18 @@
 //! Tests power loss and disk failure. Acknowledged pushes must be durable on the affected region's
-//! own disk (D1, D9). [`disks`] simulates the hardware.
+//! own disk (D1, D9). `harness/disks.rs` simulates the hardware.
 
-pub mod disks;
 mod metadata;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use disks::{Disk, FailingDisk, Host};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
+use crate::harness::disks::{Disk, FailingDisk, Host};
 use crate::harness::wait::eventually;
 use crate::harness::{rounds, seed};
 

@@ -7,10 +7,10 @@ use std::process::{Command, Output};
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, json};
+use crate::harness::disks::{FileSystem, Host};
 use crate::harness::distribution::Distribution;
 use crate::harness::images::{run, run_checked};
 use crate::harness::migration::{TRANSFER_TIMEOUT, assert_transferred, push};
-use crate::power::disks::{FileSystem, Host};
 
 const LAYER_SIZE: u64 = 20 << 20;
 

@@ -4,10 +4,12 @@
 //! Regions are addressed by index. Dropping the cluster kills its processes, and fails the test if
 //! a log contains an unexpected error.
 
+mod network;
+mod volumes;
 mod watch;
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use self::volumes::Volumes;
 use super::client::Client;
 use super::faults::Links;
 use super::ports::free_port;
@@ -49,6 +52,8 @@ struct Region {
     /// Environment variables for this region only.
     env: Vec<(String, String)>,
     binary: PathBuf,
+    /// Present if the node stores its data on file systems that can be frozen.
+    volumes: Option<Volumes>,
     child: Option<Child>,
 }
 
@@ -77,6 +82,7 @@ async fn new_region(
         join: None,
         env: Vec::new(),
         binary: PathBuf::from(ROADSTEAD),
+        volumes: None,
         child: None,
     }
 }
@@ -190,24 +196,37 @@ impl Cluster {
         env: &[(&str, &str)],
         has_accounts: bool,
     ) -> Cluster {
+        let mut cluster = Cluster::stopped(links, nodes, env, has_accounts);
+        cluster.run_all().await;
+        cluster
+    }
+
+    fn stopped(
+        links: Links,
+        nodes: Vec<Region>,
+        env: &[(&str, &str)],
+        has_accounts: bool,
+    ) -> Cluster {
         let env = env
             .iter()
             .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
             .collect();
         let dir = Some(tempfile::tempdir().expect("temp dir"));
-        let mut cluster = Cluster {
+        Cluster {
             links,
             nodes,
             env,
             has_accounts,
             allowed_errors: Vec::new(),
             dir,
-        };
-        for i in 0..cluster.len() {
-            cluster.run(i);
         }
-        cluster.wait_ready(Duration::from_secs(60)).await;
-        cluster
+    }
+
+    async fn run_all(&mut self) {
+        for i in 0..self.len() {
+            self.run(i);
+        }
+        self.wait_ready(Duration::from_secs(60)).await;
     }
 
     /// Adds and starts a region without waiting for it, and returns its index. Reusing the name of
@@ -419,15 +438,17 @@ impl Cluster {
         self.nodes[i].child.as_ref().expect("is running").id()
     }
 
-    /// Kills region `i` with SIGKILL.
+    /// Kills region `i` with SIGKILL, after thawing its volumes.
     pub fn kill(&mut self, i: usize) {
+        self.thaw(i);
         let mut child = self.nodes[i].child.take().expect("is running");
         child.kill().expect("kill own child");
         child.wait().expect("reap own child");
     }
 
-    /// Sends SIGTERM to region `i` and waits for it to exit.
+    /// Thaws the volumes of region `i`, sends it SIGTERM and waits for it to exit.
     pub fn stop(&mut self, i: usize) -> std::process::ExitStatus {
+        self.thaw(i);
         self.signal(i, Signal::TERM);
         let mut child = self.nodes[i].child.take().expect("is running");
         child.wait().expect("reap own child")
@@ -439,22 +460,6 @@ impl Cluster {
 
     pub fn resume(&self, i: usize) {
         self.signal(i, Signal::CONT);
-    }
-
-    fn peer_ip(&self, i: usize) -> IpAddr {
-        self.nodes[i].peer.ip()
-    }
-
-    /// Partitions region `i` from all other regions.
-    pub fn partition(&self, i: usize) {
-        for other in (0..self.nodes.len()).filter(|other| *other != i) {
-            self.links.cut(self.peer_ip(i), self.peer_ip(other));
-        }
-    }
-
-    /// Ends all partitions.
-    pub fn heal(&self) {
-        self.links.heal();
     }
 }
 
@@ -474,6 +479,7 @@ fn unmount_all_in(dir: &Path) {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        (0..self.len()).for_each(|i| self.thaw(i));
         for node in &mut self.nodes {
             if let Some(mut child) = node.child.take() {
                 let _ = child.kill();

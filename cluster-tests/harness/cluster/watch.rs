@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Returns the logged errors and panics that the test has not allowed.
-    pub(super) fn unexpected_errors(&self) -> Vec<String> {
+    pub fn unexpected_errors(&self) -> Vec<String> {
         let mut errors = Vec::new();
         for i in 0..self.nodes.len() {
             let log = std::fs::read_to_string(self.log_file(i)).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Simulated disks that lose power or fail to sync. Requires root, `mkfs.ext4` and `mkfs.xfs`.
+//! Loop-mounted disks, which can lose power or fail to sync. Requires root, `mkfs.ext4` and
+//! `mkfs.xfs`.
 //!
 //! A region's data is on its own file system, in an image file on XFS. A reflink copy of the image
 //! takes milliseconds and does not flush the inner file system, so it captures what a power loss
@@ -74,6 +75,16 @@ impl Disk {
         );
         std::fs::remove_dir_all(before).expect("remove the data");
         disk
+    }
+
+    /// Mounts an empty ext4 disk of `mib` MiB, stored in `image`, on a new directory.
+    pub fn empty(image: PathBuf, mount_point: &Path, mib: u64) -> Disk {
+        std::fs::create_dir(mount_point).expect("make a directory");
+        Disk::create(FileSystem::Ext4, image, mount_point, mib)
+    }
+
+    pub fn mount_point(&self) -> &Path {
+        &self.mount_point
     }
 
     pub fn mount(&self) {
