@@ -1,5 +1,5 @@
 //! Tests the documented HAProxy configuration: clients of one shared address keep working when
-//! their region dies.
+//! their region dies or becomes stale.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::harness::client::{Client, Image};
+use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::layouts::Layout;
 use crate::harness::ports::free_port;
@@ -116,4 +116,54 @@ async fn load_balancer_fails_over_when_region_dies() {
     );
     assert!(gap < Duration::from_secs(10), "pulls stalled for too long");
     client.pull(REPOSITORY, "v1", &image).await.unwrap();
+}
+
+/// Waits until a manifest request through the load balancer is served by `region`, with or without
+/// the header that marks it as stale.
+async fn wait_until_served_by(client: &Client, region: &str, is_stale: bool) {
+    let description = format!("{region} serves pulls (stale: {is_stale})");
+    eventually(&description, TIMEOUT, || async {
+        let response = client.manifest(REPOSITORY, "v1").await.unwrap();
+        assert_eq!(response.status(), 200, "a pull failed");
+        let headers = response.headers();
+        let is_marked = headers.contains_key("roadstead-staleness-ms");
+        (headers["roadstead-region"] == region && is_marked == is_stale).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_balancer_prefers_fresh_regions_and_falls_back_to_stale_ones() {
+    let cluster = Cluster::start(3).await;
+    // Larger than the socket buffers, so that a download stays open while the client does not read.
+    let layer = random_bytes(1, 32 << 20);
+    let image = Image::new("routed", vec![layer.clone()]);
+    let pushed = cluster.client(0).push(REPOSITORY, "v1", &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+    let balancer = Balancer::start(&cluster);
+    let client = Client::new(&balancer.address.to_string());
+    eventually("the load balancer listens", TIMEOUT, || async {
+        client.get("/v2/").await.ok()
+    })
+    .await;
+    wait_until_served_by(&client, "r1", false).await;
+    let download = client.blob(REPOSITORY, &sha256(&layer)).await.unwrap();
+
+    cluster.partition(0);
+    let started = Instant::now();
+    wait_until_served_by(&client, "r2", false).await;
+    println!(
+        "routing: pulls left the stale region after {:?}",
+        started.elapsed()
+    );
+    let downloaded = download.bytes().await.expect("the download continues");
+    assert!(downloaded == layer);
+    let miss = client.manifest(REPOSITORY, "unknown").await.unwrap();
+    assert_eq!(miss.status(), 404);
+
+    cluster.partition(1);
+    wait_until_served_by(&client, "r1", true).await;
+    client.pull(REPOSITORY, "v1", &image).await.unwrap();
+    cluster.heal();
+    wait_until_served_by(&client, "r1", false).await;
 }

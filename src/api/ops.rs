@@ -26,19 +26,26 @@ struct Inner {
     stopping: AtomicBool,
 }
 
-/// Returns whether the node can serve the given kind of request, based on local state.
-type ReadinessCheck = dyn Fn(Purpose) -> bool + Send + Sync;
+/// Fails with the reason if the node cannot serve the given kind of request, based on local state.
+type ReadinessCheck = dyn Fn(Purpose) -> Result<(), &'static str> + Send + Sync;
+
+const NOT_STARTED: &str = "this node has not joined its cluster yet";
 
 /// The kind of request that a readiness probe asks about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Reads,
     Writes,
+    /// Reads that reflect every acknowledged write.
+    Fresh,
 }
 
 impl Health {
     /// Marks the node as started. From now on, `readiness` decides whether it is ready.
-    pub fn mark_started(&self, readiness: impl Fn(Purpose) -> bool + Send + Sync + 'static) {
+    pub fn mark_started(
+        &self,
+        readiness: impl Fn(Purpose) -> Result<(), &'static str> + Send + Sync + 'static,
+    ) {
         // A node joins only once, so a second call can be ignored.
         let _ = self.inner.readiness.set(Box::new(readiness));
     }
@@ -52,10 +59,11 @@ impl Health {
         self.inner.readiness.get().is_some()
     }
 
-    fn is_ready(&self, purpose: Purpose) -> bool {
-        let is_stopping = self.inner.stopping.load(Ordering::SeqCst);
-        let readiness = self.inner.readiness.get();
-        !is_stopping && readiness.is_some_and(|check| check(purpose))
+    fn check(&self, purpose: Purpose) -> Result<(), &'static str> {
+        if self.inner.stopping.load(Ordering::SeqCst) {
+            return Err("this node is stopping");
+        }
+        self.inner.readiness.get().ok_or(NOT_STARTED)?(purpose)
     }
 }
 
@@ -68,13 +76,10 @@ struct ReadyQuery {
 
 /// Returns the router for `/livez`, `/startupz`, `/readyz` and `/metrics`.
 pub fn router(health: Health, metrics: Metrics) -> axum::Router {
-    let live = get(|| async { probe_response(true, "alive", "") });
+    let live = get(|| async { probe_response(Ok(()), "alive") });
     let started = |State(health): State<Health>| async move {
-        probe_response(
-            health.is_started(),
-            "started",
-            "this node has not joined its cluster yet",
-        )
+        let started = health.is_started().then_some(());
+        probe_response(started.ok_or(NOT_STARTED), "started")
     };
     axum::Router::new()
         .route("/livez", live)
@@ -89,29 +94,23 @@ pub fn router(health: Health, metrics: Metrics) -> axum::Router {
 }
 
 async fn ready(State(health): State<Health>, Query(query): Query<ReadyQuery>) -> Response {
-    match query.purpose.as_deref() {
-        None | Some("reads") => probe_response(
-            health.is_ready(Purpose::Reads),
-            "ready",
-            "this node is not serving yet, or is stopping",
-        ),
-        Some("writes") => probe_response(
-            health.is_ready(Purpose::Writes),
-            "ready for writes",
-            "this node is not accepting writes: it sees no leader with a quorum, is draining, or is stopping",
-        ),
+    let (purpose, success_text) = match query.purpose.as_deref() {
+        None | Some("reads") => (Purpose::Reads, "ready"),
+        Some("writes") => (Purpose::Writes, "ready for writes"),
+        Some("fresh") => (Purpose::Fresh, "ready and up to date"),
         Some(other) => {
-            let message = format!("invalid parameter for={other}: use for=reads or for=writes\n");
-            (StatusCode::BAD_REQUEST, message).into_response()
+            let message =
+                format!("invalid parameter for={other}: use for=fresh, for=reads or for=writes\n");
+            return (StatusCode::BAD_REQUEST, message).into_response();
         }
-    }
+    };
+    probe_response(health.check(purpose), success_text)
 }
 
-fn probe_response(healthy: bool, success_text: &str, failure_text: &str) -> Response {
-    if healthy {
-        format!("{success_text}\n").into_response()
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, format!("{failure_text}\n")).into_response()
+fn probe_response(result: Result<(), &str>, success_text: &str) -> Response {
+    match result {
+        Ok(()) => format!("{success_text}\n").into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
@@ -149,6 +148,7 @@ mod tests {
             ("/startupz", StatusCode::SERVICE_UNAVAILABLE),
             ("/readyz", StatusCode::SERVICE_UNAVAILABLE),
             ("/readyz?for=writes", StatusCode::SERVICE_UNAVAILABLE),
+            ("/readyz?for=fresh", StatusCode::SERVICE_UNAVAILABLE),
             ("/readyz?for=lunch", StatusCode::BAD_REQUEST),
             ("/metrics", StatusCode::OK),
         ] {
@@ -159,9 +159,14 @@ mod tests {
     #[test]
     fn stopping_node_is_not_ready() {
         let health = Health::default();
-        health.mark_started(|purpose| purpose == Purpose::Reads);
-        assert!(health.is_ready(Purpose::Reads) && !health.is_ready(Purpose::Writes));
+        health.mark_started(|purpose| match purpose {
+            Purpose::Writes => Err("draining"),
+            _ => Ok(()),
+        });
+        assert_eq!(health.check(Purpose::Reads), Ok(()));
+        assert_eq!(health.check(Purpose::Writes), Err("draining"));
         health.mark_stopping();
-        assert!(health.is_started() && !health.is_ready(Purpose::Reads));
+        assert!(health.is_started());
+        assert_eq!(health.check(Purpose::Reads), Err("this node is stopping"));
     }
 }

@@ -118,9 +118,6 @@ renamed! {
         fn registry_of => local_registry(&self, node: NodeId) -> Option<&Registry>;
     }
     impl Health {
-        fn entered => mark_started(
-            &self, readiness: impl Fn(Purpose) -> bool + Send + Sync + 'static
-        );
         fn stopping => mark_stopping(&self);
     }
     impl Scenario {
@@ -466,6 +463,18 @@ impl RequestId {
         future: F,
     ) -> Instrumented<TaskLocalFuture<Option<RequestId>, F>> {
         self.scope(span, future)
+    }
+}
+
+#[doc(hidden)]
+impl Health {
+    #[deprecated = "use `mark_started`"]
+    pub fn entered(&self, readiness: impl Fn(Purpose) -> bool + Send + Sync + 'static) {
+        self.mark_started(move |purpose| {
+            // Callers of this method do not know `Purpose::Fresh`.
+            let is_ready = purpose != Purpose::Fresh && readiness(purpose);
+            is_ready.then_some(()).ok_or("this node is not ready")
+        });
     }
 }
 

@@ -10,6 +10,9 @@
 //!
 //! Concurrent reads share a request only if they began before it was sent. A response counts only
 //! once its index has been applied on this node.
+//!
+//! A read that needs the leader waits while an election may be in progress (P5). It fails
+//! immediately on a node that is cut off from a majority, or that cannot apply log entries.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,6 +42,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// A response that takes longer than this could hardly be applied before the lease expires.
 const RENEW_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The time that a node needs to notice a broken link and to connect through a relay.
+const RELAY_SETUP_TIME: Duration = Duration::from_secs(5);
 
 /// How long a stopping node tries to tell the leader that it has released its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,12 +81,42 @@ pub struct Read<T> {
     pub applied_index: u64,
 }
 
+/// Tracks for how long the leader has failed to confirm this node's state.
+///
+/// The age of the last confirmation would not do: after the process was paused, that age is high
+/// although the node has not tried to reach the leader yet.
+#[derive(Default)]
+struct Confirmations {
+    has_succeeded: bool,
+    failing_since: Option<Duration>,
+}
+
+impl Confirmations {
+    fn record_success(&mut self) {
+        (self.has_succeeded, self.failing_since) = (true, None);
+    }
+
+    /// Records a failed lease renewal that began at `started_at`.
+    fn record_failure(&mut self, started_at: Duration, now: Duration) {
+        // A renewal exceeds its timeout only if the process was paused.
+        let since = started_at.max(now.saturating_sub(RENEW_TIMEOUT));
+        self.failing_since.get_or_insert(since);
+    }
+
+    fn have_failed_for(&self, duration: Duration, now: Duration) -> bool {
+        self.failing_since.is_some_and(|at| now >= at + duration)
+    }
+}
+
 /// Serves reads, and holds and renews this node's read lease.
 pub(crate) struct ReadPath {
     node: Arc<RaftNode>,
     /// Answers this node's own requests while it is the leader.
     leader: Arc<Leader>,
     lease: Mutex<HeldLease>,
+    confirmations: Mutex<Confirmations>,
+    /// The longest time without a confirmation that a failover explains.
+    failover_time: Duration,
     requests: mpsc::Sender<ReadIndexRequest>,
 }
 
@@ -91,7 +127,11 @@ impl ReadPath {
         leader: Arc<Leader>,
     ) -> (Arc<Self>, mpsc::Receiver<ReadIndexRequest>) {
         let (requests, queue) = mpsc::channel(MAX_QUEUED_READS);
+        let election_timeout = Duration::from_millis(node.raft.config().election_timeout_max);
         let reads = ReadPath {
+            confirmations: Mutex::default(),
+            // A voter trusts its leader for one timeout, and campaigns up to one timeout later.
+            failover_time: RELAY_SETUP_TIME + 2 * election_timeout,
             lease: Mutex::new(HeldLease::new(node.clock.now())),
             node,
             leader,
@@ -102,6 +142,44 @@ impl ReadPath {
 
     pub fn lease(&self) -> MutexGuard<'_, HeldLease> {
         self.lease.lock().expect("no panic while held")
+    }
+
+    fn confirmations(&self) -> MutexGuard<'_, Confirmations> {
+        self.confirmations.lock().expect("no panic while held")
+    }
+
+    fn has_outlasted_failover(&self) -> bool {
+        let now = self.node.clock.now();
+        self.confirmations()
+            .have_failed_for(self.failover_time, now)
+    }
+
+    /// Returns whether this node has never been confirmed, or not for longer than a failover takes.
+    pub fn is_stale(&self) -> bool {
+        let has_succeeded = self.confirmations().has_succeeded;
+        !has_succeeded || self.has_outlasted_failover()
+    }
+
+    /// Returns whether the voters that this node reaches could elect a leader.
+    fn reaches_majority(&self) -> bool {
+        let (metrics, peers) = (self.node.raft_metrics(), &self.node.peers);
+        let voters = || metrics.membership_config.voter_ids().map(NodeId);
+        let can_vote = |id: &NodeId| {
+            (*id == self.node.id() || peers.is_reachable(*id)) && !peers.has_stalled_metadata(*id)
+        };
+        voters().filter(can_vote).count() > voters().count() / 2
+    }
+
+    /// Returns the reason why waiting for a confirmation is pointless, if it is. Lease renewals
+    /// continue meanwhile, and the first one that succeeds ends a partition.
+    fn unconfirmable_reason(&self) -> Option<&'static str> {
+        if self.node.volume.is_stalled() {
+            Some("its metadata volume is stalled")
+        } else if self.has_outlasted_failover() && !self.reaches_majority() {
+            Some("it has no contact with a quorum")
+        } else {
+            None
+        }
     }
 
     /// Runs `f` on the local state, under the lease or after the leader's confirmation. If neither
@@ -126,7 +204,7 @@ impl ReadPath {
     }
 
     /// Retries until the leader confirms this node's state, and then runs `f` on it. `kind` labels
-    /// the request in metrics.
+    /// the request in metrics. Gives up as soon as no confirmation can be expected.
     pub async fn read_confirmed<T>(
         &self,
         kind: &'static str,
@@ -138,6 +216,12 @@ impl ReadPath {
         let mut held_request = None;
         loop {
             leader.mark_unchanged();
+            if let Some(reason) = self.unconfirmable_reason() {
+                return Err(Error::Unavailable(format!(
+                    "the leader cannot confirm this read for this node, because {reason}; use \
+                     another region"
+                )));
+            }
             let timeout = budget.remaining().min(CONFIRM_TIMEOUT);
             if self.node.leader().is_some() && self.confirm_once(kind, timeout).await {
                 drop(held_request);
@@ -172,7 +256,9 @@ impl ReadPath {
     }
 
     fn should_ask_leader(&self) -> bool {
-        self.node.leader().is_some() && self.lease().may_ask_leader(self.node.clock.now())
+        self.node.leader().is_some()
+            && self.unconfirmable_reason().is_none()
+            && self.lease().may_ask_leader(self.node.clock.now())
     }
 
     /// Makes one short attempt to confirm a read, unless the leader has just failed to respond.
@@ -208,6 +294,7 @@ impl ReadPath {
             return false;
         }
         self.lease().record_confirmed(confirmed.sent_at);
+        self.confirmations().record_success();
         true
     }
 
@@ -215,15 +302,13 @@ impl ReadPath {
     pub async fn renew_lease(self: Arc<Self>) {
         let mut leader = self.node.leader_changes();
         loop {
-            let started = Instant::now();
+            let (started, started_at) = (Instant::now(), self.node.clock.now());
             leader.mark_unchanged();
-            if self.node.leader().is_some() && !self.lease().is_released() {
-                let granted = self.request_read_index("lease", true, RENEW_TIMEOUT).await;
-                if let Some(ReadIndex { index, sent_at }) = granted
-                    && self.node.wait_applied(index, started + RENEW_TIMEOUT).await
-                {
-                    self.lease().renew(sent_at);
-                }
+            if self.renew_once(started + RENEW_TIMEOUT).await {
+                self.confirmations().record_success();
+            } else {
+                let now = self.node.clock.now();
+                self.confirmations().record_failure(started_at, now);
             }
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
@@ -231,6 +316,22 @@ impl ReadPath {
                 _ = leader.changed() => {}
             }
         }
+    }
+
+    /// Requests a lease, and returns whether it was granted and applied by `deadline`.
+    async fn renew_once(&self, deadline: Instant) -> bool {
+        if self.lease().is_released() {
+            return false;
+        }
+        let granted = self.request_read_index("lease", true, RENEW_TIMEOUT).await;
+        let Some(ReadIndex { index, sent_at }) = granted else {
+            return false;
+        };
+        let is_applied = self.node.wait_applied(index, deadline).await;
+        if is_applied {
+            self.lease().renew(sent_at);
+        }
+        is_applied
     }
 
     /// Tells the leader that this node serves no more reads, so that writes do not wait for its
@@ -323,5 +424,36 @@ impl ReadPath {
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILOVER_TIME: Duration = Duration::from_secs(8);
+
+    fn secs(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn outage_runs_from_first_failure_to_next_success() {
+        let mut confirmations = Confirmations::default();
+        confirmations.record_failure(secs(10), secs(11));
+        confirmations.record_failure(secs(16), secs(17));
+        assert!(!confirmations.have_failed_for(FAILOVER_TIME, secs(17)));
+        assert!(confirmations.have_failed_for(FAILOVER_TIME, secs(18)));
+        confirmations.record_success();
+        assert!(!confirmations.have_failed_for(FAILOVER_TIME, secs(60)));
+    }
+
+    #[test]
+    fn pause_of_process_is_not_an_outage() {
+        let mut confirmations = Confirmations::default();
+        confirmations.record_success();
+        confirmations.record_failure(secs(10), secs(100));
+        assert!(!confirmations.have_failed_for(FAILOVER_TIME, secs(106)));
+        assert!(confirmations.have_failed_for(FAILOVER_TIME, secs(107)));
     }
 }

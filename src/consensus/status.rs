@@ -47,7 +47,9 @@ impl Metadata {
     pub fn status(&self) -> RaftStatus {
         let metrics = self.inner.node.raft_metrics();
         let membership = &metrics.membership_config;
-        let leader = metrics.current_leader.map(NodeId);
+        // Raft stops updating its metrics while it waits for a stalled volume.
+        let current = Some(&metrics).filter(|_| !self.metadata_volume().is_stalled());
+        let leader = current.and_then(|metrics| metrics.current_leader.map(NodeId));
         let has_quorum = self.leader_responded_within(WRITABLE_WINDOW);
         RaftStatus {
             leader,
@@ -57,7 +59,7 @@ impl Metadata {
             voters: membership.voter_ids().map(NodeId).collect(),
             members: member_nodes(&metrics),
             writable: leader.is_some() && has_quorum,
-            progress: progress(&metrics),
+            progress: current.map(progress).unwrap_or_default(),
         }
     }
 
@@ -119,6 +121,24 @@ impl Metadata {
         (!lease.is_fresh(now)).then(|| now.saturating_sub(lease.confirmed_at()))
     }
 
+    /// Fails with the reason if this node may lack acknowledged writes, and an election does not
+    /// explain that. Unlike [`Self::is_fresh`], the result does not change during a failover.
+    pub(crate) fn check_fresh(&self) -> Result<(), &'static str> {
+        self.check_volume()?;
+        if self.inner.reads.is_stale() {
+            return Err("this node is stale: no leader has confirmed that it is up to date");
+        }
+        Ok(())
+    }
+
+    /// Fails with the reason if writes to the metadata volume hang.
+    pub(crate) fn check_volume(&self) -> Result<(), &'static str> {
+        if self.metadata_volume().is_stalled() {
+            return Err("the metadata volume is stalled");
+        }
+        Ok(())
+    }
+
     /// Returns whether `node` may hold a read lease. Only the leader can rule that out, so this is
     /// always `true` on a follower.
     pub fn may_be_fresh(&self, node: NodeId) -> bool {
@@ -153,12 +173,17 @@ impl Metadata {
             drill_seconds: longest_drill.as_secs(),
             state_hashes: self.inner.node.state.hashes().all(),
             entries_per_second: apply_rate.per_second(tokio::time::Instant::now(), applied),
+            health: Some(peers.own_health()),
             ..Default::default()
         })
     }
 
     /// Returns the total and free bytes of the metadata volume, or zeros if they cannot be read.
     pub fn volume(&self) -> (u64, u64) {
+        // The call can hang as well, for example on a network file system.
+        if self.metadata_volume().is_stalled() {
+            return (0, 0);
+        }
         durability::volume_space(&self.inner.node.snapshot_dir).unwrap_or_default()
     }
 }

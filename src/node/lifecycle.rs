@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -18,10 +18,11 @@ use crate::auth;
 use crate::auth::{Login, ReverseProxies};
 use crate::cluster::gauges::Gauges;
 use crate::cluster::{gauges, latency, replication, under_replicated};
-use crate::consensus::SNAPSHOTS;
 use crate::consensus::membership::identity::IdentityError;
+use crate::consensus::{Metadata, SNAPSHOTS};
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
 use crate::jobs::{gc, scanning, webhooks};
+use crate::model::proto::peer::v1::StorageHealth;
 use crate::net::certs::ListenerTls;
 use crate::net::peers::Connector;
 use crate::net::server;
@@ -39,6 +40,7 @@ use crate::util::audit::Audit;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::volume::Volume;
 
 /// The time allowed for background tasks to stop, and for peer transfers to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,6 +139,7 @@ impl Node {
             } else {
                 (None, None)
             };
+            share_storage_health(&member, registry.as_ref());
             let api = Api {
                 metadata: metadata.clone(),
                 peers: peers.clone(),
@@ -220,11 +223,7 @@ impl Node {
         replication::start(&metadata, peers, registry.as_ref(), repair, &self.tasks);
         // From here on, health checks report whether the node can serve pulls or pushes.
         self.health
-            .mark_started(move |purpose| match (&registry, purpose) {
-                (Some(registry), Purpose::Reads) => registry.takes_pulls(),
-                (Some(registry), Purpose::Writes) => registry.takes_pushes(),
-                (None, _) => metadata.status().leader.is_some(),
-            });
+            .mark_started(move |purpose| check_readiness(&metadata, registry.as_ref(), purpose));
         let identity = self.member.identity();
         tracing::info!(
             node = %identity.node(),
@@ -263,21 +262,32 @@ impl Node {
         if let Some(server) = self.servers.registry {
             server.stop(self.drain_timeout).await;
         }
+        let volume = self.member.metadata().metadata_volume().clone();
         if let Some(registry) = &self.registry {
-            registry.storage().renew_before_shutdown().await;
+            // The renewal needs the metadata, so a node with a stalled volume stops without it.
+            let _ = volume
+                .guard(registry.storage().renew_before_shutdown())
+                .await;
         }
         self.member.metadata().shutdown().await;
         stop_tasks(&self.tasks).await;
         self.servers.peer.stop(SHUTDOWN_TIMEOUT).await;
         self.servers.ops.stop(SHUTDOWN_TIMEOUT).await;
         let store = self.member.metadata().store();
-        if let Err(error) = store.sync().await {
-            tracing::warn!(%error, "failed to sync the metadata store during shutdown");
-        }
-        // Each of these holds a handle to the store.
-        drop((self.member, self.registry, self.health));
-        if let Err(error) = store.close().await {
-            tracing::warn!(%error, "failed to close the metadata store; its index will be rebuilt at the next start");
+        let close_store = async {
+            if let Err(error) = store.sync().await {
+                tracing::warn!(%error, "failed to sync the metadata store during shutdown");
+            }
+            // Each of these holds a handle to the store.
+            drop((self.member, self.registry, self.health));
+            if let Err(error) = store.close().await {
+                tracing::warn!(%error, "failed to close the metadata store; its index will be rebuilt at the next start");
+            }
+        };
+        if volume.guard(close_store).await.is_err() {
+            tracing::warn!(
+                "failed to close the metadata store because its volume is stalled; its index will be rebuilt at the next start"
+            );
         }
         tracing::info!("stopped");
     }
@@ -291,6 +301,44 @@ pub async fn stop_tasks(tasks: &Tasks) {
     {
         tracing::warn!("some tasks did not stop in time");
     }
+}
+
+/// Fails with the reason if the node is not ready for `purpose`. A witness has no `registry`.
+fn check_readiness(
+    metadata: &Metadata,
+    registry: Option<&Registry>,
+    purpose: Purpose,
+) -> Result<(), &'static str> {
+    let check_leader = || metadata.leader().map(drop).ok_or("no leader is known");
+    match (purpose, registry) {
+        (Purpose::Fresh, _) => metadata.check_fresh(),
+        (Purpose::Reads, Some(registry)) => registry.check_pulls(),
+        (Purpose::Writes, Some(registry)) => registry.check_pushes(),
+        (Purpose::Reads, None) => check_leader(),
+        (Purpose::Writes, None) => metadata.check_volume().and_then(|()| check_leader()),
+    }
+}
+
+/// Includes the state of this node's volumes and bucket in the health that it reports to peers.
+fn share_storage_health(member: &Member, registry: Option<&Registry>) {
+    let metadata_volume = member.metadata().metadata_volume().clone();
+    let blob_volume = registry.map(|registry| registry.blob_volume().clone());
+    // The backend holds the peer client. A reference cycle would keep the metadata store open.
+    let backend = registry.map(|registry| Arc::downgrade(registry.storage()));
+    let stalled_path = |volume: &Volume| {
+        let path = volume
+            .is_stalled()
+            .then(|| volume.path().display().to_string());
+        path.unwrap_or_default()
+    };
+    member.peers().set_storage_check(move || {
+        let backend = backend.as_ref().and_then(Weak::upgrade);
+        StorageHealth {
+            stalled_blob_volume: blob_volume.as_ref().map(stalled_path).unwrap_or_default(),
+            stalled_metadata_volume: stalled_path(&metadata_volume),
+            bucket_failing: backend.is_some_and(|backend| !backend.accepts_pushes()),
+        }
+    });
 }
 
 fn build_member_config(config: &Config, peer: &TcpListener) -> io::Result<MemberConfig> {

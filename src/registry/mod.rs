@@ -41,6 +41,7 @@ mod placement;
 mod pull;
 mod push;
 mod range;
+mod readiness;
 mod repository;
 pub mod scrub;
 mod start;

@@ -71,23 +71,27 @@ pub(super) fn query(request: &Parts) -> Query<'_> {
     Query::new(request.uri.query())
 }
 
-/// Handles `/healthz`: 200 if the node can serve pulls (or pushes) and is not in maintenance.
+/// Handles `/healthz`: 200 if the node can serve the given kind of request and is not in
+/// maintenance, and otherwise 503 with the reason as text.
 pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
     let purpose = query(request).first("for");
-    let is_healthy = match purpose.as_deref() {
-        None | Some("pulls") => registry.takes_pulls(),
-        Some("pushes") => registry.takes_pushes(),
+    let result = match purpose.as_deref() {
+        None | Some("pulls") => registry.check_pulls(),
+        Some("fresh") => registry.metadata().check_fresh(),
+        Some("pushes") => registry.check_pushes(),
         Some(_) => {
-            let message = "the `for` parameter must be `pulls` or `pushes`";
+            let message = "the `for` parameter must be `fresh`, `pulls` or `pushes`";
             return Err(Failure::bad_request("UNSUPPORTED", message));
         }
     };
-    // `is_aside`: the region is out of service for maintenance or a failover drill.
-    Ok(empty_response(if is_healthy && !registry.is_aside()? {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    }))
+    let reason = match result {
+        Err(reason) => reason,
+        Ok(()) if registry.is_aside()? => {
+            "this region is out of service for maintenance or a drill"
+        }
+        Ok(()) => return Ok(empty_response(StatusCode::OK)),
+    };
+    Ok((StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response())
 }
 
 /// Extracts the `If-Match` and `If-None-Match` conditions of a write.

@@ -77,7 +77,7 @@ impl Repository {
     ) -> Result<ManifestPut, Error> {
         self.check_accepts_pushes()?;
         self.fetch_references(&put, budget).await?;
-        let (writer, name) = (self.registry.manifest_writer().clone(), self.name.clone());
+        let (writer, name) = (self.registry.manifest_writer(), self.name.clone());
         // The state records that a manifest was imported only from cluster version 13.
         let records_provenance = self.registry.view().is_at_least_v13()?;
         let actor = Actor {
@@ -88,8 +88,7 @@ impl Repository {
             is_internal: false,
             import: self.import.filter(|_| records_provenance),
         };
-        let push = async move { writer.push(name, actor, put, false, budget).await };
-        self.registry.node().tasks.run_to_completion(push).await
+        writer.push(name, actor, put, false, budget).await
     }
 
     /// Deletes a tag or, given a digest, the manifest and all of its tags. Returns the log index of
