@@ -5,16 +5,19 @@
 //! that stores blobs also *links* those that arrived after the manifests that reference them, which
 //! makes them readable in those repositories.
 
+use std::io;
 use std::time::Duration;
 
+use crate::cluster::region_cleanup::RegionCleanup;
 use crate::cluster::repair::Repair;
-use crate::cluster::scheduler::{Job, JobError, Jobs, LONG_RUN_TIME, submit};
+use crate::cluster::scheduler::{Job, JobError, Jobs, LONG_RUN_TIME, commit};
 use crate::cluster::{failover, liveness};
 use crate::consensus::Metadata;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
+use crate::state::View;
 use crate::util::tasks::Tasks;
 use crate::util::test_overrides;
 
@@ -34,8 +37,10 @@ pub fn start(
     let jobs = Jobs::new(metadata, tasks);
     let policy = ReplicationPolicy(metadata.clone());
     let migration = Migration(metadata.clone());
+    let cleanup = RegionCleanup(metadata.clone());
     jobs.spawn(move || policy.clone());
     jobs.spawn(move || migration.clone());
+    jobs.spawn(move || cleanup.clone());
     liveness::start(metadata, peers, &jobs);
     failover::start(metadata, peers, &jobs);
     if let Some(registry) = registry {
@@ -47,6 +52,20 @@ pub fn start(
     let repair = repair.clone();
     let work = repair.run(metadata.clone(), peers.clone(), registry.cloned());
     tasks.spawn_until_stop(work);
+}
+
+/// Commits the command that `next` returns until there is none. A refusal ends the run with an
+/// error, so that the scheduler reports it and retries after a delay.
+async fn run_steps(
+    metadata: &Metadata,
+    next: impl Fn(&View) -> io::Result<Option<Body>>,
+) -> Result<(), JobError> {
+    loop {
+        let Some(step) = next(&metadata.view())? else {
+            return Ok(());
+        };
+        commit(metadata, step).await?;
+    }
 }
 
 /// Applies a changed `copies` policy to existing blobs, one bounded step per log entry.
@@ -62,14 +81,12 @@ impl Job for ReplicationPolicy {
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
-        loop {
+        run_steps(&self.0, |view| {
             // The next prefix whose blobs have not been updated since its policy changed.
-            let Some(prefix) = self.0.view().copies_walk()? else {
-                return Ok(());
-            };
-            let step = Body::CountCopies(pb::CountCopies { prefix });
-            submit(&self.0, step).await?;
-        }
+            let prefix = view.copies_walk()?;
+            Ok(prefix.map(|prefix| Body::CountCopies(pb::CountCopies { prefix })))
+        })
+        .await
     }
 }
 
@@ -86,18 +103,15 @@ impl Job for Migration {
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
-        loop {
-            let view = self.0.view();
+        run_steps(&self.0, |view| {
             // Provenance is whether a tag or manifest was pushed, imported or cached.
-            let step = if view.is_migrating_provenance()? {
-                Body::MigrateProvenance(pb::MigrateProvenance {})
-            } else if view.is_backfilling_usage()? {
-                Body::CountUsage(pb::CountUsage {})
-            } else {
-                return Ok(());
-            };
-            submit(&self.0, step).await?;
-        }
+            if view.is_migrating_provenance()? {
+                return Ok(Some(Body::MigrateProvenance(pb::MigrateProvenance {})));
+            }
+            let is_backfilling = view.is_backfilling_usage()?;
+            Ok(is_backfilling.then_some(Body::CountUsage(pb::CountUsage {})))
+        })
+        .await
     }
 }
 
@@ -108,5 +122,26 @@ async fn link_late_blobs(registry: Registry) {
         if let Err(error) = registry.manifest_writer().link_late_blobs().await {
             tracing::info!(%error, "failed to link blobs that arrived after their manifests; will retry");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use crate::cluster::tests::SingleNode;
+
+    #[tokio::test]
+    async fn a_refused_step_ends_the_run() {
+        let node = SingleNode::start().await;
+        let steps = AtomicU32::new(0);
+        let result = run_steps(&node.metadata, |_| {
+            let is_due = steps.fetch_add(1, Ordering::Relaxed) < 10;
+            Ok(is_due.then_some(Body::Gone(pb::Gone { node: 7 })))
+        });
+        let error = result.await.unwrap_err().to_string();
+        assert!(error.contains("is not a member"), "{error}");
+        assert_eq!(steps.into_inner(), 1);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use crate::consensus;
-use crate::consensus::Metadata;
+use crate::consensus::{Metadata, WriteError};
 use crate::model::proto::state::v1::command::Body;
 use crate::util::budget::Budget;
 
@@ -39,8 +39,13 @@ pub(crate) trait Job: Send + 'static {
     fn run(&mut self) -> impl Future<Output = Result<(), JobError>> + Send;
 }
 
-/// Commits a job's command and returns its log index. A refusal is not an error, because the state
-/// may have changed since the job read it.
+/// Commits a job's command. A refusal is an error, so the command has taken effect on success.
+pub(crate) async fn commit(metadata: &Metadata, body: Body) -> Result<(), WriteError> {
+    metadata.commit(body, Budget::default()).await.map(drop)
+}
+
+/// Like [`commit`], but ignores a refusal, and returns the log index. For a command that a change
+/// of the state can make obsolete, if the job neither reports its effect nor repeats it at once.
 pub(crate) async fn submit(metadata: &Metadata, body: Body) -> Result<u64, consensus::Error> {
     let budget = Budget::default();
     metadata.commit_ignoring_refusal(body, budget).await

@@ -8,5 +8,5 @@ mod runner;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use job::{Failures, Job, JobError, LONG_RUN_TIME, MAX_RETRY_DELAY, submit};
+pub(crate) use job::{Failures, Job, JobError, LONG_RUN_TIME, MAX_RETRY_DELAY, commit, submit};
 pub use runner::Jobs;
