@@ -398,6 +398,24 @@ test('a region dies, and comes back, while the page is open', async () => {
   await page.locator('.events').getByText('ap-south is up').waitFor();
 });
 
+test('the map and the table show a relayed link and a stalled disk', async () => {
+  await page.route('**/api/v1/status', async route => {
+    const status = await (await route.fetch()).json();
+    status.broken_links = [{ from: 'us-east', to: 'ap-south', relays: ['eu-west'] }];
+    status.regions.find(region => region.name === 'ap-south').nodes[0].stalled_volumes = [{ kind: 'blobs', directory: '/data/blobs' }];
+    await route.fulfill({ json: status });
+  });
+  await go('regions');
+  await page.locator('svg a.stalled').getByText('disk stalled').waitFor();
+  await page.locator('svg').getByText(/^via eu-west/).waitFor();
+  assert.equal(await page.locator('.edge.relayed').count(), 1);
+  await row('Regions', 'ap-south').getByText('disk stalled').waitFor();
+  await row('Regions', 'us-east').getByText(/^ap-south .* via eu-west$/).waitFor();
+  assert.equal(await row('Regions', 'ap-south').getByText('via').count(), 0, 'the other direction is direct');
+  await accessible(page);
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+});
+
 test('the region that serves the page dies, and the page says what to do', async () => {
   const there = await visitor(browser, cluster.url(REGIONS.indexOf('ap-south')));
   await login(there.page, 'admin', cluster.password);

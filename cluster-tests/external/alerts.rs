@@ -247,3 +247,31 @@ tests:
 fn the_backup_alert_fires_only_for_clusters_that_have_made_a_backup() {
     check_rules(BACKUP_RULE_TEST);
 }
+
+/// The faults in r1 last for 20 minutes. Those in r2 end before they need attention.
+const PARTIAL_FAILURE_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_volume_stalled{region="r1",volume="blobs"}', values: 1x20 0x5}
+  - {series: 'roadstead_volume_stalled{region="r1",volume="metadata"}', values: 0x26}
+  - {series: 'roadstead_volume_stalled{region="r2",volume="blobs"}', values: 0x9 1 0x15}
+  - {series: 'roadstead_region_relayed{region="r1",to="r3"}', values: 1x20 0x5}
+  - {series: 'roadstead_region_relayed{region="r2",to="r3"}', values: 0x7 1x2 0x15}
+  - {series: 'roadstead_staleness_seconds{region="r1"}', values: 20+60x20 0x5}
+  - {series: 'roadstead_staleness_seconds{region="r2"}', values: 4x26}
+  promql_expr_test:
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 10m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="RoadsteadVolumeStalled",alertstate="firing",severity="critical",region="r1",volume="blobs"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadLinkBroken",alertstate="firing",severity="warning",region="r1",to="r3"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadRegionStale",alertstate="firing",severity="warning",region="r1"}', value: 1}
+  - {expr: ALERTS, eval_time: 22m, exp_samples: []}
+"#;
+
+#[test]
+fn partial_failure_alerts_fire_for_lasting_faults_and_clear_on_recovery() {
+    check_rules(PARTIAL_FAILURE_RULE_TEST);
+}

@@ -209,6 +209,9 @@ pub fn state(region: &Region) -> String {
     if let Some(reason) = &region.out_of_service {
         text.push_str(&format!(", {reason}"));
     }
+    if region.has_stalled_disk() {
+        text.push_str(", disk stalled");
+    }
     let storage = region.object_storage.as_ref();
     if storage.is_some_and(ObjectStorage::blocks_pushes) {
         text.push_str(", bucket failing");
@@ -256,7 +259,7 @@ mod tests {
 
     use super::*;
     use crate::api::admin::sample_status;
-    use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState};
+    use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState, StalledVolume, VolumeKind};
     use crate::model::topology::Role;
 
     fn region(name: &str, state: State) -> Region {
@@ -376,6 +379,16 @@ mod tests {
         let mut in_maintenance = region("r1", State::Up);
         in_maintenance.out_of_service = Some("maintenance".to_owned());
         assert_eq!(state(&in_maintenance), "up, maintenance");
+    }
+
+    #[test]
+    fn state_shows_stalled_disk() {
+        let mut stalled = region("r1", State::Up);
+        stalled.nodes[0].stalled_volumes.push(StalledVolume {
+            kind: VolumeKind::Blobs,
+            directory: None,
+        });
+        assert_eq!(state(&stalled), "up, disk stalled");
     }
 
     #[test]

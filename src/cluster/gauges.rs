@@ -12,7 +12,7 @@ use crate::net::certs::PeerTls;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::util::tasks::Tasks;
-use crate::util::telemetry::{Metrics, Region};
+use crate::util::telemetry::{Metrics, Region, VolumeName};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The gauge of under-replicated pushes stops counting at this value.
@@ -29,8 +29,16 @@ pub struct Gauges {
     pub metrics: Metrics,
 }
 
-/// Starts a task that refreshes the gauges until the node stops.
+/// Starts the tasks that refresh the gauges until the node stops.
 pub fn start(gauges: Gauges, tasks: &Tasks) {
+    // These have their own task, because a stalled disk can block the other one.
+    let health_gauges = gauges.clone();
+    tasks.spawn_until_stop(async move {
+        loop {
+            health_gauges.refresh_health();
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
+    });
     let owner = tasks.clone();
     tasks.spawn_until_stop(async move {
         let mut reported_regions = BTreeSet::new();
@@ -56,12 +64,10 @@ fn gauge_value(count: u64) -> i64 {
 }
 
 impl Gauges {
-    /// Updates every gauge and returns the peer regions that now have series. Removes the series of
-    /// regions in `previous_regions` that have left the cluster.
-    fn refresh(&self, previous_regions: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+    /// Updates the gauges of this node's health, without using the disk.
+    fn refresh_health(&self) {
         let (raft, metrics) = (self.metadata.status(), &self.metrics);
-        let registry = self.registry.as_ref();
-        let can_store = registry.is_none_or(|registry| registry.storage().accepts_pushes());
+        let can_store = self.peers.can_store(self.metadata.identity().node());
         metrics.writable.set(i64::from(raft.writable && can_store));
         metrics.is_leader.set(i64::from(self.metadata.is_leader()));
         let unapplied = raft.last_log.saturating_sub(raft.applied);
@@ -70,7 +76,20 @@ impl Gauges {
         metrics
             .staleness_seconds
             .set(gauge_value(staleness.as_secs()));
+        let storage = self.peers.own_health().storage.unwrap_or_default();
+        for (volume, stalled_directory) in [
+            ("blobs", storage.stalled_blob_volume),
+            ("metadata", storage.stalled_metadata_volume),
+        ] {
+            let gauge = metrics.volume_stalled.get_or_create(&VolumeName { volume });
+            gauge.set(i64::from(!stalled_directory.is_empty()));
+        }
+    }
 
+    /// Updates the other gauges and returns the peer regions that now have series. Removes the
+    /// series of regions in `previous_regions` that have left the cluster.
+    fn refresh(&self, previous_regions: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
+        let metrics = &self.metrics;
         let view = self.metadata.view();
         metrics
             .blobs_short
@@ -112,7 +131,8 @@ impl Gauges {
         let ahead_seconds = ahead_ms.unwrap_or_default() as f64 / 1000.0;
         metrics.clock_ahead_seconds.set(ahead_seconds);
         let mut regions = BTreeSet::new();
-        for node in view.nodes()?.iter().filter(|node| node.id != this_node) {
+        let nodes = view.nodes()?;
+        for node in nodes.iter().filter(|node| node.id != this_node) {
             let to = node.region.to_string();
             let region = Region { to: to.clone() };
             let is_up = self.peers.is_reachable(node.id);
@@ -120,6 +140,12 @@ impl Gauges {
                 .region_up
                 .get_or_create(&region)
                 .set(i64::from(is_up));
+            let mut in_region = nodes.iter().filter(|other| other.region == node.region);
+            let is_relayed = in_region.any(|other| !self.peers.relays(other.id).is_empty());
+            metrics
+                .region_relayed
+                .get_or_create(&region)
+                .set(i64::from(is_relayed));
             if let Some(latency) = self.peers.round_trip(node.id) {
                 let round_trip = metrics.round_trip_seconds.get_or_create(&region);
                 round_trip.set(latency.as_secs_f64());
@@ -128,6 +154,7 @@ impl Gauges {
         }
         for to in previous_regions.difference(&regions).cloned() {
             metrics.region_up.remove(&Region { to: to.clone() });
+            metrics.region_relayed.remove(&Region { to: to.clone() });
             metrics.round_trip_seconds.remove(&Region { to });
         }
         Ok(regions)

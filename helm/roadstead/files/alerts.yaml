@@ -54,6 +54,27 @@ alerts:
     annotations:
       summary: Region {{ $labels.to }} is unreachable
       description: The other regions keep serving pulls, and accept pushes if they have a quorum. After 30 minutes, the replicas in the unreachable region are recreated elsewhere.
+  - alert: RoadsteadLinkBroken
+    expr: roadstead_region_relayed > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: Region {{ $labels.to }} is reachable only through a relay
+      description: Pushes and pulls continue, but depend on the region that relays them. Run `roadstead status` to see the relay, and check the network and firewalls between the two regions.
+  - alert: RoadsteadRegionStale
+    expr: roadstead_staleness_seconds > 15
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: This region cannot confirm that it is up to date
+      description: The region serves known tags marked as stale, and returns 503 for unknown ones. Run `roadstead status` against this region to find the cause.
+  - alert: RoadsteadVolumeStalled
+    expr: roadstead_volume_stalled > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: Writes to this node's {{ $labels.volume }} volume hang
+      description: The node accepts no pushes, and its region counts as failed. Run `roadstead status` to see the directory, and check the disk and the kernel log.
   - alert: RoadsteadClockWrong
     expr: abs(roadstead_clock_ahead_seconds) > 5
     for: 5m

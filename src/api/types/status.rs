@@ -14,8 +14,8 @@ pub struct Status {
     pub cluster_id: String,
     // An ID that changes when the cluster is recovered, to tell its histories apart.
     pub lineage: String,
-    /// True if the cluster accepts writes, every region is up, no disk is full, every bucket is usable and nothing is
-    /// under-replicated.
+    /// True if the cluster accepts writes, every region is up, no disk is full or stalled, every bucket is usable and
+    /// nothing is under-replicated.
     pub healthy: bool,
     /// Whether manifests can be pushed through the responding node.
     pub writable: bool,
@@ -27,7 +27,7 @@ pub struct Status {
     #[serde(default)]
     pub unhealthy_jobs: Vec<String>,
     /// Number of region failures that the cluster tolerates while keeping a quorum and at least one region that stores
-    /// blobs.
+    /// blobs. A region with a stalled disk counts as failed, and the loss of a relay separates the ends of a broken link.
     pub failure_tolerance: usize,
     pub leader: Option<String>,
     pub term: u64,
@@ -39,6 +39,9 @@ pub struct Status {
     pub repair: Option<Repair>,
     pub state_hash: StateHash,
     pub regions: Vec<Region>,
+    /// Links whose traffic is relayed through other regions, with one entry for each direction.
+    #[serde(default)]
+    pub broken_links: Vec<BrokenLink>,
     /// The region that leads whenever it is able to; null if no preference is set.
     #[serde(default)]
     pub preferred_leader: Option<String>,
@@ -137,6 +140,12 @@ impl Region {
         self.nodes
             .first()
             .map_or(State::Unreachable, |node| node.state.max(self.state))
+    }
+
+    /// Returns whether a volume of the active node is stalled, so that the region counts as failed.
+    pub(crate) fn has_stalled_disk(&self) -> bool {
+        let active = self.nodes.first();
+        active.is_some_and(|node| !node.stalled_volumes.is_empty())
     }
 }
 
@@ -237,6 +246,34 @@ pub struct Node {
     pub state: State,
     pub applied_index: u64,
     pub peer: String,
+    /// The node's volumes on which writes hang.
+    #[serde(default)]
+    pub stalled_volumes: Vec<StalledVolume>,
+}
+
+/// A volume on which writes hang.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StalledVolume {
+    pub kind: VolumeKind,
+    /// The directory in which writes hang; null for callers without `*:admin`.
+    pub directory: Option<String>,
+}
+
+/// The data that a volume stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum VolumeKind {
+    Blobs,
+    Metadata,
+}
+
+/// A region that cannot connect to another one directly.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct BrokenLink {
+    pub from: String,
+    pub to: String,
+    /// The regions that relay the connections, in order.
+    pub relays: Vec<String>,
 }
 
 /// The state of a node or region. Values are ordered from best to worst.

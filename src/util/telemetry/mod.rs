@@ -117,6 +117,13 @@ pub struct Region {
     pub to: String,
 }
 
+/// The label of `volume_stalled`.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct VolumeName {
+    /// `blobs` or `metadata`.
+    pub volume: &'static str,
+}
+
 /// Log levels of libraries, unless the operator gives a complete filter.
 ///
 /// `openraft::raft` logs the errors that it returns, including routine ones that the caller
@@ -245,6 +252,7 @@ metrics! {
     snapshot_bytes_received: Counter = "Snapshot bytes received by this node";
 
     region_up: Family<Region, Gauge> = "Whether the target region is reachable from this node (1) or not (0)";
+    region_relayed: Family<Region, Gauge> = "Whether this node reaches the target region only through a relay (1) or not (0)";
     round_trip_seconds: Family<Region, Gauge<f64, AtomicU64>> = "Smoothed round-trip time to the target region, in seconds";
     clock_ahead_seconds: Gauge<f64, AtomicU64> = "Offset of this region's clock from the median of all regions, in seconds (positive if ahead)";
     region_bytes: Family<RegionBytes, Counter> = "Blob bytes transferred between regions, by kind of transfer";
@@ -261,6 +269,7 @@ metrics! {
     disk_free_bytes: Gauge = "Free space on the blob volume in bytes";
     metadata_disk_total_bytes: Gauge = "Size of the metadata volume in bytes";
     metadata_disk_free_bytes: Gauge = "Free space on the metadata volume in bytes";
+    volume_stalled: Family<VolumeName, Gauge> = "Whether writes to the volume hang (1) or not (0)";
     cache_evicted_bytes: Counter = "Bytes of cached blobs evicted to free up space";
     garbage_collected_blobs: Counter = "Number of unreferenced blobs deleted from this node by garbage collection";
     garbage_collected_bytes: Counter = "Bytes of unreferenced blobs deleted from this node by garbage collection";

@@ -22,9 +22,10 @@ pub async fn status(api: &Api) -> io::Result<Status> {
 }
 
 /// Returns the status without upstream errors, which name other teams' registries and repositories,
-/// and without the messages of object stores, which name cloud accounts and roles.
+/// without the messages of object stores, which name cloud accounts and roles, and without paths.
 pub(crate) async fn redacted_status(api: &Api) -> io::Result<Status> {
     let mut inputs = gather(api).await?;
+    inputs.shows_paths = false;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
         if !status.upstream_troubles.is_empty() {
@@ -66,6 +67,7 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
         maintenance: view.maintenance()?.map(|(maintenance, _)| maintenance),
         clock_offsets_ms: api.peers.clocks_ahead(),
         peer_address: api.peers.identity().peer_address().to_owned(),
+        shows_paths: true,
         raft,
         nodes,
         statuses,

@@ -10,21 +10,16 @@ use crate::api::admin::call::NodeStatuses;
 use crate::api::admin::locations::region_location;
 use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
-use crate::api::admin::status::{clocks, jobs, object_storage, replicas};
+use crate::api::admin::status::tolerance::LiveNode;
+use crate::api::admin::status::{
+    clocks, jobs, links, object_storage, replicas, tolerance, volumes,
+};
 use crate::api::types::{Node, Region, State, StateHash, Status, Traffic};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::{Cluster, GcPause, LastBackups, NodeInfo, Placement};
-
-/// Returns how many more regions can fail while the cluster keeps a quorum and one data region.
-/// `live_data_regions` excludes regions that are draining.
-pub fn failure_tolerance(voters: usize, live_voters: usize, live_data_regions: usize) -> usize {
-    let quorum = voters / 2 + 1;
-    let spare_voters = live_voters.saturating_sub(quorum);
-    spare_voters.min(live_data_regions.saturating_sub(1))
-}
 
 /// All inputs of the cluster status, as seen from one node.
 pub struct StatusInputs {
@@ -54,6 +49,8 @@ pub struct StatusInputs {
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The advertised peer address of this node.
     pub peer_address: String,
+    /// Whether the status may name directories on the nodes.
+    pub shows_paths: bool,
 }
 
 /// The replica counts of one region.
@@ -73,21 +70,16 @@ impl StatusInputs {
         let regions = self.regions();
         let is_live = |id: &NodeId| self.statuses.contains_key(id);
         let leader = self.raft.leader.filter(is_live);
-        let live = self.raft.voters.iter().filter(|id| is_live(id)).count();
-        let accepts_replicas = |node: &&NodeInfo| {
-            node.keeps_blobs()
-                && !node.draining
-                && self.statuses.contains_key(&node.id)
-                && !object_storage::blocks_pushes(&regions, node)
-        };
-        let data_regions = self.nodes.iter().filter(accepts_replicas).count();
         let writable = leader.is_some() && self.raft.writable;
         let reasons = self.reasons(&regions, leader, writable);
         let local = self.nodes.iter().find(|node| node.id == self.local_id);
-        let writable =
-            writable && !local.is_some_and(|local| object_storage::blocks_pushes(&regions, local));
+        let writable = writable
+            && !self.is_stalled(self.local_id)
+            && !local.is_some_and(|local| object_storage::blocks_pushes(&regions, local));
+        let broken_links = links::broken(&self.statuses, |id| self.name_of(id));
         let cluster = self.cluster.as_ref();
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
+        warnings.extend(broken_links.iter().map(links::warning));
         for job in jobs::merge_jobs(&self.nodes, &self.statuses, leader).jobs {
             if let Some(warning) = jobs::warning(&job) {
                 warnings.push(warning);
@@ -102,7 +94,7 @@ impl StatusInputs {
             reasons,
             warnings,
             unhealthy_jobs,
-            failure_tolerance: failure_tolerance(self.raft.voters.len(), live, data_regions),
+            failure_tolerance: self.failure_tolerance(&regions),
             leader: leader.and_then(|id| self.region_of(id)),
             term: self.raft.term,
             under_replicated_blobs: self.under_replicated,
@@ -110,11 +102,35 @@ impl StatusInputs {
             repair: replicas::progress(&self.statuses),
             state_hash: self.state_hash.clone(),
             regions,
+            broken_links,
             preferred_leader: self.preferred_leader.clone(),
             traffic: self.traffic(),
             last_backup_ms: self.last_backups.full_ms,
             last_metadata_backup_ms: self.last_backups.metadata_ms,
         }
+    }
+
+    fn is_stalled(&self, id: NodeId) -> bool {
+        let status = self.statuses.get(&id);
+        status.is_some_and(|status| !volumes::stalled(status).is_empty())
+    }
+
+    fn failure_tolerance(&self, regions: &[Region]) -> usize {
+        let is_live =
+            |node: &&NodeInfo| self.statuses.contains_key(&node.id) && !self.is_stalled(node.id);
+        let live = self.nodes.iter().filter(is_live).map(|node| LiveNode {
+            id: node.id,
+            votes: self.raft.voters.contains(&node.id),
+            accepts_replicas: node.keeps_blobs()
+                && !node.draining
+                && !object_storage::blocks_pushes(regions, node),
+        });
+        // A standby is lost with its region, so it does not count as another relay.
+        let live: Vec<LiveNode> = live
+            .filter(|node| node.votes || node.accepts_replicas)
+            .collect();
+        let broken = links::broken_pairs(&self.statuses);
+        tolerance::with_links(self.raft.voters.len(), &live, &broken)
     }
 
     /// Sums the bytes transferred between each pair of regions. Only one end reports each transfer.
@@ -136,6 +152,11 @@ impl StatusInputs {
         Some(node.region.to_string())
     }
 
+    /// Returns the node's region, or its ID if the node is unknown.
+    fn name_of(&self, id: NodeId) -> String {
+        self.region_of(id).unwrap_or_else(|| id.to_string())
+    }
+
     /// Lists the reasons why the cluster is unhealthy.
     fn reasons(&self, regions: &[Region], leader: Option<NodeId>, writable: bool) -> Vec<String> {
         let mut reasons = Vec::new();
@@ -150,6 +171,7 @@ impl StatusInputs {
         for region in regions.iter().filter(|region| region.state != State::Up) {
             reasons.push(format!("region {} is {}", region.name, region.state));
         }
+        reasons.extend(regions.iter().flat_map(volumes::reasons));
         reasons.extend(regions.iter().filter_map(replicas::full_disk_reason));
         reasons.extend(regions.iter().flat_map(object_storage::reasons));
         match self.under_replicated {
@@ -223,7 +245,7 @@ impl StatusInputs {
 
     /// Lists the conditions that need attention but do not make the cluster unhealthy.
     fn warnings(&self, regions: &[Region]) -> Vec<String> {
-        let name = |id: NodeId| self.region_of(id).unwrap_or_else(|| id.to_string());
+        let name = |id: NodeId| self.name_of(id);
         let voters = &self.raft.voters;
         let latency = self.round_trips.warning(self.profile, voters, name);
         let pause = self.gc_pause.as_ref().map(replicas::pause_warning);
@@ -244,6 +266,7 @@ impl StatusInputs {
         let combined = latency.into_iter().chain(clocks).chain(lost).chain(full);
         let stores = object_storage::warnings(regions, &self.nodes, &self.statuses);
         let combined = combined.chain(stores).chain(unreachable).chain(upstreams);
+        let combined = combined.chain(regions.iter().flat_map(volumes::warnings));
         combined.chain(maintenance).chain(pause).collect()
     }
 
@@ -362,12 +385,17 @@ impl StatusInputs {
         } else {
             State::Up
         };
+        let mut stalled_volumes = status.map(volumes::stalled).unwrap_or_default();
+        for volume in &mut stalled_volumes {
+            volume.directory.take_if(|_| !self.shows_paths);
+        }
         Node {
             id: info.id.to_string(),
             role: info.role,
             state,
             applied_index: applied.unwrap_or(0),
             peer: info.peer.clone(),
+            stalled_volumes,
         }
     }
 }

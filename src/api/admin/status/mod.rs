@@ -8,11 +8,14 @@ mod clocks;
 mod gather;
 mod inputs;
 mod jobs;
+mod links;
 mod object_storage;
 mod replicas;
 mod round_trips;
 #[cfg(test)]
 pub mod tests;
+mod tolerance;
+mod volumes;
 
 pub(crate) use gather::redacted_status;
 pub use gather::status;

@@ -110,7 +110,14 @@ pub fn out_of_service_warning(maintenance: &MaintenanceRecord) -> String {
         "maintenance" => "; return it to service with `roadstead maintenance end`",
         _ => "",
     };
-    format!("region {region} is out of service ({kind}, started by {actor}){hint}")
+    // A drill on a link leaves the region in service.
+    let is_link_drill = kind.contains("-link");
+    let state = if is_link_drill {
+        "in a drill"
+    } else {
+        "out of service"
+    };
+    format!("region {region} is {state} ({kind}, started by {actor}){hint}")
 }
 
 /// Warns that garbage collection is paused, because a forgotten pause fills the disks.

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::json;
+
 use crate::api::admin::call::NodeStatuses;
-use crate::api::admin::status::inputs::{StatusInputs, failure_tolerance};
+use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::object_storage;
 use crate::api::admin::status::round_trips::RoundTrips;
+use crate::api::admin::status::tolerance::failure_tolerance;
 use crate::api::types::{State, StateHash, Status};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::peer::v1::{
-    NodeStatusResponse, RoundTrip, StoreOperationStatus, StoreStatus,
+    Health, NodeStatusResponse, PeerRoute, RoundTrip, StorageHealth, StoreOperationStatus,
+    StoreStatus,
 };
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
@@ -84,6 +88,7 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         maintenance: None,
         clock_offsets_ms: BTreeMap::new(),
         peer_address: "127.0.0.1:5012".to_owned(),
+        shows_paths: true,
     }
 }
 
@@ -348,4 +353,88 @@ fn standby_reports_state_of_its_region() {
 
     inputs.nodes[1].draining = true;
     assert_eq!(inputs.evaluate().regions[1].state, State::Draining);
+}
+
+fn health_of(inputs: &mut StatusInputs, node: u64) -> &mut Health {
+    let status = inputs.statuses.entry(NodeId(node)).or_default();
+    status.health.get_or_insert_default()
+}
+
+fn with_stalled_blobs(node: u64) -> StatusInputs {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    health_of(&mut inputs, node).storage = Some(StorageHealth {
+        stalled_blob_volume: "/data/blobs".to_owned(),
+        ..StorageHealth::default()
+    });
+    inputs
+}
+
+#[test]
+fn stalled_disk_is_named_and_fails_its_region() {
+    let status = with_stalled_blobs(3).evaluate();
+    assert!(!status.healthy && status.writable);
+    assert_eq!(status.failure_tolerance, 0);
+    assert!(status.regions[2].has_stalled_disk() && !status.regions[1].has_stalled_disk());
+    let expected =
+        "the blob volume of region r3 is stalled (node 0000000000000003, directory /data/blobs)";
+    assert!(status.reasons[0].starts_with(expected), "{status:?}");
+    assert_eq!(
+        serde_json::to_value(&status).unwrap()["regions"][2]["nodes"][0]["stalled_volumes"],
+        json!([{"kind": "blobs", "directory": "/data/blobs"}])
+    );
+    assert!(!with_stalled_blobs(2).evaluate().writable);
+}
+
+#[test]
+fn redacted_status_names_no_directory() {
+    let mut inputs = with_stalled_blobs(3);
+    inputs.shows_paths = false;
+    let status = inputs.evaluate();
+    assert!(status.reasons[0].contains("r3 is stalled (node 0000000000000003)"));
+    assert!(!serde_json::to_string(&status).unwrap().contains("/data"));
+}
+
+#[test]
+fn stalled_witness_counts_as_failed() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.nodes[2].role = Role::Witness;
+    assert_eq!(inputs.evaluate().failure_tolerance, 1);
+    health_of(&mut inputs, 3).storage = Some(StorageHealth {
+        stalled_metadata_volume: "/data/meta".to_owned(),
+        ..StorageHealth::default()
+    });
+    let status = inputs.evaluate();
+    assert_eq!(status.failure_tolerance, 0);
+    assert!(status.reasons[0].starts_with("the metadata volume of region r3 is stalled"));
+}
+
+#[test]
+fn stalled_standby_only_warns() {
+    let mut inputs = with_stalled_blobs(4);
+    inputs.nodes.push(NodeInfo {
+        role: Role::Standby,
+        ..info(4, "r3")
+    });
+    let status = inputs.evaluate();
+    assert!(status.healthy && status.failure_tolerance == 1);
+    assert!(status.warnings[0].contains("is stalled (node 0000000000000004"));
+}
+
+#[test]
+fn broken_link_is_listed_with_relay_and_direction() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    let route = |node, relays: &[u64]| PeerRoute {
+        node,
+        relays: relays.to_vec(),
+    };
+    health_of(&mut inputs, 3).routes = vec![route(1, &[2]), route(2, &[])];
+    let status = inputs.evaluate();
+    assert!(status.healthy && status.writable);
+    assert_eq!(status.failure_tolerance, 0, "r2 is the only relay");
+    assert_eq!(
+        serde_json::to_value(&status).unwrap()["broken_links"],
+        json!([{"from": "r3", "to": "r1", "relays": ["r2"]}])
+    );
+    let expected = "the link from r3 to r1 is broken; traffic is relayed through r2";
+    assert!(status.warnings[0].starts_with(expected), "{status:?}");
 }

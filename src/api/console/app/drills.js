@@ -1,4 +1,4 @@
-// Taking a region away on purpose: whether it could begin, what happens while it goes on, what it came to.
+// The Drills page: preflight checks, the running drill and past reports.
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
@@ -10,14 +10,20 @@ const SCENARIOS = {
   'region-drain': 'Fail health checks; direct requests still succeed',
   partition: 'Isolate a region from its peers; clients can still reach it',
   'region-down': 'Make a region unreachable for peers and clients',
+  'broken-link': 'Break the link between two regions',
+  'slow-link': 'Limit the bandwidth between two regions',
+  'stalled-disk': 'Make writes to the blob volume hang',
 };
+const target = ({ region, peer_region: peer, bytes_per_second: rate }) =>
+  region + (peer ? ` to ${peer}` : '') + (rate ? ` at ${Math.round(rate / 1024)} KiB/s` : '');
+const CHECK_COLUMNS = [['Check', check => check.what], ['Result', check => check.ok ? '✓ passed' : '✕ failed'], ['Details', check => check.detail]];
 const seconds = ms => `${(ms / 1000).toFixed(1)} s`;
 
 function Running({ running, events, isAdmin, done }) {
   const { region, what, by, id, seconds_left: left } = running;
   const isDrill = what !== 'maintenance';
   const stop = () => call('DELETE', isDrill ? `/drills/${id}` : '/maintenance').then(() => null);
-  return html`<section class="health ill"><h2>${isDrill ? `Drill in progress: ${what} of ${region}` : `${region} is in maintenance`}</h2>
+  return html`<section class="health ill"><h2>${isDrill ? `Drill in progress: ${what} of ${target(running)}` : `${region} is in maintenance`}</h2>
     <p>Started by ${by}. Ends automatically within ${duration(left)}.</p>
     ${isAdmin && html`<${Action} label="End now" title="Return ${region} to service" run=${stop} done=${done}
       command=${isDrill ? 'roadstead drill abort' : `roadstead maintenance end`}><p>The region resumes normal operation.</p><//>`}
@@ -29,28 +35,34 @@ function Running({ running, events, isAdmin, done }) {
 function Plan({ regions }) {
   const [plan, setPlan] = useState();
   const [problem, setProblem] = useState();
+  const [scenario, setScenario] = useState('leader-move');
   const look = async event => {
     event.preventDefault();
-    const { scenario, region, lasts } = Object.fromEntries(new FormData(event.target));
+    const { region, peer, rate, lasts } = Object.fromEntries(new FormData(event.target));
     try {
-      setPlan(await call('POST', '/drills/plan', { scenario, region: region || null, seconds: Number(lasts) }));
+      setPlan(await call('POST', '/drills/plan', {
+        scenario, region: region || null, peer_region: peer, bytes_per_second: rate && Number(rate) * 1024, seconds: Number(lasts) }));
       setProblem();
     } catch (problem) {
       setProblem(problem);
     }
   };
   const run = plan && `roadstead drill run ${plan.scenario} --region ${plan.region} --for ${plan.seconds}s`
-    + (['partition', 'region-down'].includes(plan.scenario) ? ` --confirm ${plan.region}` : '') + ' --server URL,URL,URL';
+    + (plan.peer_region ? ` --peer-region ${plan.peer_region}` : '') + (plan.bytes_per_second ? ` --rate ${plan.bytes_per_second / 1024}KiB` : '')
+    + (['leader-move', 'region-drain'].includes(plan.scenario) ? '' : ` --confirm ${plan.region}`) + ' --server URL,URL,URL';
   return html`<h2>Plan a drill</h2><form onSubmit=${look} class="row">
-    <label>Scenario<select name="scenario">${Object.entries(SCENARIOS).map(([word, what]) => html`
+    <label>Scenario<select name="scenario" value=${scenario} onChange=${event => setScenario(event.target.value)}>
+      ${Object.entries(SCENARIOS).map(([word, what]) => html`
       <option value=${word}>${word}: ${what}</option>`)}</select></label>
     <label>Region<select name="region"><option value="">Current leader</option>
       ${regions.map(region => html`<option>${region.name}</option>`)}</select></label>
-    <label>Duration (seconds)<input name="lasts" type="number" min="5" max="86400" value="60" required /></label>
+    ${scenario.endsWith('-link') && html`<label>Peer region<select name="peer">
+      ${regions.map(region => html`<option>${region.name}</option>`)}</select></label>`}
+    ${scenario === 'slow-link' && html`<label>Rate (KiB/s)<input name="rate" type="number" min="64" defaultValue="5120" required /></label>`}
+    <label>Duration (seconds)<input name="lasts" type="number" min="5" max="86400" defaultValue="60" required /></label>
     <button>Run preflight checks</button></form>
     <${Failure} problem=${problem} />
-    ${plan && html`<div role="status"><${Table} of="Preflight checks" rows=${plan.checks} columns=${[
-      ['Check', check => check.what], ['Result', check => check.ok ? '✓ passed' : '✕ failed'], ['Details', check => check.detail]]} />
+    ${plan && html`<div role="status"><${Table} of="Preflight checks" rows=${plan.checks} columns=${CHECK_COLUMNS} />
       ${plan.checks.every(check => check.ok) ? html`<p>All checks passed. The drill measures client impact in every region, so run this
         command from a machine that can reach them all. Pass each region's registry URL to --server.</p><${Command} text=${run} />`
         : html`<p class="warning">The drill cannot start because a check failed. No changes were made.</p>`}</div>`}`;
@@ -60,10 +72,11 @@ function Report({ report }) {
   const columns = [['Region', row => row.region], ['Pushes', row => row.pushes, 'number'], ['Failed pushes', row => row.failed_pushes, 'number'],
     ['Longest outage', row => seconds(row.longest_outage_ms), 'number'], ['Pulls', row => row.pulls, 'number'],
     ['Failed pulls', row => row.failed_pulls, 'number'], ['Lost pushes', row => row.lost_pushes, 'number']];
-  return html`<details><summary>${report.passed ? '✓ passed' : '✕ failed'}: ${report.scenario} of ${report.region},
+  return html`<details><summary>${report.passed ? '✓ passed' : '✕ failed'}: ${report.scenario} of ${target(report)},
       ${' '}<${Time} at=${report.began_ms} />; write outage: ${seconds(report.write_outage_ms)}</summary>
     ${report.problems.map(problem => html`<p class="warning">${problem}</p>`)}
     <${Table} of="Client impact" columns=${columns} rows=${report.regions} />
+    ${report.checks && html`<${Table} of="Guarantees" columns=${CHECK_COLUMNS} rows=${report.checks} />`}
     <ol class="events">${report.timeline.map(({ at_ms: at, what }) => html`<li><time>${seconds(at)}</time> ${what}</li>`)}</ol>
     <${Command} text="roadstead drill report ${report.id} --as markdown">Export the report:<//></details>`;
 }
@@ -71,7 +84,7 @@ function Report({ report }) {
 export default function DrillsPage({ status, events, isAdmin }) {
   const live = useLive('/drills', 2000);
   return html`<h1>Drills</h1>
-    <p>A drill temporarily takes a region out of service and measures the impact on clients. The region always returns to service.</p>
+    <p>A drill temporarily takes a region, link or disk out of service and measures the impact on clients. The fault always ends by itself.</p>
     <${Answer} of=${live} what="drills">${({ running, reports }) => html`
       ${running && html`<${Running} running=${running} events=${events} isAdmin=${isAdmin} done=${live.again} />`}
       ${isAdmin && !running && status && html`<${Plan} regions=${status.regions} />`}

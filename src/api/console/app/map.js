@@ -19,6 +19,7 @@ function project({ latitude, longitude }) {
 export function said(region, leader) {
   const { state, catching_up: behind, lag } = region;
   if (state === 'unreachable') return 'unreachable';
+  if (hasStalledDisk(region)) return 'disk stalled';
   if (behind) {
     const percent = behind.total_bytes ? `${Math.floor(100 * behind.done_bytes / behind.total_bytes)} %, ` : '';
     const left = behind.eta_seconds == null ? 'catching up' : `${duration(behind.eta_seconds)} left`;
@@ -31,6 +32,15 @@ export function said(region, leader) {
 }
 
 export const hasFailingBucket = ({ object_storage: storage }) => [storage?.read.state, storage?.write.state].includes('failing');
+
+/// Whether writes hang on a volume of the region's active node, which is listed first.
+export const hasStalledDisk = ({ nodes }) => nodes[0]?.stalled_volumes?.length > 0;
+
+/// The state that selects a region's symbol and color.
+export const displayState = region => hasStalledDisk(region) ? 'stalled' : region.state;
+
+/// The regions that relay connections from one region to another; empty if the link is direct.
+export const relaysBetween = (status, from, to) => status.broken_links?.find(link => link.from === from && link.to === to)?.relays ?? [];
 
 /// Places for texts beside what is drawn already; null where there is none.
 function fitter(unit) {
@@ -72,22 +82,24 @@ export function WorldMap({ status, rates }) {
     const [mx, my] = [(x1 + x2) / 2, (y1 + y2) / 2 - bend];
     const trip = a.round_trips_ms[b.name] ?? b.round_trips_ms[a.name];
     const moving = [[a, b], [b, a]].map(([from, to]) => rates[`${from.name} ${to.name}`] ?? 0);
-    const told = [trip != null && `${trip < 10 ? trip.toFixed(1) : Math.round(trip)} ms`,
+    const relays = [...new Set([...relaysBetween(status, a.name, b.name), ...relaysBetween(status, b.name, a.name)])];
+    const told = [relays.length > 0 && `via ${relays.join(', ')}`, trip != null && `${trip < 10 ? trip.toFixed(1) : Math.round(trip)} ms`,
       moving[0] + moving[1] > 0 && `${bytes(moving[0] + moving[1])}/s`].filter(Boolean).join(' · ');
     const w = text.width(told), h = 15 * unit, y = (my + (y1 + y2) / 2) / 2;
-    const box = told && pairs.length < 16 && text.fit([[mx - w / 2, y - h, w, h], [mx - w / 2, y + 2, w, h]]);
+    const box = told && (pairs.length < 16 || relays.length > 0) && text.fit([[mx - w / 2, y - h, w, h], [mx - w / 2, y + 2, w, h]]);
     return { key: a.name + b.name, d: `M${x1},${y1}Q${mx},${my} ${x2},${y2}`, told, box, isCut: trip == null,
+      isRelayed: relays.length > 0,
       flows: moving[0] > 0 ? 'flows' : moving[1] > 0 ? 'flows back' : '' };
   });
   return html`<figure ref=${figure} class="map">
     <svg viewBox="0 0 ${size[0]} ${size[1]}" role="group" aria-label="Region map. The table below contains the same data.">
       <path class="land" d=${land} />
-      ${edges.map(edge => html`<path key=${edge.key} class="edge ${edge.isCut ? 'cut' : ''}" d=${edge.d} />
+      ${edges.map(edge => html`<path key=${edge.key} class="edge ${edge.isRelayed ? 'relayed' : edge.isCut ? 'cut' : ''}" d=${edge.d} />
         ${edge.flows && html`<path class="edge ${edge.flows}" d=${edge.d} />`}
         ${edge.box && html`<text class="trip" x=${edge.box[0]} y=${edge.box[1] + 12 * unit}
           font-size=${11 * unit}>${edge.told}</text>`}`)}
       ${labels.map(({ region, second, box }) => html`
-        <a key=${region.name} href="#/regions/${region.name}" class="region ${region.state}">
+        <a key=${region.name} href="#/regions/${region.name}" class="region ${displayState(region)}">
           <g transform="translate(${at[region.name]}) scale(${unit})"><${Mark} region=${region}
             leads=${region.name === status.leader} /></g>
           <text x=${box[0]} y=${box[1] + 13 * unit} font-size=${13 * unit} class="name">${region.name}</text>
@@ -101,7 +113,8 @@ export function WorldMap({ status, rates }) {
 }
 
 function Mark({ region, leads }) {
-  switch (region.state) {
+  switch (displayState(region)) {
+    case 'stalled': return html`<path d="M0,-10L10,8L-10,8Z" />`;
     case 'up': return html`${leads && html`<circle r="11" class="ring" />`}<circle r="7" />`;
     case 'draining': return html`<path d="M0,-9L9,0L0,9L-9,0Z" class="hollow" />`;
     case 'joining': return html`<circle r="7" class="hollow" /><path d="M0,-7A7,7 0 0 1 0,7Z" />`;

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
-import { WorldMap, hasFailingBucket, said } from './map.js';
+import { WorldMap, displayState, hasFailingBucket, hasStalledDisk, relaysBetween, said } from './map.js';
 import { Action, Bar, Command, Failure, Loading, State, Table, Time } from './ui.js';
 import { bytes, counted, duration, list, number } from './words.js';
 
@@ -28,7 +28,8 @@ function Health({ status }) {
   const survives = spare ? `The cluster tolerates ${counted(spare, 'region failure')}`
     : 'The cluster cannot currently tolerate a region failure';
   const jobsHealthy = !status.unhealthy_jobs?.length;
-  const title = !status.healthy ? (status.writable || (status.leader && regions.some(hasFailingBucket)) ? 'Cluster degraded' : 'Cluster read-only')
+  const hasStorageFailure = regions.some(region => hasFailingBucket(region) || hasStalledDisk(region));
+  const title = !status.healthy ? (status.writable || (status.leader && hasStorageFailure) ? 'Cluster degraded' : 'Cluster read-only')
     : jobsHealthy ? 'Cluster healthy' : 'Background jobs need attention';
   return html`<section class="health ${status.healthy && jobsHealthy ? 'well' : 'ill'}" aria-label="Health">
     <h1>${title}</h1>
@@ -42,12 +43,14 @@ function Health({ status }) {
 
 function Regions({ status, events, isAdmin, again }) {
   const rates = useRates(status);
-  const trips = region => Object.entries(region.round_trips_ms).map(([name, ms]) => `${name} ${ms.toFixed(1)} ms`);
+  const via = relays => relays.length ? ` via ${relays.join(', ')}` : '';
+  const trips = region => Object.entries(region.round_trips_ms)
+    .map(([name, ms]) => `${name} ${ms.toFixed(1)} ms${via(relaysBetween(status, region.name, name))}`);
   const moving = region => Object.entries(rates).filter(([pair]) => pair.startsWith(region.name + ' '))
     .map(([pair, rate]) => `${bytes(rate)}/s to ${pair.split(' ')[1]}`);
   const columns = [
     ['Region', region => html`<a href="#/regions/${region.name}">${region.name}</a>`],
-    ['Status', region => html`<${State} is=${region.state}>${said(region, status.leader)}<//>
+    ['Status', region => html`<${State} is=${displayState(region)}>${said(region, status.leader)}<//>
       ${region.catching_up?.total_bytes && html`<${Bar} part=${region.catching_up.done_bytes}
         of=${region.catching_up.total_bytes} what="Catch-up progress for ${region.name}" />`}`],
     ['Role', region => region.role],
@@ -118,13 +121,15 @@ function Region({ name, status, isAdmin }) {
     ['Missing blobs', number(region.blobs_missing)],
     ['Sole replicas', number(region.sole_copies)],
     ['Free space', region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–'],
+    ...region.nodes.flatMap(node => (node.stalled_volumes ?? []).map(({ kind, directory }) =>
+      [`Stalled volume (${kind})`, `${directory ? `${directory} on ` : ''}node ${node.id}`])),
     ...bucketFacts(region.object_storage),
     ['Last integrity check', region.scrub?.last_complete_ms ? html`<${Time} at=${region.scrub.last_complete_ms} />` : 'never'],
     ['Version', region.version],
     ['Peer address', region.nodes.map(node => node.peer).join(', ')],
   ];
   return html`<p><a href="#/regions">← All regions</a></p>
-    <h1>${name} <small><${State} is=${region.state}>${said(region, status?.leader)}<//></small></h1>
+    <h1>${name} <small><${State} is=${displayState(region)}>${said(region, status?.leader)}<//></small></h1>
     <${Failure} problem=${live.problem} />
     ${region.drain && html`<section class="health ill"><h2>Drain in progress</h2>
       <p>${counted(region.drain.blobs_left, 'blob')} (${bytes(region.drain.bytes_left)}) left to replicate to other regions.

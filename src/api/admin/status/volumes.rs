@@ -1,0 +1,52 @@
+//! Stalled volumes in the cluster status. A volume is stalled while writes to it hang.
+
+use crate::api::types::{Node, Region, StalledVolume, VolumeKind};
+use crate::model::proto::peer::v1::NodeStatusResponse;
+
+/// Returns the volumes that a node reports as stalled.
+pub(super) fn stalled(status: &NodeStatusResponse) -> Vec<StalledVolume> {
+    let health = status.health.as_ref();
+    let Some(storage) = health.and_then(|health| health.storage.as_ref()) else {
+        return Vec::new();
+    };
+    let directories = [
+        (VolumeKind::Blobs, &storage.stalled_blob_volume),
+        (VolumeKind::Metadata, &storage.stalled_metadata_volume),
+    ];
+    let stalled = directories.into_iter().filter(|(_, dir)| !dir.is_empty());
+    let volume = |(kind, directory): (VolumeKind, &String)| StalledVolume {
+        kind,
+        directory: Some(directory.clone()),
+    };
+    stalled.map(volume).collect()
+}
+
+/// Describes each stalled volume of `node`, which belongs to `region`.
+fn describe(region: &Region, node: &Node) -> Vec<String> {
+    let describe = |volume: &StalledVolume| {
+        let kind = match volume.kind {
+            VolumeKind::Blobs => "blob",
+            VolumeKind::Metadata => "metadata",
+        };
+        let directory = volume.directory.as_ref();
+        let directory = directory.map_or(String::new(), |path| format!(", directory {path}"));
+        format!(
+            "the {kind} volume of region {} is stalled (node {}{directory}): writes to it hang, \
+             so the node accepts no pushes; check the disk, or replace the node",
+            region.name, node.id
+        )
+    };
+    node.stalled_volumes.iter().map(describe).collect()
+}
+
+/// Reports the stalled volumes of the region's active node, which make the cluster unhealthy.
+pub(super) fn reasons(region: &Region) -> impl Iterator<Item = String> {
+    let active = region.nodes.iter().take(1);
+    active.flat_map(|node| describe(region, node))
+}
+
+/// Warns about the stalled volumes of the region's standbys.
+pub(super) fn warnings(region: &Region) -> impl Iterator<Item = String> {
+    let standbys = region.nodes.iter().skip(1);
+    standbys.flat_map(|node| describe(region, node))
+}
