@@ -1,0 +1,146 @@
+//! A seeded run of combined link, disk and process faults on three and on five regions, under a
+//! client load with a signature policy and tag retention.
+//!
+//! Each round injects one to three faults, checks availability 20 s later, and repairs them. The
+//! run continues after a violation, so that it reports all of them. `ROADSTEAD_ROUNDS` sets the
+//! number of faults.
+
+mod availability;
+mod expectation;
+mod faults;
+mod history;
+mod images;
+mod injection;
+mod linearizability;
+mod report;
+mod requests;
+mod retention;
+mod tags;
+mod workload;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use availability::check_availability;
+use expectation::expected_service;
+use faults::{Fault, schedule};
+use injection::{Injected, wait_for_recovery};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use report::{Report, Summary};
+use workload::Workload;
+
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{output_text, roadstead};
+use crate::harness::{rounds, seed};
+
+/// The time after which a cluster must have adapted to a fault.
+const ADAPTATION_TIME: Duration = Duration::from_secs(20);
+
+/// The number of regions in each cluster. Rounds mostly wait, so the clusters run concurrently.
+const CLUSTER_SIZES: [usize; 5] = [3, 5, 3, 5, 3];
+
+/// A run uses one cluster for this many faults, and at least one cluster of each size.
+const FAULTS_PER_CLUSTER: usize = 100;
+
+#[test]
+fn partial_failures_break_no_guarantee() {
+    let (faults, seed, started) = (rounds(10), seed("chaos"), Instant::now());
+    let sizes = &CLUSTER_SIZES[..(faults / FAULTS_PER_CLUSTER).clamp(2, CLUSTER_SIZES.len())];
+    let (mut rng, summary) = (StdRng::seed_from_u64(seed), Arc::new(Summary::default()));
+    let mut threads = Vec::new();
+    for (n, &regions) in sizes.iter().enumerate() {
+        let name = format!(
+            "ROADSTEAD_SEED={seed} ROADSTEAD_ROUNDS={faults}, cluster {}",
+            n + 1
+        );
+        let share = (faults + n) / sizes.len();
+        let schedule = schedule(&mut rng, regions, share);
+        let (rng, summary) = (StdRng::seed_from_u64(rng.random()), summary.clone());
+        // Freezing and killing block the thread, which must not delay the links of any cluster.
+        threads.push(std::thread::spawn(move || {
+            let mut runtime = tokio::runtime::Builder::new_multi_thread();
+            let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
+            runtime.block_on(run_cluster(name, regions, &schedule, rng, summary));
+        }));
+    }
+    let failed = threads
+        .into_iter()
+        .filter_map(|thread| thread.join().err())
+        .count();
+    println!(
+        "chaos: clusters of {sizes:?} regions ran for {:.0?}",
+        started.elapsed()
+    );
+    summary.print();
+    assert_eq!(failed, 0, "clusters failed; ROADSTEAD_SEED={seed}");
+}
+
+/// Runs the rounds of one cluster. Panics at the end if there were violations, which keeps the logs.
+async fn run_cluster(
+    name: String,
+    regions: usize,
+    schedule: &[Vec<Fault>],
+    mut rng: StdRng,
+    summary: Arc<Summary>,
+) {
+    let env = [("ROADSTEAD_RAFT__PROFILE", "continental")];
+    let mut cluster = Cluster::start_on_volumes(regions, &env).await;
+    let report = Arc::new(Report::new(name, cluster.dir(), summary));
+    let workload = Workload::create(&cluster, &report).await;
+    let mut clients = workload.start(&mut rng);
+    for (round, faults) in schedule.iter().enumerate() {
+        let round_trip = Duration::from_millis(rng.random_range(40..=80));
+        cluster.set_round_trip(round_trip);
+        let leader = cluster.leader().await + 1;
+        let names: Vec<String> = faults.iter().map(Fault::to_string).collect();
+        report.start_round(format!(
+            "round {} ({regions} regions, leader r{leader}, round trip {round_trip:?}): {}",
+            round + 1,
+            names.join(", ")
+        ));
+        run_round(&mut cluster, faults, &workload, &report).await;
+    }
+
+    report.start_round("final checks".to_owned());
+    clients.abort_all();
+    while let Some(Err(ended)) = clients.join_next().await {
+        assert!(ended.is_cancelled(), "a client panicked: {ended}");
+    }
+    cluster.set_round_trip(Duration::ZERO);
+    workload.audit().await;
+    let verified = roadstead(&cluster, &["verify", "--metadata"]);
+    if !verified.status.success() {
+        report.violation(format!(
+            "metadata verification failed: {}",
+            output_text(&verified)
+        ));
+    }
+    for line in cluster.unexpected_errors() {
+        report.violation(format!("unexpected error in the log of {line}"));
+    }
+    assert_eq!(report.violations(), 0, "violations");
+}
+
+async fn run_round(cluster: &mut Cluster, faults: &[Fault], workload: &Workload, report: &Report) {
+    let injected = Injected::new(cluster, faults);
+    faults
+        .iter()
+        .for_each(|fault| report.count("faults", fault.kind()));
+    report.count(
+        "rounds",
+        if cluster.len() == 3 {
+            "three regions"
+        } else {
+            "five regions"
+        },
+    );
+    let expected = expected_service(faults, cluster.len());
+    report.log(format!("injected the faults; expecting {expected:?}"));
+    // The requirement is service at this time, so there is no condition to wait for.
+    tokio::time::sleep(ADAPTATION_TIME).await;
+    check_availability(cluster, &expected, workload, report).await;
+    injected.repair(cluster);
+    report.log("repaired the faults");
+    wait_for_recovery(cluster, report).await;
+}
