@@ -13,6 +13,7 @@ mod consensus;
 mod hostile;
 mod lifecycle;
 mod operations;
+mod partial;
 mod regions;
 mod released;
 mod replication;

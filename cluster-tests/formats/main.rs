@@ -237,7 +237,8 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         WantedCopy TakeCopiesResponse ReclaimBucketRequest ReclaimBucketResponse MoveBlobsRequest MoveBlobsResponse MovingBlobs ClaimRequest ClaimResponse AskForRequest AskForResponse MountRequest MountResponse ReceiptsRequest ReceiptsResponse
         StatRequest StatResponse PlanCollectionRequest PlanCollectionResponse GarbageCount GarbageThing
         ScannerStatus CollectionRequest CollectionResponse ScrubRequest ScrubResponse ScrubStatus LostBlob
-        Traffic JobStatus StoreStatus StoreOperationStatus
+        Traffic JobStatus StoreStatus StoreOperationStatus Health StorageHealth PeerRoute
+        SimulateFaultRequest SimulateFaultResponse BrokenLink SlowLink
     };
     stored.into_iter().chain(peer_messages).collect()
 }

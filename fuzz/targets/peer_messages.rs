@@ -245,6 +245,13 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::CutOffResponse>,
     only_decode::<pb::Traffic>,
     only_decode::<pb::ScannerStatus>,
+    only_decode::<pb::SimulateFaultRequest>,
+    only_decode::<pb::SimulateFaultResponse>,
+    only_decode::<pb::BrokenLink>,
+    only_decode::<pb::SlowLink>,
+    only_decode::<pb::Health>,
+    only_decode::<pb::StorageHealth>,
+    only_decode::<pb::PeerRoute>,
 ];
 
 pub fn run(bytes: &[u8]) {

@@ -3,22 +3,31 @@
 //! Peers are served from local data only, so one fetch never triggers another (invariant F5). The
 //! `/copies` routes receive a replica that another node streams during a push.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::str::FromStr;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use prost::Message;
 use serde::Deserialize;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::api::peer::uploads::with_idle_timeout;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::net::peers::SIZE_HEADER;
 use crate::registry::{Error, Registry};
+
+/// The minimum time between two progress reports of one transfer.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 
 pub fn routes(registry: Registry) -> Router {
     Router::new()
@@ -98,20 +107,70 @@ async fn check(
 #[derive(Deserialize)]
 struct ReceiveQuery {
     offset: u64,
+    /// Whether the sender wants progress reports. An earlier release does not send this.
+    #[serde(default)]
+    progress: bool,
 }
 
-/// Appends the body to the incoming transfer `id`.
+/// Appends the body to the incoming transfer `id`, and responds with the transfer's length.
+///
+/// With `progress`, the response starts as soon as data is accepted, and reports the length
+/// repeatedly while the body arrives. The sender paces its transfers by these reports.
 async fn receive(
     State(registry): State<Registry>,
     Path(id): Path<String>,
-    Query(query): Query<ReceiveQuery>,
+    Query(ReceiveQuery { offset, progress }): Query<ReceiveQuery>,
     body: Body,
-) -> Result<String, ErrorResponse> {
-    let received = registry
-        .replicator()
-        .receive_replica(&id, query.offset, with_idle_timeout(body))
-        .await;
-    Ok(received.map_err(error_response)?.to_string())
+) -> Result<Response, ErrorResponse> {
+    let (counter, mut length) = watch::channel(offset);
+    let body = Box::pin(with_idle_timeout(body).inspect_ok(move |chunk| {
+        counter.send_modify(|length| *length = length.saturating_add(chunk.len() as u64));
+    }));
+    let mut receiving = async move {
+        let replicator = registry.replicator();
+        let received = replicator.receive_replica(&id, offset, body).await;
+        received.map_err(error_response)
+    }
+    .boxed();
+    tokio::select! {
+        received = &mut receiving => {
+            let end_of_line = if progress { "\n" } else { "" };
+            return Ok(format!("{}{end_of_line}", received?).into_response());
+        }
+        Ok(()) = length.changed(), if progress => {}
+    }
+    length.mark_changed();
+    Ok(progress_lines(receiving, length).into_response())
+}
+
+/// Runs `receiving`, and yields a line with the new `length` when that has changed. The last line
+/// is the final length, or the error message.
+fn progress_lines(
+    receiving: BoxFuture<'static, Result<u64, ErrorResponse>>,
+    length: watch::Receiver<u64>,
+) -> Body {
+    let start = Some((receiving, length, Instant::now()));
+    Body::from_stream(stream::unfold(start, |state| async move {
+        let (mut receiving, mut length, report_at) = state?;
+        let changed = async {
+            tokio::time::sleep_until(report_at).await;
+            length.changed().await
+        };
+        let ended = tokio::select! {
+            received = &mut receiving => Some(received),
+            Ok(()) = changed => None,
+        };
+        let (line, next) = match ended {
+            Some(Ok(received)) => (format!("{received}\n"), None),
+            Some(Err((_, message))) => (format!("{message}\n"), None),
+            None => {
+                let line = format!("{}\n", *length.borrow_and_update());
+                let report_at = Instant::now() + PROGRESS_INTERVAL;
+                (line, Some((receiving, length, report_at)))
+            }
+        };
+        Some((Ok::<_, Infallible>(line), next))
+    }))
 }
 
 #[derive(Deserialize)]

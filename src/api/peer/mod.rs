@@ -1,4 +1,4 @@
-//! The peer listener: gRPC services and HTTP blob transfers for other nodes.
+//! The peer listener: gRPC services, HTTP blob transfers and tunnels for other nodes.
 //!
 //! Every call is authenticated before its body is decoded. This layer only translates messages and
 //! delegates to the registry, the cluster logic and the replicated state.
@@ -10,6 +10,7 @@ mod router;
 mod services;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 mod uploads;
 
 pub use connection::serve_connection;

@@ -3,7 +3,7 @@
 use tonic::service::Routes;
 
 use crate::api::peer::gate::Gate;
-use crate::api::peer::{blobs, gate, services, uploads};
+use crate::api::peer::{blobs, gate, services, tunnels, uploads};
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::blobs_server::BlobsServer;
@@ -41,12 +41,13 @@ pub fn router(
     let metadata_service =
         MetadataServer::new(metadata_service).max_decoding_message_size(MAX_MESSAGE_SIZE);
     let drills = services::DrillsService {
-        isolation: peers.isolation().clone(),
+        peers: peers.clone(),
+        registry: registry.clone(),
     };
     let cluster = services::ClusterService {
         identity,
         metadata,
-        peers,
+        peers: peers.clone(),
         raft_profile,
     };
     let mut routes = Routes::new(raft)
@@ -58,7 +59,7 @@ pub fn router(
             registry: registry.clone(),
         }));
     }
-    let mut router = routes.into_axum_router();
+    let mut router = routes.into_axum_router().merge(tunnels::routes(peers));
     if let Some(registry) = registry {
         router = router
             .merge(blobs::routes(registry.clone()))

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 use crate::api::peer::{router, serve_connection};
 use crate::cluster::membership;
@@ -11,12 +13,14 @@ use crate::consensus;
 use crate::consensus::membership::identity;
 use crate::consensus::{Metadata, Parts, Timing, WriteError};
 use crate::db::kv::Kv;
-use crate::model::proto::peer::v1::NodeStatusRequest;
+use crate::model::proto::peer::v1::{AppliedRequest, NodeStatusRequest, StorageHealth};
 use crate::model::proto::state::v1::Probe;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{NodeId, Role};
 use crate::net::certs::Wire;
-use crate::net::peers::{Connector, Identity, PeerError, Peers};
+use crate::net::peers::{
+    Connector, Identity, LinkFault, PeerError, Peers, TUNNEL_PATH, TUNNEL_PROTOCOL, envelope,
+};
 use crate::util::budget::Budget;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
@@ -236,4 +240,162 @@ async fn rejects_call_addressed_to_another_node() {
     assert!(!second.peers.is_reachable(wrong_id));
     second.stop().await;
     first.stop().await;
+}
+
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut tick = tokio::time::interval(Duration::from_millis(20));
+    while !condition() {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
+        tick.tick().await;
+    }
+}
+
+/// Starts a voter and two learners, so that the leader never changes.
+async fn three_nodes() -> [Node; 3] {
+    let first = first().await;
+    let second = start_unjoined_node(&first, "r2", Role::Learner).await;
+    second.join(&first).await.unwrap();
+    let third = start_unjoined_node(&first, "r3", Role::Learner).await;
+    third.join(&first).await.unwrap();
+    [first, second, third]
+}
+
+#[tokio::test]
+async fn pings_share_storage_health() {
+    let nodes = three_nodes().await;
+    let ids = nodes.each_ref().map(|node| node.identity.node());
+    nodes[1].peers.set_storage_check(|| StorageHealth {
+        stalled_metadata_volume: "/data".to_owned(),
+        ..StorageHealth::default()
+    });
+    nodes[2].peers.set_storage_check(|| StorageHealth {
+        bucket_failing: true,
+        ..StorageHealth::default()
+    });
+    for Node { peers, .. } in &nodes {
+        wait_until("the reports arrive", || {
+            ids.map(|node| peers.can_store(node)) == [true, false, false]
+        })
+        .await;
+        let stalled = ids.map(|node| peers.has_stalled_metadata(node));
+        assert_eq!(stalled, [false, true, false]);
+        assert!(peers.health(NodeId(0xbad)).is_none() && peers.can_store(NodeId(0xbad)));
+    }
+    for node in nodes.iter().rev() {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn relays_around_broken_link_but_not_around_isolation() {
+    let [leader, relay, far] = three_nodes().await;
+    let (leader_id, relay_id) = (leader.identity.node(), relay.identity.node());
+    let is_relayed = || far.peers.relays(leader_id) == [relay_id];
+    wait_until("the link is up", || far.peers.is_reachable(leader_id)).await;
+    let until = Instant::now() + 10 * TIMEOUT;
+    let faults = far.peers.link_faults();
+    faults.set(&[leader_id], LinkFault::Broken, until);
+
+    // Calls on the dead route fail when it is replaced, long before their timeouts.
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let stuck = far
+        .peers
+        .applied(leader_id, AppliedRequest { above: 0 }, 10 * TIMEOUT);
+    let stuck = tokio::time::timeout(Duration::from_secs(12), stuck).await;
+    assert!(
+        matches!(stuck, Ok(Err(PeerError::Unclear(..)))),
+        "{stuck:?}"
+    );
+    assert!(is_relayed() && far.peers.is_reachable(leader_id));
+    far.probe().await;
+    // The response proves that HTTP is relayed too. These nodes have no blob routes.
+    let response = far.peers.read_blob(leader_id, &digest, 0).await;
+    assert!(
+        matches!(response, Err(PeerError::Refused(..))),
+        "{response:?}"
+    );
+
+    // `far` forwards the join request to the leader.
+    let joining = start_unjoined_node(&far, "r4", Role::Learner).await;
+    joining.join(&far).await.unwrap();
+    joining.stop().await;
+
+    for isolated in [&relay, &leader] {
+        let isolation = isolated.peers.isolation();
+        isolation.enable(10 * TIMEOUT);
+        isolation.isolate("drill", false, 10 * TIMEOUT).unwrap();
+        wait_until("the leader is unreachable", || {
+            !far.peers.is_reachable(leader_id)
+        })
+        .await;
+        let call = far
+            .peers
+            .node_status(leader_id, NodeStatusRequest {}, Duration::from_secs(2));
+        call.await.unwrap_err();
+        assert!(!far.peers.is_reachable(leader_id) && far.peers.health(leader_id).is_none());
+        isolation.heal("drill");
+        wait_until("the relay works again", is_relayed).await;
+    }
+    for node in [&far, &relay, &leader] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn tunnel_connects_only_members() {
+    let [relay, caller, target] = three_nodes().await;
+    let outsider = start_unjoined_node(&relay, "r4", Role::Learner).await;
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let open = async |from: Option<&Node>, to: &str, protocol: &str| {
+        let url = format!("http://{}{TUNNEL_PATH}{to}", relay.identity.peer_address());
+        let headers =
+            from.map(|from| envelope::headers(&from.identity, Some(relay.identity.node())));
+        let request = client
+            .get(url)
+            .headers(headers.into_iter().flatten().collect());
+        let request = request
+            .header("connection", "upgrade")
+            .header("upgrade", protocol);
+        request.send().await.unwrap()
+    };
+    let id = |node: &Node| node.identity.node().to_string();
+    for (from, to, status) in [
+        (None, id(&target), 421),
+        (Some(&outsider), id(&target), 403),
+        (Some(&caller), id(&outsider), 404),
+        (Some(&caller), id(&relay), 404),
+        (
+            Some(&caller),
+            target.identity.peer_address().to_owned(),
+            400,
+        ),
+    ] {
+        assert_eq!(
+            open(from, &to, TUNNEL_PROTOCOL).await.status(),
+            status,
+            "{to}"
+        );
+    }
+    assert_eq!(
+        open(Some(&caller), &id(&target), "websocket")
+            .await
+            .status(),
+        400
+    );
+
+    // A tunnel ends with the connection to its target.
+    let response = open(Some(&caller), &id(&target), TUNNEL_PROTOCOL).await;
+    let mut tunnel = response.upgrade().await.unwrap();
+    target.stop().await;
+    let end = tokio::time::timeout(TIMEOUT, tunnel.read_u8()).await;
+    end.unwrap().unwrap_err();
+    let response = open(Some(&caller), &id(&target), TUNNEL_PROTOCOL).await;
+    assert_eq!(response.status(), 502);
+    for node in [&outsider, &caller, &relay] {
+        node.stop().await;
+    }
 }

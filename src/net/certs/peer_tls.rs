@@ -4,7 +4,7 @@
 //! TLS 1.3 is allowed. Resumption is disabled because it would outlive a replaced certificate.
 //!
 //! Nodes are dialed as `NODE.REGION.roadstead.internal`, a name that is never resolved through DNS.
-//! This lets one HTTP client connect to every node and still verify each node's identity.
+//! This verifies each node's identity regardless of its address, and also through a relay.
 
 use std::io;
 use std::sync::Arc;

@@ -17,17 +17,14 @@ use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::connect;
-use crate::net::peers::link::AdvertisedAddress;
+use crate::net::peers::identity::AdvertisedAddress;
 
 impl Peers {
     /// Stores the address that `node` advertised as a candidate to probe.
     pub fn record_advertised_address(&self, node: NodeId, advertised: AdvertisedAddress) {
         // This runs on every call and rarely finds a change, so check under the read lock first.
         if self.link(node, |link| link.is_new_candidate(&advertised)) == Some(true) {
-            let mut links = self.inner.links.write().expect("no panic while held");
-            if let Some(link) = links.get_mut(&node) {
-                link.set_candidate(advertised);
-            }
+            self.update_link(node, |link| link.set_candidate(advertised));
         }
     }
 

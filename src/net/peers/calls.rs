@@ -10,9 +10,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use http::{HeaderName, HeaderValue};
-use hyper_util::rt::TokioIo;
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
-use tonic::transport::Endpoint;
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::blobs_client::BlobsClient;
@@ -22,10 +20,11 @@ use crate::model::proto::peer::v1::metadata_client::MetadataClient;
 use crate::model::proto::peer::v1::raft_client::RaftClient;
 use crate::model::topology::NodeId;
 use crate::net::certs::{JoinToken, rejection_reason};
-use crate::net::peers::client::{Channel, Peers};
-use crate::net::peers::connect::Io;
+use crate::net::peers::client::Peers;
+use crate::net::peers::dial::Path;
+use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::{connect, envelope};
+use crate::net::peers::route::{Channel, Route};
 
 /// Maximum gRPC message size. An append carries at most 2 MiB or a single entry, and the largest
 /// entry is a manifest with the fields of its command.
@@ -87,6 +86,8 @@ impl Peers {
         take_copies: BlobsClient, Calls, TakeCopiesRequest -> TakeCopiesResponse;
         // Isolates the node for a drill.
         cut_off: DrillsClient, Calls, CutOffRequest -> CutOffResponse;
+        // Simulates a link or disk fault on the node for a drill.
+        simulate_fault: DrillsClient, Calls, SimulateFaultRequest -> SimulateFaultResponse;
         // Counts the unfinished pushes that depend on the node, before it is removed.
         vouched: BlobsClient, Calls, VouchedRequest -> VouchedResponse;
     }
@@ -150,7 +151,17 @@ impl Peers {
         channel: Channel,
         timeout: Duration,
     ) -> Result<pb::HelloResponse, PeerError> {
-        let mut client = ClusterClient::new(self.channel(to, channel)?);
+        self.send_hello(to, self.channel(to, channel)?, timeout)
+            .await
+    }
+
+    pub(super) async fn send_hello(
+        &self,
+        to: NodeId,
+        connection: tonic::transport::Channel,
+        timeout: Duration,
+    ) -> Result<pb::HelloResponse, PeerError> {
+        let mut client = ClusterClient::new(connection);
         let request = self.request(Some(to), pb::HelloRequest {});
         self.await_response(to, timeout, client.hello(request))
             .await
@@ -162,7 +173,7 @@ impl Peers {
         address: &str,
         timeout: Duration,
     ) -> Result<pb::HelloResponse, PeerError> {
-        let mut client = ClusterClient::new(self.open(NodeId(0), address)?);
+        let mut client = ClusterClient::new(self.open(address)?);
         let request = self.request(None, pb::HelloRequest {});
         self.await_response(NodeId(0), timeout, client.hello(request))
             .await
@@ -175,7 +186,17 @@ impl Peers {
         join: pb::JoinRequest,
         timeout: Duration,
     ) -> Result<pb::JoinResponse, PeerError> {
-        let mut client = ClusterClient::new(self.open(NodeId(0), address)?);
+        // A member that forwards the request may have no direct link to the leader.
+        let is_relayed = |node: &NodeId| {
+            self.link(*node, |link| {
+                link.address() == address && !link.route.is_direct()
+            }) == Some(true)
+        };
+        let relayed = self.by_distance().into_iter().find(is_relayed);
+        let mut client = ClusterClient::new(match relayed {
+            Some(node) => self.channel(node, Channel::Calls)?,
+            None => self.open(address)?,
+        });
         let request = self.request(None, join);
         self.await_response(NodeId(0), timeout, client.join(request))
             .await
@@ -190,7 +211,7 @@ impl Peers {
         enroll: pb::EnrollRequest,
         timeout: Duration,
     ) -> Result<pb::EnrollResponse, PeerError> {
-        let mut client = ClusterClient::new(self.open(NodeId(0), address)?);
+        let mut client = ClusterClient::new(self.open(address)?);
         let mut request = self.request(None, enroll);
         add_headers(&mut request, envelope::invitation_headers(token));
         self.await_response(NodeId(0), timeout, client.enroll(request))
@@ -234,53 +255,34 @@ impl Peers {
         request
     }
 
-    /// Returns the cached connection to a node, replacing it if the node's address has changed.
+    /// Returns a connection to a node on its current route.
     fn channel(
         &self,
         to: NodeId,
         channel: Channel,
     ) -> Result<tonic::transport::Channel, PeerError> {
-        let (_, address) = self.dial_address(to)?;
-        let mut channels = self.inner.channels.lock().expect("no panic while held");
-        if let Some((cached_address, channel)) = channels.get(&(to, channel))
-            && *cached_address == address
-        {
-            return Ok(channel.clone());
-        }
-        let connection = self.open(to, &address)?;
-        channels.insert((to, channel), (address, connection.clone()));
-        Ok(connection)
+        let route = self.route(to)?;
+        self.channel_on(to, &route, channel)
     }
 
-    /// Creates a connection that is established lazily and reconnects automatically. The flow
-    /// control windows suit high-latency links, and keepalives detect a dead link within 15 s.
-    fn open(&self, to: NodeId, address: &str) -> Result<tonic::transport::Channel, PeerError> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| PeerError::Unreachable(to, format!("{address}: {error}")))?
-            .connect_timeout(connect::CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(Duration::from_secs(10))
-            .keep_alive_timeout(Duration::from_secs(5))
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(8 << 20)
-            .initial_connection_window_size(16 << 20);
-        let connector = self.inner.connector.clone();
-        let tls = self.inner.tls.clone();
-        // If the node is not known yet, accept any certificate of the cluster.
-        let target = self.address(to).map(|(region, _)| (to, region));
-        let connector = tower::service_fn(move |uri: http::Uri| {
-            let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let connecting = (connector.0)(address);
-            let (tls, target) = (tls.clone(), target.clone());
-            async move {
-                let stream = connecting.await?;
-                let stream: Box<dyn Io> = match tls {
-                    None => stream,
-                    Some(tls) => Box::new(tls.connect(stream, target).await?),
-                };
-                Ok::<_, std::io::Error>(TokioIo::new(stream))
-            }
-        });
-        Ok(endpoint.connect_with_connector_lazy(connector))
+    pub(super) fn channel_on(
+        &self,
+        to: NodeId,
+        route: &Route,
+        channel: Channel,
+    ) -> Result<tonic::transport::Channel, PeerError> {
+        let connection = route.channel(channel, &self.inner.dialer, self.path(to, route)?);
+        connection.map_err(|reason| PeerError::Unreachable(to, reason))
+    }
+
+    /// Returns a new direct connection to whichever node of the cluster listens at `address`.
+    fn open(&self, address: &str) -> Result<tonic::transport::Channel, PeerError> {
+        let path = Path {
+            address: address.to_owned(),
+            hops: Vec::new(),
+        };
+        let connection = Route::default().channel(Channel::Calls, &self.inner.dialer, path);
+        connection.map_err(|reason| PeerError::Unreachable(NodeId(0), reason))
     }
 }
 

@@ -1,28 +1,21 @@
 //! The [`Peers`] client and its table of peer addresses and connections.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, OnceLock};
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
+use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::certs::PeerTls;
-use crate::net::peers::connect::Connector;
+use crate::net::peers::dial::{Dialer, Path};
 use crate::net::peers::error::PeerError;
 use crate::net::peers::identity::Identity;
 use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::{Link, Links};
-
-/// Selects one of the gRPC connections to a node. Each kind of traffic has its own, so a small call
-/// never waits behind a large one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Channel {
-    Votes,
-    Append,
-    Snapshot,
-    Calls,
-}
+use crate::net::peers::link_faults::LinkFaults;
+use crate::net::peers::route::Route;
+use crate::util::tasks::Tasks;
 
 /// The client for all calls to other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -31,19 +24,16 @@ pub struct Peers {
 }
 
 pub(super) struct Inner {
-    pub identity: Identity,
-    pub connector: Connector,
-    /// `None` if nodes communicate in plaintext, on loopback or in a simulation.
-    pub tls: Option<PeerTls>,
-    /// HTTP client for blob downloads, with a read timeout.
-    pub download_client: reqwest::Client,
-    /// HTTP client for uploads. It has no read timeout because a receiver responds only after the
-    /// last byte, so senders monitor their own progress.
-    pub upload_client: reqwest::Client,
-    /// The address, reachability and round-trip time of each peer.
+    pub dialer: Dialer,
+    /// Builds HTTP requests, but never sends them.
+    pub request_factory: reqwest::Client,
+    /// The address, route, reachability and round-trip time of each peer.
     pub links: Links,
-    /// Open gRPC connections, each with the address that it was created for.
-    pub channels: Mutex<HashMap<(NodeId, Channel), (String, tonic::transport::Channel)>>,
+    /// Reports the health of this node's storage.
+    pub storage_check: OnceLock<Box<dyn Fn() -> pb::StorageHealth + Send + Sync>>,
+    /// One permit for each tunnel that this node relays.
+    pub tunnels: Arc<Semaphore>,
+    pub tasks: Tasks,
     /// Set when a member reports that this node was removed from the cluster.
     pub removed: watch::Sender<bool>,
     /// Whether a failure drill (a simulated outage) currently blocks all calls to peers.
@@ -55,24 +45,39 @@ pub(super) struct Inner {
 
 impl Peers {
     pub fn identity(&self) -> &Identity {
-        &self.inner.identity
+        &self.inner.dialer.identity
     }
 
     pub fn isolation(&self) -> &Isolation {
         &self.inner.isolation
     }
 
-    /// Returns a node's region and address. Fails if they are unknown or this node is isolated.
-    pub(super) fn dial_address(&self, to: NodeId) -> Result<(RegionName, String), PeerError> {
-        let reason = if self.inner.isolation.is_active() {
-            "this node is isolated by a drill"
-        } else {
-            match self.address(to) {
-                Some(target) => return Ok(target),
-                None => "its address is unknown",
-            }
+    /// Returns the link faults that a drill simulates on this node.
+    pub fn link_faults(&self) -> &LinkFaults {
+        &self.inner.dialer.faults
+    }
+
+    /// Returns the current route to a node.
+    pub(super) fn route(&self, to: NodeId) -> Result<Arc<Route>, PeerError> {
+        let route = self.link(to, |link| link.route.clone());
+        route.ok_or_else(|| PeerError::Unreachable(to, "its address is unknown".to_owned()))
+    }
+
+    /// Returns the hops of `route`. Fails if one of them is unknown or this node is isolated.
+    pub(super) fn path(&self, to: NodeId, route: &Route) -> Result<Path, PeerError> {
+        let unreachable = |reason: &str| PeerError::Unreachable(to, reason.to_owned());
+        if self.inner.isolation.is_active() {
+            return Err(unreachable("this node is isolated by a drill"));
+        }
+        let links = self.inner.links.read().expect("no panic while held");
+        let first = links.get(route.relays.first().unwrap_or(&to));
+        let nodes = route.relays.iter().chain([&to]);
+        let hops = nodes.map(|node| Some((*node, links.get(node)?.region.clone())));
+        let (Some(first), Some(hops)) = (first, hops.collect::<Option<Vec<_>>>()) else {
+            return Err(unreachable("a node on its route is not a member"));
         };
-        Err(PeerError::Unreachable(to, reason.to_owned()))
+        let address = first.address().to_owned();
+        Ok(Path { address, hops })
     }
 
     /// Returns a receiver that becomes `true` when a member reports that this node was removed.
@@ -84,21 +89,17 @@ impl Peers {
     pub fn retain_members(&self, members: &BTreeSet<NodeId>) {
         let mut links = self.inner.links.write().expect("no panic while held");
         links.retain(|node, _| members.contains(node));
-        // Calls lock `channels` before `links`, so release `links` first to avoid a deadlock.
-        drop(links);
-        let mut channels = self.inner.channels.lock().expect("no panic while held");
-        channels.retain(|(node, _), _| members.contains(node));
     }
 
     /// Returns whether the DER certificate `ca` is among this node's trusted CAs.
     pub fn trusts(&self, ca: &[u8]) -> bool {
-        let tls = self.inner.tls.as_ref();
+        let tls = self.inner.dialer.tls.as_ref();
         tls.is_some_and(|tls| tls.material().ca().iter().any(|trusted| **trusted == *ca))
     }
 
     /// Records a peer's address from the membership. A changed address gets new connections.
     pub fn set_address(&self, node: NodeId, region: &RegionName, address: &str) {
-        if node == self.inner.identity.node() {
+        if node == self.identity().node() {
             return;
         }
         let mut links = self.inner.links.write().expect("no panic while held");
@@ -117,5 +118,15 @@ impl Peers {
     pub(super) fn link<T>(&self, node: NodeId, read: impl FnOnce(&Link) -> T) -> Option<T> {
         let links = self.inner.links.read().expect("no panic while held");
         links.get(&node).map(read)
+    }
+
+    /// Calls `update` on the link to `node`. Returns `None` if the node is unknown.
+    pub(super) fn update_link<T>(
+        &self,
+        node: NodeId,
+        update: impl FnOnce(&mut Link) -> T,
+    ) -> Option<T> {
+        let mut links = self.inner.links.write().expect("no panic while held");
+        links.get_mut(&node).map(update)
     }
 }

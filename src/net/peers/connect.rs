@@ -8,10 +8,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// Time limit for establishing a connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A TCP connection is dropped if the peer acknowledges nothing for this long.
+pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the next address of a host name is tried in parallel.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
@@ -68,6 +71,13 @@ async fn connect_to(target: SocketAddr, source: Option<IpAddr>) -> io::Result<Tc
     }
     let stream = socket.connect(target).await?;
     stream.set_nodelay(true)?;
+    // Uploads and tunnels have no read timeout, so they rely on TCP to detect a dead peer.
+    let keepalive = TcpKeepalive::new()
+        .with_time(DEAD_PEER_TIMEOUT / 3)
+        .with_interval(DEAD_PEER_TIMEOUT / 6)
+        .with_retries(4);
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;
     Ok(stream)
 }
 

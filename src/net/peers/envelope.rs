@@ -15,8 +15,7 @@ use secrecy::ExposeSecret;
 
 use crate::model::topology::NodeId;
 use crate::net::certs::JoinToken;
-use crate::net::peers::identity::Identity;
-use crate::net::peers::link::AdvertisedAddress;
+use crate::net::peers::identity::{AdvertisedAddress, Identity};
 use crate::util::request_id::RequestId;
 use crate::util::traces;
 

@@ -28,6 +28,14 @@ pub struct ClusterIdentity {
     pub lineage: String,
 }
 
+/// The address that a node advertised. `boot` increases with each start of the node, so newer
+/// addresses sort higher.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AdvertisedAddress {
+    pub boot: u64,
+    pub address: String,
+}
+
 impl Identity {
     /// Creates an identity. `peer_address` is the `host:port` that the node advertises to peers.
     pub fn new(

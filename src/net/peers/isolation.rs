@@ -1,12 +1,15 @@
-//! Simulated network partitions for drills, in which an operator rehearses the loss of a region.
+//! The lease under which a drill simulates a fault on this node, and the simulated partition with
+//! which an operator rehearses the loss of a region.
 //!
 //! An isolated node neither calls nor responds to peers, as if its region were down. Transfers that
-//! are already in flight may finish.
+//! are already in flight may finish. Link and disk faults are simulated elsewhere, until the time
+//! that the lease grants.
 //!
 //! Invariants:
-//! - Isolation expires unless the drill keeps renewing it, and does not survive a restart, so the
+//! - A lease expires unless the drill keeps renewing it, and does not survive a restart, so the
 //!   node always recovers without an operator.
-//! - Only a node with drills enabled can be isolated, for at most its configured maximum.
+//! - Only a node with drills enabled grants a lease, to one drill at a time and for at most its
+//!   configured maximum.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,20 +17,27 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// An isolation requested by one drill. It is active only before `until`.
+/// The traffic that a drill blocks entirely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Blocked {
+    Nothing,
+    Peers,
+    PeersAndClients,
+}
+
+/// One drill's permission to simulate a fault. It is active only before `until`.
 #[derive(Clone, Debug)]
-struct Partition {
+struct Lease {
     drill: String,
-    /// Whether client requests are rejected too.
-    rejects_clients: bool,
+    blocked: Blocked,
     started_at: Instant,
     until: Instant,
 }
 
-/// This node's drill isolation state. Cheap to clone.
+/// This node's drill lease and isolation state. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Isolation {
-    partition: Arc<watch::Sender<Option<Partition>>>,
+    lease: Arc<watch::Sender<Option<Lease>>>,
     max_duration: Arc<OnceLock<Duration>>,
 }
 
@@ -50,68 +60,93 @@ impl Isolation {
         rejects_clients: bool,
         duration: Duration,
     ) -> Result<(), String> {
+        let blocked = if rejects_clients {
+            Blocked::PeersAndClients
+        } else {
+            Blocked::Peers
+        };
+        self.grant(drill, blocked, duration).map(drop)
+    }
+
+    /// Starts or renews the lease of a drill that does not isolate the node, and returns when its
+    /// fault must end. The error is a message for the operator.
+    pub fn lease_partial_fault(&self, drill: &str, duration: Duration) -> Result<Instant, String> {
+        self.grant(drill, Blocked::Nothing, duration)
+    }
+
+    fn grant(&self, drill: &str, blocked: Blocked, duration: Duration) -> Result<Instant, String> {
         let now = Instant::now();
         let Some(max_duration) = self.max_duration() else {
             return Err(
                 "drills are disabled on this node; set `[drills] enabled = true`".to_owned(),
             );
         };
-        if let Some(other) = self.active_partition(now)
+        if let Some(other) = self.active_lease(now)
             && other.drill != drill
         {
             return Err(format!(
-                "this node is already isolated by drill {}",
+                "drill {} is already simulating a fault on this node",
                 other.drill
             ));
         }
         // A renewal after expiry keeps the original start time, so the limit still applies.
-        let previous = self.partition.borrow().clone();
-        let previous = previous.filter(|partition| partition.drill == drill);
-        let started_at = previous.map_or(now, |partition| partition.started_at);
+        let previous = self.lease.borrow().clone();
+        let previous = previous.filter(|lease| lease.drill == drill);
+        let started_at = previous.map_or(now, |lease| lease.started_at);
         let end = started_at + max_duration;
         if now >= end {
             return Err(format!(
-                "a drill may isolate this node for at most {} s; see `[drills] max_seconds`",
+                "a drill may simulate a fault on this node for at most {} s; see `[drills] max_seconds`",
                 max_duration.as_secs()
             ));
         }
-        self.partition.send_replace(Some(Partition {
+        let until = (now + duration.min(max_duration)).min(end);
+        self.lease.send_replace(Some(Lease {
             drill: drill.to_owned(),
-            rejects_clients,
+            blocked,
             started_at,
-            until: (now + duration.min(max_duration)).min(end),
+            until,
         }));
-        Ok(())
+        Ok(until)
     }
 
-    /// Ends the isolation if `drill` started it.
+    /// Ends the lease, and any isolation, if `drill` holds it.
     pub fn heal(&self, drill: &str) {
-        self.partition.send_if_modified(|partition| {
-            let ended = partition.take_if(|partition| partition.drill == drill);
+        self.lease.send_if_modified(|lease| {
+            let ended = lease.take_if(|lease| lease.drill == drill);
             ended.is_some()
         });
     }
 
+    /// Returns whether `drill` holds a lease that has not expired.
+    pub fn is_leased_by(&self, drill: &str) -> bool {
+        self.active_lease(Instant::now())
+            .is_some_and(|lease| lease.drill == drill)
+    }
+
+    /// Returns whether this node is isolated from its peers.
     pub fn is_active(&self) -> bool {
-        self.active_partition(Instant::now()).is_some()
+        self.active_partition().is_some()
     }
 
     pub fn refuses_clients(&self) -> bool {
-        self.active_partition(Instant::now())
-            .is_some_and(|partition| partition.rejects_clients)
+        self.active_partition()
+            .is_some_and(|lease| lease.blocked == Blocked::PeersAndClients)
     }
 
-    fn active_partition(&self, now: Instant) -> Option<Partition> {
-        let partition = self.partition.borrow();
-        partition
-            .as_ref()
-            .filter(|partition| now < partition.until)
-            .cloned()
+    fn active_partition(&self) -> Option<Lease> {
+        self.active_lease(Instant::now())
+            .filter(|lease| lease.blocked != Blocked::Nothing)
+    }
+
+    fn active_lease(&self, now: Instant) -> Option<Lease> {
+        let lease = self.lease.borrow();
+        lease.as_ref().filter(|lease| now < lease.until).cloned()
     }
 
     /// Waits until this node is isolated.
     pub async fn wait_until_isolated(&self) {
-        let mut changes = self.partition.subscribe();
+        let mut changes = self.lease.subscribe();
         while !self.is_active() {
             // Cannot fail: `self` owns the sender.
             let _ = changes.changed().await;
@@ -120,8 +155,8 @@ impl Isolation {
 
     /// Waits until this node is no longer isolated.
     pub async fn wait_until_healed(&self) {
-        let mut changes = self.partition.subscribe();
-        while let Some(partition) = self.active_partition(Instant::now()) {
+        let mut changes = self.lease.subscribe();
+        while let Some(partition) = self.active_partition() {
             tokio::select! {
                 () = tokio::time::sleep_until(partition.until) => {}
                 _ = changes.changed() => {}
@@ -156,6 +191,24 @@ mod tests {
         isolation.wait_until_healed().await;
         assert_eq!(started_at.elapsed().as_secs(), 10);
         assert!(!isolation.is_active());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn partial_fault_follows_the_same_rules_without_isolating() {
+        let isolation = Isolation::default();
+        assert!(isolation.lease_partial_fault("a", SECOND).is_err());
+        isolation.enable(15 * SECOND);
+        let started_at = Instant::now();
+        let lease = || isolation.lease_partial_fault("a", 10 * SECOND);
+        assert_eq!(lease(), Ok(started_at + 10 * SECOND));
+        assert!(isolation.is_leased_by("a") && !isolation.is_leased_by("b"));
+        assert!(!isolation.is_active() && !isolation.refuses_clients());
+        assert!(isolation.isolate("b", true, SECOND).is_err());
+        tokio::time::sleep(8 * SECOND).await;
+        assert_eq!(lease(), Ok(started_at + 15 * SECOND));
+        tokio::time::sleep(7 * SECOND).await;
+        assert!(!isolation.is_leased_by("a"));
+        assert!(lease().is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,16 +2,26 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::link::Link;
+
+const RESPONSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Peers {
     /// Returns the smoothed round-trip time, or `None` if the node is unknown or unreachable.
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.link(node, |link| link.round_trip.filter(|_| link.is_reachable()))
             .flatten()
+    }
+
+    /// Returns the round-trip time without queueing, or `None` if it has not been measured on the
+    /// current route.
+    pub(crate) fn min_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.link(node, Link::min_round_trip)?
     }
 
     /// Returns the smoothed round-trip time to every reachable node.
@@ -53,6 +63,14 @@ impl Peers {
     /// Returns `Duration::MAX` for an unknown node.
     pub fn silent_for(&self, node: NodeId) -> Duration {
         self.link(node, Link::silent_for).unwrap_or(Duration::MAX)
+    }
+
+    /// Waits for the node's next response to a ping.
+    pub(crate) async fn wait_for_ping_response(&self, node: NodeId) {
+        let started_at = Instant::now();
+        while self.silent_for(node) >= started_at.elapsed() {
+            tokio::time::sleep(RESPONSE_POLL_INTERVAL).await;
+        }
     }
 
     /// Returns whether the round-trip time has doubled. Background transfers then slow down so

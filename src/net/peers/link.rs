@@ -1,4 +1,4 @@
-//! Per-peer link state: the peer's address, reachability, round-trip time and congestion.
+//! Per-peer link state: the peer's address, route, reachability, round-trip time and congestion.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
@@ -6,27 +6,26 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
+pub use crate::net::peers::identity::AdvertisedAddress;
+use crate::net::peers::route::Route;
+use crate::net::peers::route_selection::HoldDown;
 
 /// A peer is reachable if it responded within this time.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that responded within this time has not missed a ping.
 const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A route that still delivers other data is congested rather than broken, and is kept until pings
+/// have failed for this long.
+const CONGESTED_ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The baseline round-trip time is the minimum over two consecutive windows of this length.
 const BASELINE_WINDOW: Duration = Duration::from_secs(150);
 /// An increase in round-trip time below this threshold is jitter, not congestion.
 const JITTER_THRESHOLD: Duration = Duration::from_millis(20);
 
 /// The links to all known nodes except this one.
-pub type Links = Arc<RwLock<BTreeMap<NodeId, Link>>>;
-
-/// The address that a node advertised. `boot` increases with each start of the node, so newer
-/// addresses sort higher.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AdvertisedAddress {
-    pub boot: u64,
-    pub address: String,
-}
+pub type Links = RwLock<BTreeMap<NodeId, Link>>;
 
 /// The state of the link to one peer.
 pub struct Link {
@@ -37,6 +36,9 @@ pub struct Link {
     confirmed: Option<AdvertisedAddress>,
     /// The latest advertised address. Not used for calls until the peer responds there.
     candidate: Option<AdvertisedAddress>,
+    /// The route that new calls use.
+    pub(super) route: Arc<Route>,
+    hold_down: HoldDown,
     /// Exponentially weighted moving average of the round-trip time.
     pub round_trip: Option<Duration>,
     baseline: Option<MinRoundTrip>,
@@ -44,6 +46,8 @@ pub struct Link {
     added_at: Instant,
     /// The peer's wall clock minus the local monotonic clock, in milliseconds.
     pub clock_offset_ms: Option<i64>,
+    /// The health that the peer reported in its last ping response.
+    pub health: Option<pb::Health>,
 }
 
 /// The minimum round-trip times of the current and the previous window.
@@ -61,11 +65,14 @@ impl Link {
             recorded_address: address,
             confirmed: None,
             candidate: None,
+            route: Arc::default(),
+            hold_down: HoldDown::default(),
             round_trip: None,
             baseline: None,
             last_response_at: None,
             added_at: Instant::now(),
             clock_offset_ms: None,
+            health: None,
         }
     }
 
@@ -110,14 +117,67 @@ impl Link {
     /// Switches to an address at which the peer has responded.
     pub fn confirm(&mut self, advertised: AdvertisedAddress) {
         self.confirmed = Some(advertised);
+        self.use_route(Route::default());
+    }
+
+    /// Returns whether the current route has stopped responding.
+    pub fn has_route_failed(&self) -> bool {
+        let timeout = if self.route.received_within(RESPONSIVE_TIMEOUT) {
+            CONGESTED_ROUTE_TIMEOUT
+        } else {
+            REACHABLE_TIMEOUT
+        };
+        self.silent_for() >= timeout
+    }
+
+    /// Returns whether the direct link works, even if traffic has not returned to it yet.
+    pub fn is_neighbor(&self) -> bool {
+        self.is_responsive() && (self.route.is_direct() || self.hold_down.is_healthy())
+    }
+
+    /// Records that the peer has responded on `route`. Switches to that route, and returns `true`, if
+    /// the current one has failed or the direct link has recovered.
+    pub(super) fn offer_route(&mut self, route: Route, health: Option<pb::Health>) -> bool {
+        let now = Instant::now();
+        let returns_to_direct = route.is_direct() && !self.route.is_direct();
+        if self.has_route_failed() {
+            self.route.close();
+        } else if !(returns_to_direct && self.hold_down.record_probe(true, now)) {
+            return false;
+        }
+        if returns_to_direct {
+            self.hold_down.record_recovery(now);
+        } else if self.route.is_direct() && !route.is_direct() {
+            self.hold_down.record_failure(now);
+        }
+        self.use_route(route);
+        self.last_response_at = Some(now);
+        self.health = health;
+        true
+    }
+
+    pub fn record_failed_direct_probe(&mut self) {
+        self.hold_down.record_probe(false, Instant::now());
+    }
+
+    /// Replaces the route and restarts the measurement, so that a detour does not look congested.
+    fn use_route(&mut self, route: Route) {
+        self.route = Arc::new(route);
+        self.baseline = None;
+    }
+
+    /// Returns the peer's last health report, unless the peer is unreachable.
+    pub fn reported_health(&self) -> Option<&pb::Health> {
+        self.health.as_ref().filter(|_| self.is_reachable())
     }
 
     /// Records a ping response and its round-trip time.
     pub fn record_response(&mut self, sample: Duration) {
         let now = Instant::now();
         self.last_response_at = Some(now);
+        let average = self.baseline.and(self.round_trip);
+        let smoothed = average.map(|average| (average * 7 + sample) / 8);
         self.baseline = Some(MinRoundTrip::with_sample(self.baseline, sample, now));
-        let smoothed = self.round_trip.map(|average| (average * 7 + sample) / 8);
         self.round_trip = Some(smoothed.unwrap_or(sample));
     }
 
@@ -142,6 +202,11 @@ impl Link {
 
     pub fn silent_for(&self) -> Duration {
         self.last_response_at.unwrap_or(self.added_at).elapsed()
+    }
+
+    /// Returns the recent minimum round-trip time of the current route.
+    pub fn min_round_trip(&self) -> Option<Duration> {
+        self.baseline.map(|baseline| baseline.minimum())
     }
 
     /// Returns whether the round-trip time is more than twice its recent minimum.
@@ -174,9 +239,13 @@ impl MinRoundTrip {
         }
     }
 
+    fn minimum(&self) -> Duration {
+        self.current.min(self.previous)
+    }
+
     /// Returns whether `round_trip` exceeds twice the minimum, ignoring jitter.
     fn is_doubled(&self, round_trip: Duration) -> bool {
-        let baseline = self.current.min(self.previous);
+        let baseline = self.minimum();
         round_trip > (baseline * 2).max(baseline + JITTER_THRESHOLD)
     }
 }
@@ -205,6 +274,37 @@ mod tests {
         assert_eq!((link.address(), link.moved()), ("new:1", None));
         link.set_recorded_address(&r1, "next:1");
         assert_eq!(link.address(), "next:1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keeps_working_route_and_returns_to_stable_direct_link() {
+        let (ms, second) = (Duration::from_millis, Duration::from_secs(1));
+        let via = |relay| Route::through(vec![NodeId(relay)]);
+        let mut link = Link::new("r1".parse().unwrap(), "peer:1".to_owned());
+        link.record_response(ms(40));
+        assert!(!link.offer_route(via(2), None), "the direct link works");
+        tokio::time::advance(REACHABLE_TIMEOUT).await;
+        assert!(link.offer_route(via(2), None));
+        assert!(link.is_reachable() && !link.is_neighbor());
+        link.record_response(ms(200));
+        assert_eq!(
+            (link.round_trip, link.is_congested()),
+            (Some(ms(200)), false)
+        );
+        assert!(!link.offer_route(via(3), None), "the relay works");
+        for _ in 0..10 {
+            assert!(!link.offer_route(Route::default(), None));
+            assert!(link.is_neighbor());
+            tokio::time::advance(second).await;
+            link.record_response(ms(200));
+        }
+        assert!(link.offer_route(Route::default(), None));
+
+        // When the relay fails, a working direct link is used without delay.
+        for route in [via(2), Route::default()] {
+            tokio::time::advance(REACHABLE_TIMEOUT).await;
+            assert!(link.offer_route(route, None));
+        }
     }
 
     #[test]

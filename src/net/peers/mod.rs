@@ -1,7 +1,8 @@
 //! The client for calls to other nodes.
 //!
 //! [`Peers`] tracks peer addresses, keeps connections open and measures round-trip times. Every
-//! call is bounded in time, and its [`PeerError`] shows whether it may have taken effect.
+//! call is bounded in time, and its [`PeerError`] shows whether it may have taken effect. If the
+//! direct link to a peer fails, connections are relayed through other nodes, unnoticed by callers.
 
 mod address_changes;
 mod blobs;
@@ -9,23 +10,33 @@ mod calls;
 mod client;
 mod clocks;
 mod connect;
+mod dial;
 pub mod envelope;
 mod error;
+mod health;
 mod http;
 mod identity;
 mod isolation;
 mod latency;
 pub(crate) mod link;
+mod link_faults;
 mod ping;
-mod resolver;
+mod relay;
+mod reroute;
+mod route;
+mod route_selection;
 #[cfg(test)]
 mod tests;
 mod uploads;
 
 pub use blobs::SIZE_HEADER;
-pub use client::{Channel, Peers};
+pub use client::Peers;
 pub use connect::{Connector, Io};
+pub(crate) use dial::{TUNNEL_PATH, TUNNEL_PROTOCOL};
 pub use error::PeerError;
 pub use identity::{ClusterIdentity, Identity};
 pub use isolation::Isolation;
+pub use link_faults::{LinkFault, LinkFaults};
+pub(crate) use relay::TunnelError;
+pub use route::Channel;
 pub use uploads::{UploadCall, UploadVerb};

@@ -1,77 +1,59 @@
 //! Constructs [`Peers`] and runs its ping loops.
 //!
-//! Pings keep the connections open and measure each peer's reachability and round-trip time.
+//! Pings keep the connections open, measure each peer's reachability and round-trip time, and
+//! collect its health report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::model::topology::NodeId;
 use crate::net::certs::PeerTls;
-use crate::net::peers::client::{Channel, Inner, Peers};
+use crate::net::peers::client::{Inner, Peers};
+use crate::net::peers::connect;
 use crate::net::peers::connect::Connector;
+use crate::net::peers::dial::Dialer;
 use crate::net::peers::identity::Identity;
 use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::Links;
-use crate::net::peers::resolver::Resolver;
-use crate::net::peers::{blobs, connect};
+use crate::net::peers::link_faults::LinkFaults;
+use crate::net::peers::relay::MAX_TUNNELS;
+use crate::net::peers::route::Channel;
 use crate::util::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum idle HTTP connections per node. Matches the concurrency of small blob fetches.
-const MAX_IDLE_CONNECTIONS: usize = 32;
-/// A TCP connection is dropped if the peer acknowledges nothing for this long.
-const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Peers {
-    /// Creates the client and starts pinging peers. `source` is the source address for blob
-    /// transfers, as in [`Connector::tcp`].
+    /// Creates the client and starts pinging peers. `connector` opens every connection and chooses
+    /// its source address, so `_source` is ignored.
     pub fn new(
         identity: Identity,
         connector: Connector,
-        source: Option<IpAddr>,
+        _source: Option<IpAddr>,
         tls: Option<PeerTls>,
         tasks: &Tasks,
     ) -> reqwest::Result<Peers> {
-        let links = Links::default();
-        let http_builder = || {
-            let builder = reqwest::Client::builder().no_proxy();
-            let builder = match &tls {
-                // Do not require system CA certificates.
-                None => builder.tls_certs_only([]),
-                Some(tls) => builder
-                    .tls_backend_preconfigured(tls.client())
-                    .dns_resolver(Resolver(links.clone())),
-            };
-            builder
-                .http1_only()
-                .tcp_nodelay(true)
-                .connect_timeout(connect::CONNECT_TIMEOUT)
-                .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
-                .local_address(source)
-        };
-        let (download, upload) = (http_builder(), http_builder());
+        // Do not require system CA certificates.
+        let request_factory = reqwest::Client::builder().no_proxy().tls_certs_only([]);
         let inner = Inner {
-            identity,
-            connector,
-            tls: tls.clone(),
-            download_client: download.read_timeout(blobs::STALL_TIMEOUT).build()?,
-            // Uploads have no read timeout, so rely on TCP keepalives to detect a dead peer.
-            upload_client: upload
-                .tcp_keepalive(DEAD_PEER_TIMEOUT / 3)
-                .tcp_keepalive_interval(DEAD_PEER_TIMEOUT / 6)
-                .tcp_keepalive_retries(4)
-                .tcp_user_timeout(DEAD_PEER_TIMEOUT)
-                .build()?,
-            links,
-            channels: Mutex::default(),
+            dialer: Dialer {
+                identity,
+                connector,
+                tls,
+                faults: LinkFaults::default(),
+            },
+            request_factory: request_factory.build()?,
+            links: Links::default(),
+            storage_check: OnceLock::new(),
+            tunnels: Arc::new(Semaphore::new(MAX_TUNNELS)),
+            tasks: tasks.clone(),
             removed: watch::Sender::new(false),
             isolation: Isolation::default(),
             new_address_confirmed: AtomicBool::default(),
@@ -84,6 +66,7 @@ impl Peers {
         for channel in [Channel::Calls, Channel::Votes, Channel::Append] {
             tasks.spawn_until_stop(peers.clone().ping_all(channel));
         }
+        tasks.spawn_until_stop(peers.clone().maintain_routes());
         Ok(peers)
     }
 
@@ -136,6 +119,7 @@ impl Peers {
             match response {
                 Ok(hello) => {
                     let round_trip = sent_at.elapsed();
+                    self.update_link(node, |link| link.health = hello.health);
                     self.record_response(node, round_trip);
                     self.record_clock(node, hello.wall_ms, round_trip);
                     // `moved` lists the nodes that the peer has reached at a new address.
@@ -148,9 +132,6 @@ impl Peers {
     }
 
     pub(super) fn record_response(&self, node: NodeId, round_trip: Duration) {
-        let mut links = self.inner.links.write().expect("no panic while held");
-        if let Some(link) = links.get_mut(&node) {
-            link.record_response(round_trip);
-        }
+        self.update_link(node, |link| link.record_response(round_trip));
     }
 }

@@ -1,12 +1,16 @@
-//! Tests of peer ordering, and of the errors of peer calls: `Unreachable` means that the request
-//! was never sent, and `Unclear` that it may have taken effect.
+//! Tests of peer ordering, time limits, tunnel limits and the errors of peer calls: `Unreachable`
+//! means that the request was never sent, and `Unclear` that it may have taken effect.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 use crate::model::proto::peer::v1::AppliedRequest;
 use crate::model::topology::{NodeId, Role};
+use crate::net::peers::relay::MAX_TUNNELS;
 use crate::net::peers::*;
 use crate::util::tasks::Tasks;
 
@@ -14,9 +18,13 @@ const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 
 fn peers(tasks: &Tasks) -> Peers {
+    peers_with(Connector::tcp(None), tasks)
+}
+
+fn peers_with(connector: Connector, tasks: &Tasks) -> Peers {
     let region = "r1".parse().unwrap();
     let identity = Identity::new(ME, region, Role::Voter, 1, "127.0.0.1:1".to_owned(), None);
-    Peers::new(identity, Connector::tcp(None), None, None, tasks).unwrap()
+    Peers::new(identity, connector, None, None, tasks).unwrap()
 }
 
 async fn call_error(peers: &Peers) -> PeerError {
@@ -73,5 +81,63 @@ async fn sorts_other_nodes_by_distance() {
     // A new address resets the link's measurements.
     peers.set_address(NodeId(4), &region, "127.0.0.1:2");
     assert_eq!(peers.round_trip(NodeId(4)), None);
+    tasks.stop_and_wait().await;
+}
+
+/// Returns a client whose only peer sends `response` to a blob request and then stays silent.
+fn peers_with_stalling_peer(response: &'static [u8], tasks: &Tasks) -> Peers {
+    let server_tasks = tasks.clone();
+    let connector = Connector(Arc::new(move |_| {
+        let (near, mut far) = tokio::io::duplex(1 << 16);
+        server_tasks.spawn_until_stop(async move {
+            if far.read_u8().await.is_ok_and(|first| first == b'G') {
+                far.write_all(response).await.unwrap();
+            }
+            let _ = tokio::io::copy(&mut far, &mut tokio::io::sink()).await;
+        });
+        Box::pin(async { Ok(Box::new(near) as Box<dyn Io>) })
+    }));
+    let peers = peers_with(connector, tasks);
+    peers.set_address(PEER, &"r2".parse().unwrap(), "peer:1");
+    peers
+}
+
+#[tokio::test(start_paused = true)]
+async fn blob_requests_time_out() {
+    let tasks = Tasks::new();
+    let head = b"HTTP/1.1 200 OK\r\nroadstead-blob-size: 9\r\ncontent-length: 9\r\n\r\npart";
+    let peers = peers_with_stalling_peer(head, &tasks);
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let start = Instant::now();
+    let (_, mut response) = peers.read_blob(PEER, &digest, 0).await.unwrap();
+    assert_eq!(response.chunk().await.unwrap().unwrap(), "part");
+    response.chunk().await.unwrap_err();
+    assert_eq!(start.elapsed().as_secs(), 10);
+    // A POST has no read timeout, only its deadline.
+    let error = peers.check_blob(PEER, &digest).await.unwrap_err();
+    assert!(matches!(error, PeerError::Unclear(PEER, _)), "{error}");
+    assert_eq!(start.elapsed().as_secs(), 130);
+    tasks.stop_and_wait().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn tunnels_are_limited_and_end_when_their_peer_is_dead() {
+    let tasks = Tasks::new();
+    let peers = peers_with_stalling_peer(b"", &tasks);
+    let open = async || {
+        let (caller, incoming) = tokio::io::duplex(64);
+        let opened = peers.open_tunnel(PEER, PEER, async { Ok(incoming) }).await;
+        opened.map(|()| caller)
+    };
+    let (start, mut callers) = (Instant::now(), Vec::new());
+    for _ in 0..MAX_TUNNELS {
+        callers.push(open().await.unwrap());
+    }
+    assert!(matches!(open().await, Err(TunnelError::TooManyTunnels)));
+    for mut caller in callers {
+        caller.read_u8().await.unwrap_err();
+    }
+    assert!((30..=40).contains(&start.elapsed().as_secs()));
+    open().await.unwrap();
     tasks.stop_and_wait().await;
 }

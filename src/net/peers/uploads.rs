@@ -9,7 +9,7 @@ use crate::model::proto::peer::v1::UploadAnswer;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::http::{decode, send};
+use crate::net::peers::http::decode;
 
 /// The operation on an upload session, corresponding to the client's GET, PATCH, PUT or DELETE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +71,6 @@ impl Peers {
         if let Some(body) = body {
             request = request.body(body);
         }
-        decode(to, send(to, request).await?, "response").await
+        decode(to, request.send().await?, "response").await
     }
 }

@@ -24,6 +24,8 @@ impl Blobs for BlobsService {
     /// Issues receipts for the requested blobs that this node stores.
     async fn receipts(&self, request: Request<pb::ReceiptsRequest>) -> Reply<pb::ReceiptsResponse> {
         let digests = digests(&request.into_inner().digests)?;
+        let stalled = self.registry.replicator().check_not_stalled();
+        stalled.map_err(|error| Status::unavailable(error.to_string()))?;
         let receipts = self.registry.local_blobs().issue_receipts(&digests).await;
         Ok(Response::new(pb::ReceiptsResponse { receipts }))
     }

@@ -44,7 +44,7 @@ pub struct ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    /// Responds to a ping with this node's identity, wall clock and known address changes
+    /// Responds to a ping with this node's identity, wall clock, health and known address changes
     /// (`moved`). `lineage` changes when the cluster is recovered, and `boot` counts this node's
     /// starts.
     async fn hello(&self, _request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
@@ -59,6 +59,7 @@ impl Cluster for ClusterService {
             boot: self.identity.boot(),
             moved: self.peers.moves(),
             wall_ms: wall_ms(),
+            health: Some(self.peers.own_health()),
         }))
     }
 
