@@ -4,8 +4,10 @@
 use std::time::{Duration, Instant};
 
 use reqwest::Method;
+use serde_json::json;
 
-use crate::harness::client::{Image, random_bytes, sha256};
+use crate::harness::admin::put_policy;
+use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::layer_mib;
 use crate::harness::wait::eventually;
@@ -20,26 +22,11 @@ async fn large_layer_over_slow_link_is_acknowledged() {
     let image = Image::new("slow link", vec![random_bytes(7, mib << 20)]);
     let client = cluster.client(0);
     let started = Instant::now();
-    for (digest, bytes) in &image.blobs {
-        assert_eq!(
-            client
-                .push_blob("slow/app", digest, bytes.clone())
-                .await
-                .unwrap(),
-            201
-        );
-    }
+    upload(&client, "slow/app", &image).await;
     let uploaded = started.elapsed();
-    let manifest = client
-        .put_manifest("slow/app", "v1", image.manifest.clone())
-        .await
-        .unwrap();
-    let total = started.elapsed();
-    println!(
-        "slow_link: {mib} MiB over {rate} B/s: blobs {uploaded:?}, manifest {:?}",
-        total - uploaded
-    );
-    assert_eq!(manifest.status(), 201, "{:?}", manifest.text().await);
+    let manifest = put_manifest(&client, "slow/app", &image).await;
+    println!("slow_link: {mib} MiB over {rate} B/s: blobs {uploaded:?}, manifest {manifest:?}");
+    assert!(manifest < Duration::from_secs(10), "replication lagged");
     cluster.links.limit(0);
     for i in 0..3 {
         cluster
@@ -48,6 +35,53 @@ async fn large_layer_over_slow_link_is_acknowledged() {
             .await
             .unwrap();
     }
+}
+
+/// Uploads the blobs of `image` one after another.
+async fn upload(client: &Client, repository: &str, image: &Image) {
+    for (digest, bytes) in &image.blobs {
+        let pushed = client.push_blob(repository, digest, bytes.clone()).await;
+        assert_eq!(pushed.unwrap(), 201);
+    }
+}
+
+/// Pushes the manifest of `image`, and returns how long the request took.
+async fn put_manifest(client: &Client, repository: &str, image: &Image) -> Duration {
+    let started = Instant::now();
+    let put = client.put_manifest(repository, "v1", image.manifest.clone());
+    let put = put.await.unwrap();
+    assert_eq!(put.status(), 201, "{:?}", put.text().await);
+    started.elapsed()
+}
+
+/// Uses both directions of the only link between two data regions at the same time.
+#[tokio::test(flavor = "multi_thread")]
+async fn small_layers_are_throttled_and_a_manifest_waits_for_mounted_blobs() {
+    let cluster = Cluster::start_with_witness(2).await;
+    let (first, second) = (cluster.client(0), cluster.client(1));
+    put_policy(&first, "single", json!({"ack": 1, "copies": 1})).await;
+    let mounted = Image::new("mounted", vec![random_bytes(1, 18_000_000)]);
+    assert_eq!(second.push("single", "v1", &mounted).await.unwrap(), 201);
+    for (digest, _) in &mounted.blobs {
+        let path = format!("/v2/mounted/blobs/uploads/?mount={digest}&from=single");
+        let mount = second.request(Method::POST, &path).send().await;
+        assert_eq!(mount.unwrap().status(), 201);
+    }
+    cluster.set_round_trip(Duration::from_millis(60));
+    cluster.slow_link(0, 1, 1_000_000);
+
+    // The region that receives this manifest is the only one that can store the second replica.
+    let mount = put_manifest(&first, "mounted", &mounted);
+    let push_small_layers = async |seed: u64| {
+        let layers = (0..20).map(|n| random_bytes(seed + n, 450_000)).collect();
+        let (repository, image) = (format!("small{seed}"), Image::new("small", layers));
+        upload(&first, &repository, &image).await;
+        put_manifest(&first, &repository, &image).await
+    };
+    let (mount, a, b) = tokio::join!(mount, push_small_layers(100), push_small_layers(200));
+    println!("slow_link: manifests took {mount:?} (mounted), {a:?} and {b:?} (small layers)");
+    assert!(mount > Duration::from_secs(15), "the link is too fast");
+    assert!(a.max(b) < Duration::from_secs(10), "replication lagged");
 }
 
 /// Returns the region that is receiving a replica of region 0's upload, if any.

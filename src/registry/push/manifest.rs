@@ -5,6 +5,7 @@
 //! a repository's permission to read a blob. The policy `sparse=allow` accepts a manifest whose
 //! blobs are absent.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use crate::model::oci::{Algorithm, Descriptor, Digest, Manifest, Reference, Repo
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::outcome::Result as Outcome;
+use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
+use crate::registry::gc::passes::grace_ms;
 use crate::registry::links::lookup::LOOKUP_RETRY_INTERVAL;
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
-use crate::registry::push::receipts::{Ack, UnderReplicated};
+use crate::registry::push::receipts::{Ack, UnderReplicated, Wait};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::types::{ManifestPut, PutManifest};
 use crate::util::budget::Budget;
@@ -121,13 +124,13 @@ impl ManifestWriter {
             if unknown.is_empty() {
                 return Ok((present, absent));
             }
-            let mut unresponsive = self.node.eligible_nodes(repository)?;
-            unresponsive.retain(|node, _| linked.unresponsive.contains(node));
+            let unresponsive =
+                self.undecided_regions(repository, &unknown, &linked.unresponsive)?;
             if unresponsive.is_empty() {
                 return Err(Error::ReferencesUnknown(unknown));
             }
             if budget.is_spent() {
-                let regions: Vec<String> = unresponsive.values().map(ToString::to_string).collect();
+                let regions: Vec<String> = unresponsive.iter().map(ToString::to_string).collect();
                 return Err(Error::Unavailable(format!(
                     "no reachable region has {} in {repository}, but an unreachable region ({}) \
                      may have it; push again when `roadstead status` shows that region is up, or \
@@ -139,6 +142,44 @@ impl ManifestWriter {
             waiting.get_or_insert_with(|| self.node.metrics.hold());
             tokio::time::sleep(LOOKUP_RETRY_INTERVAL.min(budget.remaining())).await;
         }
+    }
+
+    /// Returns the regions that may have promised one of the `unknown` blobs, and have not denied it.
+    ///
+    /// A node keeps its local links when a failover or a drain ends its duty, and confirms none of
+    /// them until it has handed them over. Its silence therefore counts, like that of a data node.
+    fn undecided_regions(
+        &self,
+        repository: &RepositoryName,
+        unknown: &[Digest],
+        unresponsive: &[NodeId],
+    ) -> Result<BTreeSet<RegionName>, Error> {
+        let view = self.node.view();
+        let (nodes, now_ms) = (view.nodes()?, view.log_time_ms()?);
+        let allowed = view.regions(repository)?;
+        let had_failover = |region: &RegionName| {
+            nodes.iter().any(|node| {
+                let is_recent = now_ms.saturating_sub(node.took_over_ms) < grace_ms();
+                node.region == *region && node.took_over_ms > 0 && is_recent
+            })
+        };
+        let mut regions = BTreeSet::new();
+        for node in nodes.iter().filter(|node| unresponsive.contains(&node.id)) {
+            let may_have_link = if node.draining {
+                self.node.peers.is_reachable(node.id)
+            } else {
+                node.keeps_blobs() || had_failover(&node.region)
+            };
+            if may_have_link && node.boot > 0 && allowed.has(&node.region) {
+                regions.insert(node.region.clone());
+            }
+        }
+        for digest in unknown {
+            if self.links.awaits_handover(repository, digest)? {
+                regions.insert(self.node.region().clone());
+            }
+        }
+        Ok(regions)
     }
 
     /// Returns the absent blobs that make the push fail. Absence is allowed under `sparse=allow`,
@@ -162,7 +203,8 @@ impl ManifestWriter {
         Ok(unknown)
     }
 
-    /// Validates a manifest, collects receipts for its blobs, and commits it.
+    /// Validates a manifest, collects receipts for its blobs, and commits it. Once the commit
+    /// starts, it continues even if the caller is canceled.
     ///
     /// With `is_recommit`, only links late blobs, and only if the repository still has the
     /// manifest.
@@ -172,7 +214,7 @@ impl ManifestWriter {
         actor: Actor,
         put: PutManifest,
         is_recommit: bool,
-        budget: Budget,
+        mut budget: Budget,
     ) -> Result<ManifestPut, Error> {
         let (digest, manifest) = put.validate()?;
         let mut tags = match &put.reference {
@@ -231,9 +273,11 @@ impl ManifestWriter {
         let is_pull = is_fetched && !is_recommit;
         loop {
             let wait = if is_pull {
-                Budget::new(CACHE_RECEIPT_TIMEOUT)
+                Wait::Within(Budget::new(CACHE_RECEIPT_TIMEOUT))
+            } else if is_recommit {
+                Wait::Within(budget)
             } else {
-                budget
+                Wait::WhileProgressing(&mut budget)
             };
             let gather = self
                 .replicator
@@ -252,8 +296,9 @@ impl ManifestWriter {
                 .as_ref()
                 .map(UnderReplicated::warning);
             command.receipts = gathered.into_receipts();
-            let put = Body::PutManifest(command.clone());
-            match self.node.metadata.commit(put, budget).await {
+            let (node, put) = (self.node.clone(), Body::PutManifest(command.clone()));
+            let commit = async move { node.metadata.commit(put, budget).await };
+            match self.node.tasks.run_to_completion(commit).await {
                 Ok(index) => {
                     let nearly_full = self.node.view().quota_warning(&name)?;
                     return Ok(ManifestPut {

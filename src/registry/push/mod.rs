@@ -7,6 +7,12 @@ mod incoming;
 pub(super) mod late_blobs;
 pub(super) mod manifest;
 pub(super) mod outgoing;
+mod pacer;
+#[cfg(test)]
+mod pacer_tests;
 pub(super) mod receipts;
+mod receivers;
 pub(super) mod replicator;
+mod sender;
+mod shortfall;
 pub(super) mod transfer;

@@ -16,22 +16,18 @@ use crate::blobs::UploadReader;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
+use crate::registry::push::pacer::Pacer;
 use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
 
 /// Backpressure never slows a client below this rate, in bytes per second.
 const MIN_CLIENT_RATE: u64 = 64 << 10;
+/// Limits how long the response to a completed upload is delayed, to stay within client timeouts.
+const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(10);
 /// How long a finished transfer's receipt is kept. A later manifest asks the peer again.
 const RECEIPT_RETENTION: Duration = Duration::from_secs(60);
 /// Limits the transfers that manifests start. It is per node, so that a stalled receiver does not
 /// delay transfers to others.
 const MAX_TRANSFERS_PER_NODE: usize = 8;
-
-/// A running transfer, as seen by a manifest that waits for its receipt.
-pub(crate) struct InFlight {
-    pub to: Option<RegionName>,
-    /// Whether the receiver is slow enough that another region should get the blob too (A12).
-    pub is_late: bool,
-}
 
 pub(super) fn is_finished(watch: &TransferWatch) -> bool {
     watch.borrow().is_finished()
@@ -43,9 +39,16 @@ pub(crate) struct Transfers {
     /// The running and recently finished transfers.
     by_digest: Mutex<HashMap<Digest, Vec<TransferWatch>>>,
     permits: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    pacers: Mutex<HashMap<NodeId, Pacer>>,
 }
 
 impl Transfers {
+    /// Returns the pacer of the link to node `to`.
+    pub(super) fn pacer(&self, to: NodeId) -> Pacer {
+        let mut pacers = self.pacers.lock().expect("no panic while held");
+        pacers.entry(to).or_default().clone()
+    }
+
     /// Waits for a permit to send a blob to node `to`.
     pub(super) async fn acquire_permit(&self, to: NodeId) -> Option<OwnedSemaphorePermit> {
         let semaphore = {
@@ -89,31 +92,47 @@ impl Transfers {
         finished.into_iter().filter_map(receipt).collect()
     }
 
-    pub fn in_flight(&self, digest: &Digest) -> Vec<InFlight> {
+    /// Returns the running transfers of a blob.
+    pub(super) fn in_flight(&self, digest: &Digest) -> Vec<TransferWatch> {
         let map = self.by_digest.lock().expect("no panic while held");
         let transfers = map.get(digest).into_iter().flatten();
-        let in_flight = transfers.filter(|watch| !is_finished(watch)).map(|watch| {
-            let transfer = watch.borrow();
-            InFlight {
-                to: transfer.to.clone(),
-                is_late: transfer.is_late(),
-            }
-        });
-        in_flight.collect()
+        let in_flight = transfers.filter(|watch| !is_finished(watch));
+        in_flight.cloned().collect()
     }
 
     /// Waits until a running transfer of one of `digests` finishes. Returns at once if none runs.
     pub async fn wait_for_any(&self, digests: &[Digest]) {
-        let transfers = {
-            let map = self.by_digest.lock().expect("no panic while held");
-            let transfers = digests.iter().flat_map(|digest| map.get(digest)).flatten();
-            transfers
-                .filter(|watch| !is_finished(watch))
-                .cloned()
-                .collect()
-        };
+        let transfers = digests.iter().flat_map(|digest| self.in_flight(digest));
+        let transfers: Vec<_> = transfers.collect();
         wait_for_first(transfers).await;
     }
+
+    /// Delays the response to a completed upload while its links have too large a backlog. The last
+    /// bytes of an upload, and so all bytes of a small one, join the backlog only when it ends.
+    pub async fn throttle_response(&self, digest: &Digest, size: u64) {
+        let max_wait = time_at_min_rate(size).min(MAX_RESPONSE_DELAY);
+        wait_until_within_lead(&mut self.in_flight(digest), max_wait).await;
+    }
+}
+
+fn time_at_min_rate(bytes: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / MIN_CLIENT_RATE)
+}
+
+/// Waits up to `max_wait` until the backlog on the link of each transfer is within its limit.
+async fn wait_until_within_lead(transfers: &mut [TransferWatch], max_wait: Duration) {
+    let wait = async {
+        for watch in transfers {
+            let has_started =
+                |transfer: &Transfer| transfer.flow.is_some() || transfer.is_finished();
+            let _ = watch.wait_for(has_started).await;
+            let flow = watch.borrow().flow.clone();
+            if let Some(flow) = flow {
+                flow.wait_until_within_lead().await;
+            }
+        }
+    };
+    let _ = tokio::time::timeout(max_wait, wait).await;
 }
 
 /// Waits until one of `transfers` has finished or its task has ended. Returns at once if there are
@@ -155,23 +174,25 @@ impl UploadTransfers {
         transfers.any(|watch| watch.borrow().receipt.is_some())
     }
 
-    /// Applies backpressure: waits until no transfer lags too far behind the `written` bytes. The
-    /// wait is limited to the time that the last chunk would take at `MIN_CLIENT_RATE`.
-    pub async fn apply_backpressure(&mut self, written: u64, chunk_len: u64) {
-        let is_caught_up = |transfer: &Transfer| transfer.allows(written);
-        if self
-            .transfers
-            .iter()
-            .all(|watch| is_caught_up(&watch.borrow()))
-        {
-            return;
-        }
-        let max_wait = Duration::from_micros(chunk_len.saturating_mul(1_000_000) / MIN_CLIENT_RATE);
-        let caught_up = async {
-            for watch in &mut self.transfers {
-                let _ = watch.wait_for(is_caught_up).await;
-            }
-        };
-        let _ = tokio::time::timeout(max_wait, caught_up).await;
+    /// Applies backpressure after a chunk: waits while a link has too large a backlog, but no longer
+    /// than the chunk would take at `MIN_CLIENT_RATE`.
+    pub async fn throttle(&mut self, chunk_len: u64) {
+        wait_until_within_lead(&mut self.transfers, time_at_min_rate(chunk_len)).await;
+    }
+}
+
+/// An upload, as its transfers see it.
+pub(super) struct StreamedUpload {
+    pub repository: RepositoryName,
+    pub growing: UploadReader,
+    /// Set to the blob when the upload is complete.
+    pub completed: watch::Receiver<Option<LinkedBlob>>,
+    /// The regions that have been tried as receivers, or are being tried.
+    pub tried: Arc<Mutex<BTreeSet<RegionName>>>,
+}
+
+impl StreamedUpload {
+    pub fn is_abandoned(&self) -> bool {
+        self.completed.borrow().is_none() && self.completed.has_changed().is_err()
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
@@ -20,6 +21,7 @@ use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
 use crate::registry::local::blobs::MAX_CONCURRENT_CONFIRMATIONS;
 use crate::registry::push::replicator::Replicator;
+use crate::registry::push::shortfall::Shortfall;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 
@@ -40,6 +42,31 @@ pub(crate) enum Ack {
     /// One region. Used only for cached manifests, for which no client is promised durability.
     /// Repair adds the other replicas.
     OneRegion,
+}
+
+/// How long a manifest waits for receipts.
+pub(super) enum Wait<'a> {
+    /// Until the budget is spent.
+    Within(Budget),
+    /// Until the budget is spent, not counting the time in which replication makes progress. The
+    /// budget is extended by that time, so a slow link or bucket does not fail the push.
+    WhileProgressing(&'a mut Budget),
+}
+
+impl Wait<'_> {
+    fn budget(&self) -> Budget {
+        match self {
+            Wait::Within(budget) => *budget,
+            Wait::WhileProgressing(budget) => **budget,
+        }
+    }
+
+    /// Records that replication has made progress since `since`.
+    fn credit_progress(&mut self, since: Instant) {
+        if let Wait::WhileProgressing(budget) = self {
+            **budget = Budget::new(budget.deadline().saturating_duration_since(since));
+        }
+    }
 }
 
 /// The receipts for the blobs of one push.
@@ -129,7 +156,7 @@ impl Replicator {
 
     /// Collects receipts until every blob has them from `ack` regions: from this node, from peers
     /// that have the blob, and from regions that it is sent to now. Under `on-unmet=accept`, the
-    /// reachable regions suffice. Fails with `Unavailable` when the budget is spent.
+    /// reachable regions suffice. Fails with `Unavailable` when the wait is over.
     ///
     /// `index` is the log index at which the repository was allowed to read the blobs.
     pub(super) async fn gather_receipts(
@@ -138,10 +165,11 @@ impl Replicator {
         blobs: &[Descriptor],
         index: u64,
         ack: Ack,
-        budget: Budget,
+        mut wait: Wait<'_>,
     ) -> Result<PushReceipts, Error> {
         let mut receipts = PushReceipts::default();
-        let (mut waiting, mut round) = (None, 0);
+        let mut shortfall = Shortfall::new(self, repository, index);
+        let (mut waiting, mut round, mut checked_at) = (None, 0, Instant::now());
         loop {
             round += 1;
             let needed = match ack {
@@ -150,6 +178,7 @@ impl Replicator {
             };
             let own_id = self.node.id();
             let regions = self.node.eligible_nodes(repository)?;
+            let is_stalled = self.check_not_stalled().is_err();
             let mut unconfirmed = Vec::new();
             for blob in blobs {
                 for receipt in self.transfers.take_receipts(&blob.digest) {
@@ -157,12 +186,13 @@ impl Replicator {
                 }
                 let nodes = receipts.by_blob.get(&blob.digest);
                 if regions.contains_key(&own_id)
+                    && !is_stalled
                     && !nodes.is_some_and(|nodes| nodes.contains_key(&own_id))
                 {
                     unconfirmed.push(blob.digest.clone());
                 }
             }
-            let timeout = CONFIRM_TIMEOUTS.delay(round).min(budget.remaining());
+            let timeout = CONFIRM_TIMEOUTS.delay(round).min(wait.budget().remaining());
             let timeout = timeout.max(CONFIRM_TIMEOUTS.delay(1));
             let is_store_up = self
                 .add_own_receipts(unconfirmed, timeout, &mut receipts)
@@ -174,11 +204,12 @@ impl Replicator {
             };
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
-                self.add_peer_receipts(&missing, &regions, &mut receipts)
+                self.add_peer_receipts(&missing, &regions, needed, &mut receipts)
                     .await;
                 missing = lacking_receipts(&receipts);
             }
             if missing.is_empty() {
+                shortfall.cancel_redundant();
                 return Ok(receipts);
             }
             receipts.under_replicated =
@@ -189,24 +220,30 @@ impl Replicator {
             let mut in_flight = Vec::new();
             for blob in &missing {
                 let covered = receipts.regions(&blob.digest, &regions);
-                if self.send_where_needed(repository, blob, index, &covered, &regions, needed) {
+                if shortfall.send_where_needed(blob, &covered, &regions, needed) {
                     in_flight.push(blob.digest.clone());
                 }
             }
+            let since = std::mem::replace(&mut checked_at, Instant::now());
+            if shortfall.is_progressing(&in_flight, needed) {
+                wait.credit_progress(since);
+            }
+            let budget = wait.budget();
             if budget.is_spent() {
                 let is_lost = |blob: &Descriptor| self.node.is_lost(&blob.digest).unwrap_or(false);
                 let reason = match in_flight.len() {
                     _ if !is_store_up => {
                         "this region's object storage is unavailable; try again, or use another region"
                     }
+                    _ if is_stalled => "a disk in this region is stalled; use another region",
                     _ if missing.iter().any(is_lost) => {
                         "every replica of a blob was lost; push the image again to upload it"
                     }
                     0 => {
-                        "no other region is reachable; push again when `roadstead status` shows \
-                         that more regions are up"
+                        "no other region is reachable and has working storage; push again when \
+                         `roadstead status` shows that more regions are up"
                     }
-                    _ => "replication is still in progress; push again later",
+                    _ => "replication is not making progress; push again later",
                 };
                 return Err(Error::Unavailable(format!(
                     "{} of {} blobs are stored in fewer than {needed} regions: {reason}",
@@ -228,7 +265,8 @@ impl Replicator {
     }
 
     /// Returns `Some` if too few regions are reachable, all of them have the `missing` blobs, and
-    /// the policy accepts an under-replicated push (A16).
+    /// the policy accepts an under-replicated push (A16). A region whose storage is failing counts
+    /// as unreachable.
     fn accept_under_replicated(
         &self,
         repository: &RepositoryName,
@@ -237,10 +275,7 @@ impl Replicator {
         eligible: &BTreeMap<NodeId, RegionName>,
         needed: usize,
     ) -> io::Result<Option<UnderReplicated>> {
-        let own_id = self.node.id();
-        let is_reachable =
-            |node: &&NodeId| **node == own_id || self.node.peers.may_be_reachable(**node);
-        let reachable = eligible.keys().filter(is_reachable);
+        let reachable = eligible.keys().filter(|node| self.can_receive(**node));
         let reachable: BTreeSet<_> = reachable.filter_map(|node| eligible.get(node)).collect();
         let view = self.node.view();
         if reachable.len() >= needed || !view.policy(&repository.into())?.accept_unmet.value {
@@ -258,52 +293,27 @@ impl Replicator {
         Ok(Some(UnderReplicated { regions, needed }))
     }
 
-    /// Starts transfers until the blob has enough regions, counting the transfers that are running
-    /// and not late. Returns whether any transfer is running.
-    fn send_where_needed(
-        self: &Arc<Self>,
-        repository: &RepositoryName,
-        blob: &Descriptor,
-        index: u64,
-        covered: &BTreeSet<&RegionName>,
-        regions: &BTreeMap<NodeId, RegionName>,
-        needed: usize,
-    ) -> bool {
-        let in_flight = self.transfers.in_flight(&blob.digest);
-        // A transfer that has not chosen its receiver yet is assumed to be on time.
-        let is_unresponsive = |to: &Option<RegionName>| {
-            let is_responsive = |node: &NodeId| self.node.peers.is_responsive(*node);
-            let mut nodes = regions.iter();
-            to.is_some()
-                && !nodes.any(|(id, region)| Some(region) == to.as_ref() && is_responsive(id))
-        };
-        let on_time = in_flight
-            .iter()
-            .filter(|transfer| !transfer.is_late && !is_unresponsive(&transfer.to));
-        let on_time = on_time.count();
-        let mut excluded = covered.clone();
-        excluded.extend(in_flight.iter().filter_map(|transfer| transfer.to.as_ref()));
-        let targets = self.node.replication_targets(&excluded, regions);
-        let shortfall = needed.saturating_sub(covered.len() + on_time);
-        let mut any_in_flight = !in_flight.is_empty();
-        for to in targets.into_iter().take(shortfall) {
-            self.spawn_replication(to, repository, blob, index);
-            any_in_flight = true;
-        }
-        any_in_flight
-    }
-
-    /// Asks the responsive eligible peers for receipts, with one request per peer.
+    /// Asks the responsive eligible peers for receipts, with one request per peer. A peer with
+    /// failing storage may be slow to respond, so it is asked only if the push cannot do without it.
     async fn add_peer_receipts(
         &self,
         blobs: &[Descriptor],
         regions: &BTreeMap<NodeId, RegionName>,
+        needed: usize,
         receipts: &mut PushReceipts,
     ) {
         let digests: Vec<String> = blobs.iter().map(|blob| blob.digest.to_string()).collect();
         let peers = &self.node.peers;
         let mut targets = peers.by_distance();
         targets.retain(|node| regions.contains_key(node) && peers.is_responsive(*node));
+        if regions
+            .keys()
+            .filter(|node| self.can_receive(**node))
+            .count()
+            >= needed
+        {
+            targets.retain(|node| peers.can_store(*node));
+        }
         let responses = targets.into_iter().map(|node| {
             let digests = digests.clone();
             peers.receipts(node, peer::ReceiptsRequest { digests }, RECEIPTS_TIMEOUT)

@@ -1,36 +1,28 @@
-//! Monitors one transfer of a blob to another region: its throughput, which limits how far the
-//! uploading client may run ahead, and whether the receiver has stalled.
+//! The state of one transfer of a blob to another region, and the streams that feed it.
 //!
-//! Invariant: a receiver counts as stalled only if it has been given data and has not asked for
-//! more within `STALL_TIMEOUT`. The client's own pauses do not count against it.
+//! Invariant: progress is judged by the bytes that the receiver has confirmed. A transfer waits for
+//! its receiver only while sent bytes are unconfirmed or the blob is being stored, so the client's
+//! own pauses do not count against the receiver.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::blobs::{ByteStream, Progress, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1::Receipt;
-use crate::model::topology::RegionName;
+use crate::model::topology::NodeId;
+use crate::registry::push::pacer::Flow;
 
-/// A receiver that accepts no chunk for this long is replaced.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the data that is still in the network may take to arrive after the last chunk.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How far a client may run ahead of a transfer, at that transfer's rate.
-const MAX_LEAD: Duration = Duration::from_secs(10);
-/// The allowed lead while the rate is still unknown.
-const INITIAL_LEAD_BYTES: u64 = 4 << 20;
-const MIN_LEAD_BYTES: u64 = 1 << 20;
 /// A transfer ends if its upload delivers no data for this long.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CHUNK_BYTES: usize = 256 << 10;
-/// A receiver that accepts no chunk for this long is late, and a waiting push adds another.
-const LATE_AFTER: Duration = Duration::from_secs(5);
+/// A transfer is advancing if the receiver has confirmed bytes within this time.
+const ADVANCING_WITHIN: Duration = Duration::from_secs(2);
 
 /// The blob that a receiver is to verify, and to link: to make readable for the repository.
 #[derive(Clone)]
@@ -44,27 +36,35 @@ pub(crate) struct LinkedBlob {
 /// The progress of one transfer, published by its task.
 #[derive(Clone, Default)]
 pub(crate) struct Transfer {
-    sent: u64,
-    /// How many bytes the client may run ahead of `sent`.
-    lead: u64,
-    /// The receiving region, once it is chosen.
-    pub to: Option<RegionName>,
-    /// Set while the transfer is waiting for the receiver.
-    waiting: Option<Waiting>,
+    /// The receiver, once it is chosen.
+    pub(super) to: Option<NodeId>,
+    /// Set when sending starts.
+    pub(super) flow: Option<Flow>,
+    /// Set while the transfer waits for others to the same receiver to finish.
+    pub(super) is_queued: bool,
+    all_sent_at: Option<Instant>,
     /// Set if the client went idle, in which case trying another receiver would not help.
-    pub is_paused: bool,
-    pub finished_at: Option<Instant>,
+    pub(super) is_paused: bool,
+    /// Set by the push that started the transfer, if it got enough receipts without it.
+    pub(super) is_redundant: bool,
+    pub(super) finished_at: Option<Instant>,
     /// The receiver's promise that it has synced the blob. Set when the transfer succeeds.
-    pub receipt: Option<Receipt>,
+    pub(super) receipt: Option<Receipt>,
 }
 
 impl Transfer {
-    pub fn begin(to: Option<RegionName>) -> Transfer {
+    pub fn begin(to: Option<NodeId>) -> Transfer {
         Transfer {
-            lead: INITIAL_LEAD_BYTES,
             to,
             ..Transfer::default()
         }
+    }
+
+    /// Records that the blob is now being sent to `to`, from its first byte.
+    pub(super) fn start(&mut self, to: NodeId, flow: Flow) {
+        self.to = Some(to);
+        self.flow = Some(flow);
+        self.all_sent_at = None;
     }
 
     pub fn is_finished(&self) -> bool {
@@ -76,123 +76,73 @@ impl Transfer {
         self.finished_at = Some(Instant::now());
     }
 
-    pub fn is_late(&self) -> bool {
-        self.waiting
-            .is_some_and(|waiting| waiting.since.elapsed() > LATE_AFTER)
+    /// Returns whether the receiver has confirmed bytes recently.
+    pub(super) fn is_advancing(&self) -> bool {
+        let activity = self.flow.as_ref().and_then(Flow::activity);
+        let confirmed_at = activity.and_then(|activity| activity.confirmed_at);
+        confirmed_at.is_some_and(|at| at.elapsed() < ADVANCING_WITHIN)
     }
 
-    /// Returns whether the client may have uploaded `written` bytes without being throttled.
-    pub fn allows(&self, written: u64) -> bool {
-        self.is_finished() || written <= self.sent.saturating_add(self.lead)
+    /// Returns whether the receiver has confirmed every byte, and has yet to issue its receipt.
+    pub(super) fn is_storing(&self) -> bool {
+        let activity = self.flow.as_ref().and_then(Flow::activity);
+        self.all_sent_at.is_some()
+            && activity.is_some_and(|activity| activity.waiting_since.is_none())
     }
-}
 
-/// A wait for the receiver to accept a chunk or, after the last one, to respond.
-#[derive(Clone, Copy)]
-struct Waiting {
-    since: Instant,
-    all_sent: bool,
-}
-
-impl Waiting {
-    fn stall_deadline(self) -> Instant {
-        if self.all_sent {
-            self.since + DRAIN_TIMEOUT
-        } else {
-            self.since + STALL_TIMEOUT
-        }
+    /// Returns how long the receiver has owed a confirmation or its receipt.
+    pub(super) fn waited(&self) -> Duration {
+        let Some(activity) = self.flow.as_ref().and_then(Flow::activity) else {
+            return Duration::ZERO;
+        };
+        let storing_since = self
+            .all_sent_at
+            .and(self.all_sent_at.max(activity.confirmed_at));
+        let since = activity.waiting_since.or(storing_since);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 pub(super) type TransferWatch = watch::Receiver<Transfer>;
 
-/// Estimates a receiver's throughput from the time that it takes to accept each chunk.
-#[derive(Default)]
-struct RateEstimator {
-    bytes: u64,
-    busy: Duration,
-    /// All bytes taken so far; unlike `bytes`, this never decays.
-    total: u64,
-}
-
-impl RateEstimator {
-    fn record(&mut self, bytes: u64, time: Duration) {
-        self.bytes += bytes;
-        self.total += bytes;
-        self.busy += time;
-        // Decay old samples, so that the initial burst into socket buffers fades.
-        if self.busy > MAX_LEAD / 2 {
-            self.bytes /= 2;
-            self.busy /= 2;
-        }
-    }
-
-    /// Returns how many bytes the client may run ahead.
-    fn lead(&self) -> u64 {
-        let busy = u64::try_from(self.busy.as_millis()).unwrap_or(u64::MAX);
-        if busy < 500 {
-            return INITIAL_LEAD_BYTES;
-        }
-        let milliseconds = u64::try_from(MAX_LEAD.as_millis()).unwrap_or(u64::MAX);
-        // The first bytes only fill socket buffers. Extrapolating from them would release a whole
-        // layer, so the lead never exceeds the amount that the receiver has taken.
-        (self.bytes.saturating_mul(milliseconds) / busy)
-            .min(self.total)
-            .max(MIN_LEAD_BYTES)
-    }
-}
-
-/// Forwards `bytes`, and publishes the receiver's progress to `transfer`.
-pub(super) fn measured(
+/// Forwards `bytes` as the window of `flow` allows, and records in `transfer` when they end.
+///
+/// Unless `receiver_confirms`, a chunk counts as confirmed when the next one is requested.
+pub(super) fn paced(
     bytes: ByteStream,
+    flow: Flow,
+    receiver_confirms: bool,
     transfer: watch::Sender<Transfer>,
-) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    let start = (bytes, RateEstimator::default(), None::<(u64, Instant)>);
-    stream::unfold(start, move |(mut bytes, mut rate, last)| {
-        let transfer = transfer.clone();
+) -> ByteStream {
+    let start = (bytes, Bytes::new(), 0u64);
+    let chunks = stream::try_unfold(start, move |(mut bytes, mut pending, offset)| {
+        let (flow, transfer) = (flow.clone(), transfer.clone());
         async move {
-            if let Some((len, since)) = last {
-                rate.record(len, since.elapsed());
+            if !receiver_confirms {
+                flow.confirm(offset);
             }
-            let lead = rate.lead();
-            transfer.send_modify(|transfer| {
-                transfer.lead = lead;
-                transfer.waiting = None;
-                transfer.sent += last.map_or(0, |(len, _)| len);
-            });
-            let chunk = bytes.next().await;
-            let since = Instant::now();
-            let all_sent = chunk.is_none();
-            let waiting = Waiting { since, all_sent };
-            transfer.send_modify(|transfer| transfer.waiting = Some(waiting));
-            let chunk = chunk?;
-            let len = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
-            Some((chunk, (bytes, rate, Some((len, since)))))
+            let closed = || io::Error::other("the transfer has ended");
+            while pending.is_empty() {
+                let Some(chunk) = bytes.next().await else {
+                    // After this flow has closed, `transfer` may describe another receiver.
+                    flow.activity().ok_or_else(closed)?;
+                    transfer.send_modify(|transfer| transfer.all_sent_at = Some(Instant::now()));
+                    return Ok(None);
+                };
+                pending = chunk?;
+            }
+            let len = flow.reserve(pending.len()).await.ok_or_else(closed)?;
+            let chunk = pending.split_to(len);
+            Ok::<_, io::Error>(Some((chunk, (bytes, pending, offset + len as u64))))
         }
-    })
+    });
+    Box::pin(chunks)
 }
 
 /// Waits until the last chunk has been sent, or the transfer's task has ended.
 pub(super) async fn wait_until_all_sent(mut transfer: TransferWatch) {
-    let all_sent = |transfer: &Transfer| transfer.waiting.is_some_and(|waiting| waiting.all_sent);
+    let all_sent = |transfer: &Transfer| transfer.all_sent_at.is_some();
     let _ = transfer.wait_for(all_sent).await;
-}
-
-/// Waits until the receiver has stalled, or the transfer's task has ended.
-pub(super) async fn wait_until_stalled(mut transfer: TransferWatch) {
-    loop {
-        let deadline = transfer
-            .borrow_and_update()
-            .waiting
-            .map(Waiting::stall_deadline);
-        let changed = match deadline {
-            None => Ok(transfer.changed().await),
-            Some(deadline) => tokio::time::timeout_at(deadline, transfer.changed()).await,
-        };
-        if !matches!(changed, Ok(Ok(()))) {
-            return;
-        }
-    }
 }
 
 /// Streams an upload while it is written, until the completed blob's size is announced.
@@ -243,34 +193,7 @@ pub(super) fn follow(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lead_is_ten_seconds_of_throughput() {
-        let mut rate = RateEstimator::default();
-        assert_eq!(rate.lead(), INITIAL_LEAD_BYTES, "rate unknown");
-        // Buffers absorb 8 MB, and then the link carries 1 MB per second.
-        rate.record(8_000_000, Duration::from_millis(10));
-        for _ in 0..400 {
-            rate.record(100_000, Duration::from_millis(100));
-        }
-        let lead = rate.lead();
-        assert!((9_000_000..11_000_000).contains(&lead), "{lead}");
-        for _ in 0..400 {
-            rate.record(10, Duration::from_millis(100));
-        }
-        assert_eq!(rate.lead(), MIN_LEAD_BYTES);
-    }
-
-    #[test]
-    fn socket_buffers_do_not_inflate_the_lead() {
-        let mut rate = RateEstimator::default();
-        // Buffers absorb 10 MB, and then the link carries 6 MB per second.
-        rate.record(10_000_000, Duration::from_millis(10));
-        for _ in 0..300 {
-            rate.record(600_000, Duration::from_millis(100));
-            assert!(rate.lead() < 12 * 6_000_000, "{}", rate.lead());
-        }
-    }
+    use crate::registry::push::pacer::Pacer;
 
     #[tokio::test(start_paused = true)]
     async fn idle_upload_ends_its_transfers() {
@@ -295,24 +218,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_receiver_delays_count_as_stall() {
-        let transfer = watch::Sender::new(Transfer::default());
-        let result = tokio::time::timeout(
-            Duration::from_secs(3600),
-            wait_until_stalled(transfer.subscribe()),
-        );
-        assert!(result.await.is_err(), "no data was sent yet");
-        let mut chunks = Box::pin(measured(
-            Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))])),
-            transfer.clone(),
-        ));
-        assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
-        let sent_at = Instant::now();
-        wait_until_stalled(transfer.subscribe()).await;
-        assert_eq!(sent_at.elapsed(), STALL_TIMEOUT);
-        assert!(chunks.next().await.is_none());
-        assert_eq!(transfer.borrow().sent, 3);
-        wait_until_stalled(transfer.subscribe()).await;
-        assert_eq!(sent_at.elapsed(), STALL_TIMEOUT + DRAIN_TIMEOUT);
+    async fn only_unconfirmed_bytes_and_storing_count_as_waiting() {
+        let pause = Duration::from_secs(7);
+        for receiver_confirms in [true, false] {
+            let transfer = watch::Sender::new(Transfer::default());
+            let open = Pacer::default().open(Duration::ZERO, None);
+            let flow = open.0.clone();
+            transfer.send_modify(|transfer| transfer.start(NodeId(2), flow.clone()));
+            let bytes = Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))]));
+            let mut chunks = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
+            tokio::time::sleep(pause).await;
+            assert_eq!(transfer.borrow().waited(), Duration::ZERO);
+            assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
+            tokio::time::sleep(pause).await;
+            assert_eq!(transfer.borrow().waited(), pause);
+            assert!(chunks.next().await.is_none());
+            if receiver_confirms {
+                assert_eq!(transfer.borrow().waited(), pause, "only buffered");
+                flow.confirm(2);
+                assert!(transfer.borrow().is_advancing() && !transfer.borrow().is_storing());
+                flow.confirm(3);
+            }
+            tokio::time::sleep(pause).await;
+            assert!(transfer.borrow().is_storing() && !transfer.borrow().is_advancing());
+            assert_eq!(transfer.borrow().waited(), pause);
+        }
     }
 }

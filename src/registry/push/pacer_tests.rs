@@ -1,0 +1,186 @@
+//! Tests the pacer on a paused clock, against a link with one unbounded queue.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::blobs::Progress;
+use crate::registry::push::pacer::Pacer;
+
+const MB: u64 = 1_000_000;
+const ROUND_TRIP: Duration = Duration::from_millis(80);
+const CHUNK_BYTES: u64 = 64 << 10;
+
+/// A link that accepts any amount of data at once, as a relay with deep buffers does.
+struct TestLink {
+    pacer: Pacer,
+    rate: Cell<u64>,
+    /// When the queue will be empty.
+    free_at: Cell<Instant>,
+    /// The longest time that a Raft message would have waited in the queue.
+    max_queue_delay: Cell<Duration>,
+}
+
+impl TestLink {
+    fn new(rate: u64) -> TestLink {
+        TestLink {
+            pacer: Pacer::default(),
+            rate: Cell::new(rate),
+            free_at: Cell::new(Instant::now()),
+            max_queue_delay: Cell::default(),
+        }
+    }
+
+    fn time_for(&self, bytes: u64) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.rate.get() as f64)
+    }
+
+    /// Queues `bytes`, and returns when their confirmation arrives.
+    fn enqueue(&self, bytes: u64) -> Instant {
+        let now = Instant::now();
+        let free_at = self.free_at.get().max(now) + self.time_for(bytes);
+        self.free_at.set(free_at);
+        let delay = self.max_queue_delay.get().max(free_at - now);
+        self.max_queue_delay.set(delay);
+        free_at + ROUND_TRIP
+    }
+
+    /// Uploads a layer from an infinitely fast client once `start` completes, and calls `uploaded`
+    /// when the client is done. Returns how long replication took after that.
+    async fn push(&self, size: u64, start: impl Future, uploaded: impl FnOnce()) -> Duration {
+        start.await;
+        let (written, mut readable) = watch::channel(Progress::Growing { len: 0 });
+        let open = self.pacer.open(ROUND_TRIP, Some(written.subscribe()));
+        let flow = &open.0;
+        let client = async {
+            let mut len = 0;
+            while len < size {
+                len = size.min(len + CHUNK_BYTES);
+                written.send_replace(Progress::Growing { len });
+                flow.wait_until_within_lead().await;
+            }
+            uploaded();
+            Instant::now()
+        };
+        let (wire, mut arrivals) = mpsc::channel(1 << 20);
+        let sender = async move {
+            let mut sent = 0;
+            while sent < size {
+                let end = size.min(sent + CHUNK_BYTES);
+                let has_chunk = |progress: &Progress| matches!(progress, Progress::Growing { len } if *len >= end);
+                readable.wait_for(has_chunk).await.unwrap();
+                let len = flow.reserve((end - sent) as usize).await.unwrap() as u64;
+                // A receiver reports its progress every 10 ms, also in the middle of a chunk.
+                let end = sent + len;
+                while sent < end {
+                    let part = (end - sent).min(self.rate.get() / 100);
+                    sent += part;
+                    wire.try_send((self.enqueue(part), sent)).unwrap();
+                }
+            }
+        };
+        let receiver = async {
+            while let Some((at, offset)) = arrivals.recv().await {
+                sleep_until(at).await;
+                flow.confirm(offset);
+            }
+        };
+        let (uploaded_at, (), ()) = tokio::join!(client, sender, receiver);
+        uploaded_at.elapsed()
+    }
+
+    /// Has each of `clients` upload `layers` layers, one after another. Returns the total time and
+    /// the longest replication lag.
+    async fn push_all(&self, clients: u64, layers: u64, size: u64) -> (Duration, Duration) {
+        let started = Instant::now();
+        let uploaded: Vec<_> = (0..clients).map(|_| watch::Sender::new(0)).collect();
+        let pushes = uploaded.iter().flat_map(|uploaded| {
+            (0..layers).map(move |layer| {
+                let mut count = uploaded.subscribe();
+                let start = async move { drop(count.wait_for(|count| *count == layer).await) };
+                self.push(size, start, move || {
+                    uploaded.send_modify(|count| *count += 1)
+                })
+            })
+        });
+        let lag = join_all(pushes).await.into_iter().max().unwrap();
+        (started.elapsed(), lag)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_stays_busy_with_a_short_queue_and_a_bounded_lag() {
+    for rate in [MB, 5 * MB, 50 * MB] {
+        let total = 30 * rate;
+        for (clients, layers) in [(1, 1), (6, 1), (1, 60), (6, 20)] {
+            let link = TestLink::new(rate);
+            let size = total / clients / layers;
+            let (elapsed, lag) = link.push_all(clients, layers, size).await;
+            let queue = link.max_queue_delay.get();
+            let case = format!("{rate} B/s, {clients}x{layers}: {elapsed:?}, {lag:?}, {queue:?}");
+            assert!(elapsed < link.time_for(total).mul_f64(1.03), "{case}");
+            assert!(lag < Duration::from_secs(10), "{case}");
+            assert!(queue < Duration::from_millis(1500), "{case}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn measured_link_adds_one_round_trip() {
+    let link = TestLink::new(125 * MB);
+    link.push_all(1, 1, 200 * MB).await;
+    for size in [1000, MB, 20 * MB, 200 * MB] {
+        tokio::time::sleep(Duration::from_secs(600)).await;
+        let (elapsed, _) = link.push_all(1, 1, size).await;
+        let limit = link.time_for(size) + ROUND_TRIP + Duration::from_millis(5);
+        assert!(elapsed < limit, "{size} bytes: {elapsed:?}");
+    }
+    assert_eq!(link.pacer.slowness(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pacing_follows_a_link_that_slows_down_and_recovers() {
+    let link = TestLink::new(50 * MB);
+    link.push_all(1, 1, 200 * MB).await;
+    link.rate.set(MB);
+    let (_, lag) = link.push_all(1, 1, 60 * MB).await;
+    assert!(lag < Duration::from_secs(10), "{lag:?}");
+    link.max_queue_delay.take();
+    link.push_all(1, 1, 10 * MB).await;
+    assert!(link.max_queue_delay.get() < Duration::from_millis(500));
+    assert!(link.pacer.slowness() >= 5);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(link.pacer.slowness(), 0, "the link is tried again");
+    link.rate.set(50 * MB);
+    let (elapsed, _) = link.push_all(1, 1, 200 * MB).await;
+    assert!(elapsed < Duration::from_millis(4400), "{elapsed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_at_the_minimum_rate_keeps_a_short_queue() {
+    let link = TestLink::new(64 << 10);
+    link.push_all(1, 1, 2 * MB).await;
+    link.max_queue_delay.take();
+    let (elapsed, _) = link.push_all(1, 1, 2 * MB).await;
+    assert!(elapsed < link.time_for(2 * MB).mul_f64(1.03), "{elapsed:?}");
+    assert!(link.max_queue_delay.get() < Duration::from_millis(1500));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stuck_flow_does_not_block_others() {
+    let link = TestLink::new(5 * MB);
+    let (_upload, progress) = watch::channel(Progress::Done { len: 1000 * MB });
+    let stuck = link.pacer.open(ROUND_TRIP, Some(progress));
+    let flow = stuck.0.clone();
+    while flow.reserve(1 << 20).now_or_never().is_some() {}
+    assert!(flow.wait_until_within_lead().now_or_never().is_none());
+    let (elapsed, _) = link.push_all(1, 1, 50 * MB).await;
+    assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+    drop(stuck);
+    assert_eq!(flow.reserve(1).await, None);
+    flow.wait_until_within_lead().await;
+}

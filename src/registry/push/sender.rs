@@ -1,0 +1,254 @@
+//! Runs the transfers that send a growing upload or a stored blob to a receiver.
+//!
+//! Invariant: a transfer is abandoned when its receiver stalls or reports a storage failure, but
+//! never for being slow. An upload is then sent to another region from the beginning (A12).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::blobs::ByteStream;
+use crate::model::oci::RepositoryName;
+use crate::model::proto::state::v1::Receipt;
+use crate::model::topology::NodeId;
+use crate::registry::push::outgoing::StreamedUpload;
+use crate::registry::push::pacer::Flow;
+use crate::registry::push::replicator::Replicator;
+use crate::registry::push::transfer::{LinkedBlob, Transfer, follow, paced, wait_until_all_sent};
+use crate::util::budget::Budget;
+use crate::util::telemetry::CopyResult;
+
+/// A receiver that confirms no pending data for this long has stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces `STALL_TIMEOUT` if pings show that the connection is lost, and there is an alternative.
+const LOST_LINK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Replicator {
+    /// Streams an upload to one region after another, until one issues a receipt.
+    pub(super) async fn stream_upload(
+        self: Arc<Self>,
+        upload: StreamedUpload,
+        transfer: watch::Sender<Transfer>,
+    ) {
+        let mut receipt = None;
+        while receipt.is_none() && !upload.is_abandoned() && !transfer.borrow().is_paused {
+            let Some(to) = self.reserve_receiver(&upload) else {
+                break;
+            };
+            let mut completed = upload.completed.clone();
+            let bytes = follow(upload.growing.clone(), completed.clone(), transfer.clone());
+            let blob = async move { completed.wait_for(Option::is_some).await.ok()?.clone() };
+            receipt = self
+                .send(
+                    to,
+                    &upload.repository,
+                    bytes,
+                    blob,
+                    Some(&upload),
+                    &transfer,
+                )
+                .await;
+        }
+        transfer.send_modify(|transfer| transfer.end(receipt));
+    }
+
+    /// Returns the best receiver in an untried region, and marks that region as tried.
+    fn reserve_receiver(&self, upload: &StreamedUpload) -> Option<NodeId> {
+        let eligible = self.node.eligible_nodes(&upload.repository).ok()?;
+        let mut receivers = self.receivers(&eligible).into_iter();
+        let mut tried = upload.tried.lock().expect("no panic while held");
+        receivers.find_map(|(node, region)| tried.insert(region.clone()).then_some(node))
+    }
+
+    fn has_untried_receiver(&self, upload: &StreamedUpload) -> bool {
+        let eligible = self.node.eligible_nodes(&upload.repository);
+        let eligible = eligible.unwrap_or_default();
+        let receivers = self.receivers(&eligible);
+        let tried = upload.tried.lock().expect("no panic while held");
+        receivers.iter().any(|(_, region)| !tried.contains(*region))
+    }
+
+    /// Sends a blob to node `to`, from this node or else from one of its holders. If `to` is this
+    /// node, the blob is fetched and stored here. Returns the receipt, or `None` on failure.
+    pub async fn replicate_to(
+        self: &Arc<Self>,
+        to: NodeId,
+        repository: &RepositoryName,
+        blob: LinkedBlob,
+        transfer: &watch::Sender<Transfer>,
+    ) -> Option<Receipt> {
+        transfer.send_modify(|transfer| transfer.is_queued = true);
+        let _permit = self.transfers.acquire_permit(to).await?;
+        transfer.send_modify(|transfer| transfer.is_queued = false);
+        if transfer.borrow().is_redundant {
+            return None;
+        }
+        let LinkedBlob { digest, size, .. } = &blob;
+        let bytes = match self.node.blobs.open_blob(digest, 0..*size).await {
+            Ok(bytes) => bytes,
+            Err(_) => {
+                let (fetcher, budget) = (&self.fetcher, Budget::default());
+                let remote = fetcher.pass_through(digest, 0..*size, *size, None, budget);
+                remote.await.ok()?.1
+            }
+        };
+        let blob = std::future::ready(Some(blob));
+        self.send(to, repository, bytes, blob, None, transfer).await
+    }
+
+    /// Runs one transfer and returns its receipt. Logs a failure and returns `None`.
+    async fn send(
+        self: &Arc<Self>,
+        to: NodeId,
+        repository: &RepositoryName,
+        bytes: ByteStream,
+        blob: impl Future<Output = Option<LinkedBlob>>,
+        upload: Option<&StreamedUpload>,
+        transfer: &watch::Sender<Transfer>,
+    ) -> Option<Receipt> {
+        let id = format!("{:032x}", rand::random::<u128>());
+        let round_trip = self.node.peers.min_round_trip(to).unwrap_or_default();
+        let length = upload.map(|upload| upload.growing.progress());
+        let flow = self.transfers.pacer(to).open(round_trip, length);
+        transfer.send_modify(|transfer| transfer.start(to, flow.0.clone()));
+        let sent = self.send_data(to, &id, bytes, &flow.0, transfer);
+        let finished = async {
+            let blob = blob.await.ok_or("the upload was abandoned")?;
+            wait_until_all_sent(transfer.subscribe()).await;
+            self.request_receipt(to, &id, repository, &blob).await
+        };
+        let copy = async {
+            // Sending both requests concurrently saves a round trip. Below cluster version 5
+            // (`is_at_least_v5`), the receiver may run a release that does not wait for the data.
+            if self.node.view().is_at_least_v5().unwrap_or(false) {
+                tokio::try_join!(sent, finished).map(|((), receipt)| receipt)
+            } else {
+                sent.await?;
+                finished.await
+            }
+        };
+        let result = tokio::select! {
+            result = copy => result,
+            reason = self.wait_until_futile(to, upload, transfer) => Err(reason.to_owned()),
+        };
+        let is_unwanted = {
+            let transfer = transfer.borrow();
+            transfer.is_paused || transfer.is_redundant
+        };
+        let label = match &result {
+            Ok(_) => "ok",
+            // The receiver did not cause this failure.
+            Err(_) if is_unwanted || upload.is_some_and(StreamedUpload::is_abandoned) => "given_up",
+            Err(_) => "failed",
+        };
+        let label = label.to_owned();
+        let counter = &self.node.metrics.blob_copies;
+        counter.get_or_create(&CopyResult { result: label }).inc();
+        match result {
+            Ok(receipt) => Some(receipt),
+            Err(reason) => {
+                tracing::info!(%to, %repository, why = %reason, "failed to replicate a blob to another region");
+                // Cancel in the background, so that the next region is tried at once.
+                let (replicator, id) = (self.clone(), id.clone());
+                self.node.tasks.spawn_until_stop(async move {
+                    if to == replicator.node.id() {
+                        replicator.cancel_replica(&id).await;
+                    } else {
+                        replicator.node.peers.cancel_copy(to, &id).await;
+                    }
+                });
+                None
+            }
+        }
+    }
+
+    /// Sends the data of the transfer `id`, and waits until the receiver has all of it.
+    async fn send_data(
+        &self,
+        to: NodeId,
+        id: &str,
+        bytes: ByteStream,
+        flow: &Flow,
+        transfer: &watch::Sender<Transfer>,
+    ) -> Result<(), String> {
+        let (peers, is_local) = (&self.node.peers, to == self.node.id());
+        // The releases that report their health also confirm progress.
+        let receiver_confirms = !is_local && peers.health(to).is_some();
+        let bytes = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
+        if is_local {
+            let received = self.receive_replica(id, 0, bytes).await;
+            return received.map(drop).map_err(|error| error.to_string());
+        }
+        let body = reqwest::Body::wrap_stream(match peers.address(to) {
+            Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
+            None => bytes,
+        });
+        let sent = if receiver_confirms {
+            let confirm = |offset| flow.confirm(offset);
+            peers.send_copy_with_progress(to, id, body, confirm).await
+        } else {
+            peers.send_copy(to, id, 0, body).await
+        };
+        sent.map_err(|error| error.to_string())
+    }
+
+    /// Has the receiver verify and store the transfer `id`, and returns its receipt.
+    async fn request_receipt(
+        self: &Arc<Self>,
+        to: NodeId,
+        id: &str,
+        repository: &RepositoryName,
+        blob: &LinkedBlob,
+    ) -> Result<Receipt, String> {
+        let (digest, size, index) = (&blob.digest, blob.size, blob.index);
+        if to == self.node.id() {
+            let finish = self.finish_replica(id, digest, size, repository, index);
+            finish.await.map_err(|error| error.to_string())
+        } else {
+            let peers = &self.node.peers;
+            let finish = peers.finish_copy(to, id, digest, size, repository, index);
+            finish.await.map_err(|error| error.to_string())
+        }
+    }
+
+    /// Waits until a transfer should be abandoned, and returns the reason.
+    async fn wait_until_futile(
+        &self,
+        to: NodeId,
+        upload: Option<&StreamedUpload>,
+        transfer: &watch::Sender<Transfer>,
+    ) -> &'static str {
+        let peers = &self.node.peers;
+        let route = peers.relays(to);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let transfer = transfer.borrow().clone();
+            if transfer.is_redundant {
+                return "other regions have stored the blob";
+            }
+            if !peers.can_store(to) {
+                return "the receiver's storage is failing";
+            }
+            let waited = transfer.waited();
+            if waited < LOST_LINK_TIMEOUT {
+                continue;
+            }
+            let is_reachable = to == self.node.id() || peers.is_reachable(to);
+            if is_reachable && peers.relays(to) != route {
+                return "the route to the receiver has changed";
+            }
+            if !is_reachable
+                && (peers.silent_for(to).min(waited) >= STALL_TIMEOUT
+                    || upload.is_some_and(|upload| self.has_untried_receiver(upload)))
+            {
+                return "the receiver is unreachable";
+            }
+            // Writing to a bucket can take minutes, and has its own deadlines.
+            if waited >= STALL_TIMEOUT && !transfer.is_storing() {
+                return "the transfer stalled";
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Sends the blobs of a manifest that lack receipts to further regions, and determines whether
+//! their replication is making progress.
+//!
+//! These transfers continue if the push fails, so that a retry can succeed (A12).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::model::oci::{Descriptor, Digest, RepositoryName};
+use crate::model::topology::{NodeId, RegionName};
+use crate::registry::push::replicator::Replicator;
+use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
+
+/// A receiver that owes a confirmation or its receipt for this long is late, and another is added.
+const LATE_AFTER: Duration = Duration::from_secs(5);
+/// How many transfers of a blob count as progress, beyond the required number of regions. Without a
+/// limit, transfers that fail again and again would hold a push forever.
+const MAX_EXTRA_TRANSFERS: usize = 2;
+
+/// The transfers that one manifest push starts or waits for.
+pub(super) struct Shortfall<'a> {
+    replicator: &'a Arc<Replicator>,
+    repository: &'a RepositoryName,
+    /// The log index at which the repository was allowed to read the blobs.
+    index: u64,
+    /// The latest transfer that this push started for each blob and receiver, and their number.
+    started: BTreeMap<(Digest, NodeId), (watch::Sender<Transfer>, u32)>,
+    /// The transfers that have counted as progress.
+    credited: BTreeMap<Digest, Vec<TransferWatch>>,
+}
+
+impl<'a> Shortfall<'a> {
+    pub fn new(
+        replicator: &'a Arc<Replicator>,
+        repository: &'a RepositoryName,
+        index: u64,
+    ) -> Shortfall<'a> {
+        Shortfall {
+            replicator,
+            repository,
+            index,
+            started: BTreeMap::new(),
+            credited: BTreeMap::new(),
+        }
+    }
+
+    /// Starts transfers until the blob has `needed` regions, counting the `covered` ones and the
+    /// transfers that are running and not late. Returns whether any transfer is running.
+    pub fn send_where_needed(
+        &mut self,
+        blob: &Descriptor,
+        covered: &BTreeSet<&RegionName>,
+        eligible: &BTreeMap<NodeId, RegionName>,
+        needed: usize,
+    ) -> bool {
+        let replicator = self.replicator;
+        let in_flight = replicator.transfers.in_flight(&blob.digest);
+        let (mut excluded, mut on_time) = (covered.clone(), 0);
+        for transfer in &in_flight {
+            let transfer = transfer.borrow().clone();
+            // A transfer that has not chosen its receiver yet is assumed to be on time.
+            let is_alive = transfer.to.is_none_or(|to| self.is_responsive(to));
+            let is_alive = is_alive || transfer.is_advancing();
+            on_time += usize::from(is_alive && transfer.waited() < LATE_AFTER);
+            excluded.extend(transfer.to.and_then(|to| eligible.get(&to)));
+        }
+        let mut receivers = replicator.receivers(eligible);
+        // A blob that was mounted, skipped or uploaded elsewhere crosses only one link to get here.
+        let own_id = replicator.node.id();
+        if let Some(region) = eligible.get(&own_id)
+            && !covered.is_empty()
+            && replicator.can_receive(own_id)
+        {
+            receivers.insert(0, (own_id, region));
+        }
+        receivers.sort_by_cached_key(|(node, _)| {
+            let started = self.started.get(&(blob.digest.clone(), *node));
+            started.map_or(0, |(_, attempts)| *attempts)
+        });
+        receivers.retain(|&(_, region)| excluded.insert(region));
+        receivers.truncate(needed.saturating_sub(covered.len() + on_time));
+        for (to, _) in &receivers {
+            self.start(*to, blob);
+        }
+        !in_flight.is_empty() || !receivers.is_empty()
+    }
+
+    fn is_responsive(&self, node: NodeId) -> bool {
+        let own = &self.replicator.node;
+        node == own.id() || own.peers.is_responsive(node)
+    }
+
+    fn start(&mut self, to: NodeId, blob: &Descriptor) {
+        let transfer = watch::Sender::new(Transfer::begin(Some(to)));
+        let key = (blob.digest.clone(), to);
+        let attempts = self.started.get(&key).map_or(0, |(_, attempts)| *attempts);
+        self.started.insert(key, (transfer.clone(), attempts + 1));
+        let transfers = &self.replicator.transfers;
+        transfers.add(&blob.digest, vec![transfer.subscribe()]);
+        let linked = LinkedBlob {
+            digest: blob.digest.clone(),
+            size: blob.size,
+            index: self.index,
+        };
+        let (replicator, repository) = (self.replicator.clone(), self.repository.clone());
+        self.replicator.node.tasks.spawn_until_stop(async move {
+            let receipt = replicator
+                .replicate_to(to, &repository, linked, &transfer)
+                .await;
+            transfer.send_modify(|transfer| transfer.end(receipt));
+        });
+    }
+
+    /// Returns whether a transfer of any of `digests` is making progress.
+    pub fn is_progressing(&mut self, digests: &[Digest], needed: usize) -> bool {
+        for digest in digests {
+            for watch in self.replicator.transfers.in_flight(digest) {
+                let transfer = watch.borrow().clone();
+                if !self.is_transfer_progressing(&transfer) {
+                    continue;
+                }
+                let credited = self.credited.entry(digest.clone()).or_default();
+                if credited.iter().any(|other| other.same_channel(&watch)) {
+                    return true;
+                }
+                if credited.len() < needed + MAX_EXTRA_TRANSFERS {
+                    credited.push(watch);
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Returns whether the receiver is confirming data, storing the blob, or busy with the
+    /// transfers that are ahead of this one.
+    fn is_transfer_progressing(&self, transfer: &Transfer) -> bool {
+        let Some(to) = transfer.to else {
+            return false;
+        };
+        let is_in_line = transfer.is_queued && self.replicator.transfers.pacer(to).is_busy();
+        transfer.is_advancing()
+            || (transfer.is_storing() || is_in_line) && self.replicator.can_receive(to)
+    }
+
+    /// Cancels the transfers that this push started. Call it when the push has enough receipts.
+    pub fn cancel_redundant(self) {
+        for (transfer, _) in self.started.into_values() {
+            transfer.send_modify(|transfer| transfer.is_redundant = true);
+        }
+    }
+}
