@@ -12,17 +12,20 @@ use std::path::Path;
 use std::{fs, io};
 
 use bytes::Bytes;
-use rustix::fs::SeekFrom;
+use rustix::fs::{OFlags, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use crate::blobs::checksums;
 use crate::blobs::checksums::{BLOCK_BYTES, corruption_error};
 use crate::blobs::files::{checksums_path, create_dir};
+use crate::blobs::lookup;
+use crate::blobs::open_file::OpenFile;
 use crate::blobs::upload::Staged;
 use crate::model::fault::Fault;
 use crate::model::oci::Digest;
 use crate::util::durability;
 use crate::util::durability::sync_parent;
+use crate::util::volume::Volume;
 
 /// Returns the end offset of a chunk that begins at `start`: the last block boundary within
 /// `max_len` bytes.
@@ -40,7 +43,8 @@ const MAX_FAST_READ_BYTES: u64 = BLOCK_BYTES as u64;
 ///
 /// Returns `None` if the fast path fails for any reason. The caller then uses a regular read.
 pub fn try_read_from_page_cache(path: &Path, digest: &Digest, range: &Range<u64>) -> Option<Bytes> {
-    let file = File::open(path).ok()?;
+    // Updating the access time is a write, which could block.
+    let file = lookup::open_if_cached(path, OFlags::RDONLY | OFlags::NOATIME).ok()?;
     let size = file.metadata().ok()?.len();
     if size > MAX_FAST_READ_BYTES || range.end > size {
         return None;
@@ -55,7 +59,7 @@ pub fn try_read_from_page_cache(path: &Path, digest: &Digest, range: &Range<u64>
 
 /// An open blob file and its block checksums.
 pub struct Blob {
-    file: File,
+    file: OpenFile,
     inode: u64,
     size: u64,
     /// The CRC-32 of each block.
@@ -76,27 +80,46 @@ fn load_checksums(path: &Path) -> io::Result<Option<(u64, Vec<u32>)>> {
 }
 
 impl Blob {
-    /// Opens a complete blob file, and rebuilds its checksum file if necessary. Fails with
-    /// `InvalidData` if that finds the blob corrupt or if its size is wrong.
-    pub fn open(path: &Path, digest: &Digest) -> io::Result<Blob> {
-        let file = File::open(path)?;
-        let checksums = match load_checksums(path)? {
-            Some(checksums) => checksums,
-            // Checksums may be rebuilt only from data that matches the digest (A7).
-            None => rebuild_checksums(&file, path, digest)?,
-        };
-        Blob::new(file, checksums)
+    /// Opens a complete blob file. Fails with `InvalidData` if its size is wrong, or if it has no
+    /// valid checksum file and is corrupt.
+    ///
+    /// If the checksums had to be rebuilt, also returns the content for a new checksum file.
+    pub fn open(
+        path: &Path,
+        digest: &Digest,
+        volume: &Volume,
+    ) -> io::Result<(Blob, Option<Vec<u8>>)> {
+        let file = OpenFile::new(File::open(path)?, volume);
+        if let Some(checksums) = load_checksums(path)? {
+            return Ok((Blob::new(file, checksums)?, None));
+        }
+        // Checksums may be rebuilt only from data that matches the digest (A7).
+        let rebuilt = rebuild_checksums(&file, digest)?;
+        Ok((
+            Blob::new(file, checksums::decode(&rebuilt)?)?,
+            Some(rebuilt),
+        ))
     }
 
     /// Opens a sparse cache file, whose missing blocks can be written with [`Self::fill`]. Returns
     /// `None` if the checksum file is missing, corrupt or for a different size.
-    pub fn open_cache_file(path: &Path) -> io::Result<Option<Blob>> {
-        let file = File::options().read(true).write(true).open(path)?;
+    pub fn open_cache_file(path: &Path, volume: &Volume) -> io::Result<Option<Blob>> {
+        let file = open_for_filling(path, volume)?;
         let checksums = load_checksums(path)?;
         Ok(checksums.and_then(|checksums| Blob::new(file, checksums).ok()))
     }
 
-    fn new(file: File, (size, block_crcs): (u64, Vec<u32>)) -> io::Result<Blob> {
+    /// Like [`Self::open_cache_file`], with the given content in place of the checksum file.
+    pub fn open_cache_file_with(
+        path: &Path,
+        encoded: &[u8],
+        volume: &Volume,
+    ) -> io::Result<Option<Blob>> {
+        let file = open_for_filling(path, volume)?;
+        Ok(Blob::new(file, checksums::decode(encoded)?).ok())
+    }
+
+    fn new(file: OpenFile, (size, block_crcs): (u64, Vec<u32>)) -> io::Result<Blob> {
         let metadata = file.metadata()?;
         if metadata.len() != size || block_crcs.len() as u64 != size.div_ceil(BLOCK_BYTES as u64) {
             return Err(corruption_error(
@@ -140,7 +163,7 @@ impl Blob {
 
     /// Returns whether `range` lies entirely in a hole of the file, so that none of it is cached.
     pub fn is_hole(&self, range: &Range<u64>) -> bool {
-        match rustix::fs::seek(&self.file, SeekFrom::Data(range.start)) {
+        match rustix::fs::seek(&*self.file, SeekFrom::Data(range.start)) {
             Ok(data) => data >= range.end,
             // `ENXIO` means that the file has no data at or after the offset.
             Err(error) => error == Errno::NXIO,
@@ -163,28 +186,29 @@ impl Blob {
         Ok(Bytes::from(bytes).slice(from..to))
     }
 
-    /// Verifies blocks that were downloaded from the bucket and caches them at offset `start`. A
-    /// failed write is not an error, because the data can still be served.
-    pub fn fill(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
-        self.verify_blocks(start, bytes)?;
+    /// Caches verified blocks at offset `start`. A failed write is not an error, because the data
+    /// can still be served.
+    pub fn fill(&self, start: u64, bytes: &[u8]) {
         if let Err(error) = self.file.write_all_at(bytes, start)
             && !durability::is_full(&error)
         {
             tracing::warn!(%error, "failed to cache data read from the bucket");
         }
-        Ok(())
     }
 }
 
-/// Recomputes and stores the block checksums. Fails if the file does not match `digest`.
-fn rebuild_checksums(file: &File, path: &Path, digest: &Digest) -> io::Result<(u64, Vec<u32>)> {
+fn open_for_filling(path: &Path, volume: &Volume) -> io::Result<OpenFile> {
+    let file = File::options().read(true).write(true).open(path)?;
+    Ok(OpenFile::new(file, volume))
+}
+
+/// Returns the content of the checksum file for `file`. Fails if the file does not match `digest`.
+fn rebuild_checksums(file: &File, digest: &Digest) -> io::Result<Vec<u8>> {
     let (hasher, checksums, size) = checksums::hash_file(file, digest.algorithm())?;
     if hasher.finish() != *digest {
         return Err(corruption_error("blob content does not match its digest"));
     }
-    let encoded = checksums.encode(size);
-    fs::write(checksums_path(path), &encoded)?;
-    checksums::decode(&encoded)
+    Ok(checksums.encode(size))
 }
 
 /// Whether a stored blob file must survive a power failure.
@@ -231,5 +255,6 @@ pub fn adopt(staged: Staged, path: &Path, mode: Durability) -> io::Result<u64> {
     if let Err(error) = synced {
         durability::abort_on_sync_failure("blob directory", &error);
     }
+    file.volume().record_progress();
     Ok(size)
 }

@@ -351,7 +351,7 @@ impl Bucket {
                 return Err(error);
             }
         }
-        let _ = fs::remove_file(record);
+        let _ = blocking(move || fs::remove_file(record)).await;
         Ok(())
     }
 
@@ -403,7 +403,7 @@ impl Bucket {
     }
 
     async fn abort_stale_upload(&self, record: &Path) -> io::Result<()> {
-        let text = if_exists(fs::read(record))?.unwrap_or_default();
+        let text = if_exists(tokio::fs::read(record).await)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
         if let Some((key, id)) = text.split_once('\n') {
             let (key, id) = (ObjectPath::parse(key).map_err(invalid)?, id.to_owned());
@@ -411,7 +411,7 @@ impl Bucket {
                 with_timeout(REQUEST_TIMEOUT, self.objects.abort_multipart(&key, &id)).await,
             )?;
         }
-        if_exists(fs::remove_file(record)).map(drop)
+        if_exists(tokio::fs::remove_file(record).await).map(drop)
     }
 
     /// Prepares a download of `range`. The request is sent when the first chunk is read.

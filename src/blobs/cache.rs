@@ -24,6 +24,7 @@ use crate::model::oci::{Digest, Hasher};
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
+use crate::util::volume::Stalled;
 
 /// Downloads are aligned to this size, which makes it the smallest range that is fetched.
 pub(super) const MIN_FETCH_BYTES: u64 = 4 << 20;
@@ -56,13 +57,19 @@ async fn read(blob: &Arc<Blob>, range: &Range<u64>) -> io::Result<Bytes> {
     blocking(move || blob.read(range)).await
 }
 
+async fn is_hole(blob: &Arc<Blob>, range: &Range<u64>) -> bool {
+    let (blob, range) = (blob.clone(), range.clone());
+    let found = blocking(move || Ok(blob.is_hole(&range))).await;
+    found.unwrap_or(false)
+}
+
 impl BlobStore {
     /// Opens the blob's cache file, first fetching its block checksums if they are missing.
     pub(super) async fn open_cached(&self, bucket: &Bucket, digest: &Digest) -> io::Result<Blob> {
         let path = self.path(digest);
         let open = || {
-            let path = path.clone();
-            blocking(move || Blob::open_cache_file(&path))
+            let (path, volume) = (path.clone(), self.volume().clone());
+            blocking(move || Blob::open_cache_file(&path, &volume))
         };
         if let Some(blob) = open().await? {
             return Ok(blob);
@@ -72,14 +79,28 @@ impl BlobStore {
         if let Some(blob) = open().await? {
             return Ok(blob);
         }
-        self.fetch_checksums(bucket, digest).await?;
-        let blob = open().await?;
+        let (size, encoded) = self.fetch_checksums(bucket, digest).await?;
+        let (file, content) = (path.clone(), encoded.clone());
+        let written = self.volume().guarded_write(move || {
+            files::set_len(&file, size)?;
+            fs::write(files::checksums_path(&file), content)
+        });
+        match written.await {
+            Err(error) if !Stalled::is(&error) => return Err(error),
+            _ => {}
+        }
+        let volume = self.volume().clone();
+        let blob = blocking(move || Blob::open_cache_file_with(&path, &encoded, &volume)).await?;
         blob.ok_or_else(|| io::Error::other("failed to store the blob's checksums"))
     }
 
-    /// Creates the blob's cache file and checksum file. Uses the bucket's `.crc` object if there is
-    /// one. Otherwise downloads the whole blob and verifies its digest.
-    async fn fetch_checksums(&self, bucket: &Bucket, digest: &Digest) -> io::Result<()> {
+    /// Returns the blob's size and the content of its checksum file. Uses the bucket's `.crc`
+    /// object if there is one. Otherwise downloads the whole blob and verifies its digest.
+    async fn fetch_checksums(
+        &self,
+        bucket: &Bucket,
+        digest: &Digest,
+    ) -> io::Result<(u64, Vec<u8>)> {
         let size = bucket.size(digest).await?;
         let size = size.ok_or(io::ErrorKind::NotFound)?;
         let stored_checksums = if size > MIN_PART_BYTES {
@@ -89,7 +110,6 @@ impl BlobStore {
         };
         let matches_size =
             |bytes: &Bytes| checksums::decode(bytes).is_ok_and(|(len, _)| len == size);
-        let path = self.path(digest);
         let encoded = match stored_checksums.filter(matches_size) {
             Some(checksums) => checksums.to_vec(),
             None => {
@@ -108,11 +128,7 @@ impl BlobStore {
                 sums.encode(size)
             }
         };
-        blocking(move || {
-            files::set_len(&path, size)?;
-            fs::write(files::checksums_path(&path), encoded)
-        })
-        .await
+        Ok((size, encoded))
     }
 
     /// Streams `range`. The first error ends the stream, and a missing or corrupt object is
@@ -124,6 +140,11 @@ impl BlobStore {
         blob: Arc<Blob>,
         range: Range<u64>,
     ) -> ByteStream {
+        let file = blob.clone();
+        let find_hole = move |chunk: Range<u64>| {
+            let file = file.clone();
+            async move { (is_hole(&file, &chunk).await, chunk) }
+        };
         let reader = Arc::new(Reader {
             cached: Arc::new(CachedBlob {
                 store: self.clone(),
@@ -134,9 +155,9 @@ impl BlobStore {
             end: range.end,
             read_ahead: Mutex::default(),
         });
-        let read = move |chunk| {
+        let read = move |(is_hole, chunk)| {
             let reader = reader.clone();
-            async move { reader.read_chunk(chunk).await }
+            async move { reader.read_chunk(chunk, is_hole).await }
         };
         let mut has_failed = false;
         let until_first_error = move |read: &io::Result<Bytes>| {
@@ -144,7 +165,9 @@ impl BlobStore {
             has_failed = read.is_err();
             ready(should_continue)
         };
+        // Holes are found one at a time, so that the chunks start their downloads in order.
         let bytes = stream::iter(split_range(range, CHUNK_BYTES))
+            .then(find_hole)
             .map(read)
             .buffered(MAX_CONCURRENT_CHUNKS);
         Box::pin(bytes.take_while(until_first_error))
@@ -209,14 +232,14 @@ impl Reader {
         self.read_ahead.lock().expect("no panic while held")
     }
 
-    async fn read_chunk(&self, chunk: Range<u64>) -> io::Result<Bytes> {
+    async fn read_chunk(&self, chunk: Range<u64>, is_hole: bool) -> io::Result<Bytes> {
         let CachedBlob { store, digest, .. } = &*self.cached;
-        let read = self.read_through(chunk).await;
+        let read = self.read_through(chunk, is_hole).await;
         read.map_err(|error| store.handle_read_error(digest, error))
     }
 
     /// Reads from the cache, or else from the bucket. `Failure::of` classifies the error.
-    async fn read_through(&self, chunk: Range<u64>) -> io::Result<Bytes> {
+    async fn read_through(&self, chunk: Range<u64>, is_hole: bool) -> io::Result<Bytes> {
         let CachedBlob {
             bucket,
             digest,
@@ -224,7 +247,7 @@ impl Reader {
             ..
         } = &*self.cached;
         let is_pending = chunk.start < self.read_ahead().until;
-        if (is_pending || blob.is_hole(&chunk))
+        if (is_pending || is_hole)
             && let Some(pending) = self.start_fetches(&chunk)
             && let Ok(fetched) = pending.await
         {
@@ -234,7 +257,7 @@ impl Reader {
         if !is_cache_miss(&cached_bytes) {
             return cached_bytes;
         }
-        // The chunk could not be cached because the disk is full, or the cached data is corrupt.
+        // The chunk could not be cached because the disk is full or stalled, or the cached data is corrupt.
         drop(self.start_fetches(&chunk));
         let aligned = blob.align_to_blocks(&chunk);
         let bytes = bucket.read(digest, aligned.clone()).await?;
@@ -279,6 +302,22 @@ impl Reader {
 }
 
 impl CachedBlob {
+    /// Verifies downloaded blocks, and caches them unless the volume is full or stalled.
+    async fn verify_and_cache(&self, start: u64, bytes: Bytes) -> io::Result<Bytes> {
+        let blob = self.blob.clone();
+        let bytes = blocking(move || blob.verify_blocks(start, &bytes).map(|()| bytes)).await?;
+        let (blob, verified) = (self.blob.clone(), bytes.clone());
+        let root = self.store.root().to_owned();
+        let cache = move || {
+            // The reserve is for uploads in progress and for the metadata.
+            durability::check_free_space(&root, WriteKind::Blobs)?;
+            blob.fill(start, &verified);
+            Ok(())
+        };
+        let _ = self.store.volume().guarded_write(cache).await;
+        Ok(bytes)
+    }
+
     /// Downloads a run into the cache file and sends each chunk to `waiting` as it arrives.
     /// Concurrent calls for one run are serialized, so that later ones find it cached.
     async fn fetch_run(
@@ -293,7 +332,7 @@ impl CachedBlob {
         let mut download = None;
         for chunk in split_range(run.clone(), CHUNK_BYTES) {
             let bytes = if download.is_none()
-                && !self.blob.is_hole(&chunk)
+                && !is_hole(&self.blob, &chunk).await
                 && let Ok(cached_bytes) = read(&self.blob, &chunk).await
             {
                 cached_bytes
@@ -302,14 +341,7 @@ impl CachedBlob {
                 let next = download
                     .get_or_insert_with(rest)
                     .next(chunk.end - chunk.start);
-                let (bytes, blob) = (next.await?, self.blob.clone());
-                let root = self.store.root().to_owned();
-                let cache = move || match durability::check_free_space(&root, WriteKind::Blobs) {
-                    Ok(()) => blob.fill(chunk.start, &bytes).map(|()| bytes),
-                    // The reserve is for uploads in progress and for the metadata.
-                    Err(_) => blob.verify_blocks(chunk.start, &bytes).map(|()| bytes),
-                };
-                blocking(cache).await?
+                self.verify_and_cache(chunk.start, next.await?).await?
             };
             let permit = self.store.inner.buffer_permits.clone().try_acquire_owned();
             if let (Some(reader), Ok(permit)) =

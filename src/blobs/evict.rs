@@ -66,7 +66,8 @@ impl BlobStore {
     /// Evicts cached data if the volume is nearly full, and returns the number of bytes freed. Does
     /// nothing if the blobs are stored on disk.
     pub async fn evict_if_needed(&self) -> io::Result<u64> {
-        self.evict(bytes_to_evict(self.disk()?, 0)).await
+        self.evict(bytes_to_evict(self.measure_disk().await?, 0))
+            .await
     }
 
     /// Registers the callback through which uploads evict cached data.
@@ -93,10 +94,17 @@ impl BlobStore {
     /// Evicts enough cached data for `wanted` more bytes, and returns the number of bytes freed.
     async fn evict_for(&self, wanted: u64) -> io::Result<u64> {
         // Another upload may have freed space while this one waited.
-        if self.staging().check_space_for(wanted).is_ok() {
+        if self
+            .staging()
+            .space()
+            .check(self.root(), wanted)
+            .await
+            .is_ok()
+        {
             return Ok(0);
         }
-        self.evict(bytes_to_evict(self.disk()?, wanted)).await
+        self.evict(bytes_to_evict(self.measure_disk().await?, wanted))
+            .await
     }
 
     /// Returns the bucket if its cache may be evicted, which a migration forbids.
@@ -162,12 +170,13 @@ impl BlobStore {
             return Ok(0);
         }
         let path = self.path(&blob.digest);
-        blocking(move || {
-            // The lock must outlive a canceled upload.
-            let _lock = lock;
-            files::deallocate(&path)
-        })
-        .await
+        self.volume()
+            .guarded_write(move || {
+                // The lock must outlive a canceled upload.
+                let _lock = lock;
+                files::deallocate(&path)
+            })
+            .await
     }
 }
 

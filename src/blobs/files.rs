@@ -12,7 +12,6 @@ use std::{fs, io};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::blobs::checksums;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::topology::NodeId;
 use crate::util::durability;
@@ -109,29 +108,6 @@ pub fn prepare(root: &Path, node: NodeId) -> io::Result<String> {
     };
     rustix::fs::syncfs(File::open(root)?)?;
     Ok(owner)
-}
-
-/// The state of a blob, judging only by the existence and sizes of its files.
-pub enum Presence {
-    Absent,
-    /// The blob has this size, and its checksum file has the matching length.
-    Complete(u64),
-    /// The blob has this size and no checksum file.
-    NoChecksums(u64),
-    /// The length of the checksum file does not match the blob's size.
-    SizeMismatch,
-}
-
-pub fn presence(path: &Path) -> io::Result<Presence> {
-    let size_of = |path: &Path| if_exists(fs::metadata(path).map(|metadata| metadata.len()));
-    let Some(size) = size_of(path)? else {
-        return Ok(Presence::Absent);
-    };
-    Ok(match size_of(&checksums_path(path))? {
-        Some(len) if len == checksums::encoded_len(size) => Presence::Complete(size),
-        Some(_) => Presence::SizeMismatch,
-        None => Presence::NoChecksums(size),
-    })
 }
 
 /// Returns whether `path` still refers to `inode`, that is, was neither deleted nor replaced.

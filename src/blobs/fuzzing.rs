@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use crate::blobs::checksums;
 use crate::blobs::checksums::Checksums;
 use crate::blobs::staging::Staging;
+use crate::util::volume::Volume;
 
 /// Returns a staging area in `dir` that belongs to no store.
 pub fn staging(dir: PathBuf) -> Staging {
-    Staging::new(dir)
+    Staging::new(dir, &Volume::default())
 }
 
 /// Returns the content of the checksum file for `blob`.

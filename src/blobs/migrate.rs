@@ -15,7 +15,7 @@ use crate::blobs::bucket::Bucket;
 use crate::blobs::files::{SHARD_COUNT, StoredBlob};
 use crate::blobs::location::MigrationDirection;
 use crate::blobs::store::BlobStore;
-use crate::blobs::{claim, files};
+use crate::blobs::{claim, files, lookup};
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::util::tasks::blocking;
@@ -58,7 +58,9 @@ impl BlobStore {
         }
         self.check_space_for_download(self.list().await?).await?;
         let root = self.root().to_owned();
-        blocking(move || claim::record_migration_to_disk(&root)).await?;
+        self.volume()
+            .write(move || claim::record_migration_to_disk(&root))
+            .await?;
         self.location()
             .begin_migration(MigrationDirection::ToDisk, None);
         Ok(())
@@ -85,7 +87,9 @@ impl BlobStore {
         });
         if wanted != migration.direction {
             let root = self.root().to_owned();
-            blocking(move || claim::clear_migration(&root)).await?;
+            self.volume()
+                .write(move || claim::clear_migration(&root))
+                .await?;
             self.end_migration(wanted);
             tracing::info!(way = ?migration.direction, "blob migration canceled");
         }
@@ -97,12 +101,13 @@ impl BlobStore {
     pub async fn complete_migration(&self) -> io::Result<()> {
         let none_missing = async {
             let missing = self.location().downloads().missing.clone();
-            match missing.iter().find(|digest| !self.has_file(digest)) {
-                Some(digest) => Err(io::Error::other(format!(
-                    "{digest} is missing from the bucket or corrupt"
-                ))),
-                None => Ok(()),
+            for digest in missing {
+                if !self.has_file(&digest).await {
+                    let reason = format!("{digest} is missing from the bucket or corrupt");
+                    return Err(io::Error::other(reason));
+                }
             }
+            Ok(())
         };
         self.advance_migration(none_missing).await
     }
@@ -160,11 +165,12 @@ impl BlobStore {
                 claim::record_bucket(&root, bucket, claim::BucketState::Complete).await?
             }
             MigrationDirection::ToDisk => {
-                blocking(move || {
-                    rustix::fs::syncfs(File::open(&root)?)?;
-                    claim::clear_bucket(&root)
-                })
-                .await?;
+                self.volume()
+                    .write(move || {
+                        rustix::fs::syncfs(File::open(&root)?)?;
+                        claim::clear_bucket(&root)
+                    })
+                    .await?;
             }
         }
         self.end_migration(direction);
@@ -179,8 +185,8 @@ impl BlobStore {
     }
 
     /// Returns whether the blob has a file, which may be an incomplete one in a cache.
-    pub(crate) fn has_file(&self, digest: &Digest) -> bool {
-        self.path(digest).exists()
+    pub(crate) async fn has_file(&self, digest: &Digest) -> bool {
+        lookup::exists(&self.path(digest)).await
     }
 
     async fn upload_all(&self, bucket: &Bucket) -> io::Result<()> {
@@ -216,7 +222,7 @@ impl BlobStore {
         let is_corrupt = {
             let _lock = self.lock(digest).await;
             // A blob without a file was deleted after the listing.
-            self.has_file(digest) && !self.upload_if_intact(bucket, digest, size).await?
+            self.has_file(digest).await && !self.upload_if_intact(bucket, digest, size).await?
         };
         if is_corrupt {
             self.quarantine(digest, None, false).await;

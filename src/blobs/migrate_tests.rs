@@ -116,7 +116,7 @@ async fn corrupt_object_blocks_migration_to_disk() {
     node.put_object(&digest, blob(2).1).await;
     node.store.begin_migration_to_disk().await.unwrap();
     node.store.complete_migration().await.unwrap_err();
-    assert!(!node.store.has_file(&digest));
+    assert!(!node.store.has_file(&digest).await);
     node.push(1).await;
     node.store.complete_migration().await.unwrap();
     node.assert_on_disk(&[1]);

@@ -12,6 +12,9 @@
 //!
 //! If the blobs are stored in a bucket, the file `bucket` names it, and the blob files are a cache:
 //! each is a sparse file with the length of its object.
+//!
+//! The volume can stall, so no async thread writes to it. Writes that a client waits for fail when
+//! it stalls, and reads skip their writes.
 
 mod adopt_store;
 mod backend;
@@ -39,10 +42,13 @@ mod health;
 #[cfg(test)]
 mod health_tests;
 pub(crate) mod location;
+mod locks;
+mod lookup;
 mod marker;
 mod migrate;
 #[cfg(test)]
 mod migrate_tests;
+mod open_file;
 mod ownership;
 #[cfg(test)]
 mod ownership_tests;
@@ -54,6 +60,8 @@ mod recover;
 mod repair;
 mod space;
 mod staging;
+#[cfg(test)]
+mod stall_tests;
 mod store;
 mod store_error;
 mod suspects;
@@ -77,6 +85,7 @@ pub(crate) use failure::Failure;
 pub(crate) use fence::lease;
 pub use files::{SHARD_COUNT, StoredBlob, list_shard, relative_path};
 pub use location::MigrationDirection;
+pub(crate) use locks::DigestLocks;
 pub(crate) use marker::Decision;
 pub(crate) use ownership::Ownership;
 pub use pins::Pins;

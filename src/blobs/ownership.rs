@@ -277,16 +277,17 @@ impl Ownership {
     pub async fn track_if_undeleted(&self, digest: &Digest) -> io::Result<bool> {
         let _lock = self.store.lock(digest).await;
         let path = self.store.path(digest);
-        if path.exists() {
+        if self.store.has_file(digest).await {
             return Ok(false);
         }
         // During a migration into the bucket, every file must have its content.
         let is_cache = self.store.location().is_in_bucket();
         if is_cache
-            && self.store.quarantined_since_ms(digest)?.is_none()
+            && self.store.look_up_quarantine_ms(digest).await?.is_none()
             && let Some(size) = self.bucket.size(digest).await?
         {
-            blocking(move || files::set_len(&path, size)).await?;
+            let create = move || files::set_len(&path, size);
+            self.store.volume().write(create).await?;
         }
         Ok(true)
     }

@@ -9,20 +9,20 @@
 //! skipped and examined in the background. No file is created for an object that is being deleted.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use std::{fs, io};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, timeout};
 
 use crate::blobs::bucket::Bucket;
 use crate::blobs::failure::Failure;
-use crate::blobs::files::{SHARD_COUNT, StoredBlob, if_exists};
+use crate::blobs::files::{SHARD_COUNT, StoredBlob};
 use crate::blobs::repair::{IntactFile, ObjectState, list_shard};
 use crate::blobs::store::BlobStore;
-use crate::blobs::{files, quarantine};
+use crate::blobs::{files, lookup, quarantine};
 use crate::model::oci::Digest;
 use crate::util::backoff::Backoff;
 use crate::util::tasks::blocking;
@@ -128,7 +128,7 @@ impl BlobStore {
             return false;
         };
         let is_quarantined =
-            self.location().keeps() && quarantine::path(self.root(), digest).exists();
+            self.location().keeps() && lookup::exists(&quarantine::path(self.root(), digest)).await;
         if is_quarantined || self.is_reconciled().load(Ordering::Acquire) {
             return false;
         }
@@ -136,7 +136,8 @@ impl BlobStore {
             return false;
         };
         let path = self.path(digest);
-        blocking(move || files::set_len(&path, size)).await.is_ok()
+        let create = move || files::set_len(&path, size);
+        self.volume().guarded_write(create).await.is_ok()
     }
 
     /// Tries to recover each quarantined blob, and adds the successes to `found`.
@@ -190,10 +191,10 @@ impl BlobStore {
         for (digest, size) in objects.into_iter().filter(|_| is_active) {
             let _lock = self.lock(&digest).await;
             let path = self.path(&digest);
-            if path.exists() {
+            if lookup::exists(&path).await {
                 continue;
             }
-            if quarantine::path(self.root(), &digest).exists() {
+            if lookup::exists(&quarantine::path(self.root(), &digest)).await {
                 quarantined.push(digest);
                 continue;
             }
@@ -202,7 +203,9 @@ impl BlobStore {
             {
                 continue;
             }
-            blocking(move || files::set_len(&path, size)).await?;
+            self.volume()
+                .write(move || files::set_len(&path, size))
+                .await?;
             stats.found += 1;
         }
         Ok((stats, quarantined))
@@ -217,7 +220,7 @@ impl BlobStore {
         is_needed: bool,
     ) -> io::Result<ObjectState> {
         let path = self.path(digest);
-        let Some(file) = if_exists(fs::metadata(&path))? else {
+        let Some(file) = lookup::metadata(&path).await? else {
             return Ok(ObjectState::Gone);
         };
         if is_needed {
@@ -229,7 +232,7 @@ impl BlobStore {
         if bucket.size(digest).await?.is_some() {
             return Ok(ObjectState::Intact);
         }
-        blocking(move || files::delete(&path)).await?;
+        self.volume().write(move || files::delete(&path)).await?;
         Ok(ObjectState::Lost(Failure::Missing))
     }
 

@@ -15,9 +15,8 @@ use crate::blobs::bucket::Bucket;
 use crate::blobs::files::if_exists;
 use crate::blobs::repair::{IntactFile, verify_object};
 use crate::blobs::store::BlobStore;
-use crate::blobs::{files, quarantine};
+use crate::blobs::{files, lookup, quarantine};
 use crate::model::oci::Digest;
-use crate::util::tasks::blocking;
 
 impl BlobStore {
     /// Checks whether the bucket has a blob that has no local file, or whether its quarantined file
@@ -30,12 +29,12 @@ impl BlobStore {
             return Ok(false);
         };
         let (path, entry) = (self.path(digest), quarantine::path(self.root(), digest));
-        if path.exists() {
+        if lookup::exists(&path).await {
             return Ok(false);
         }
         let size = bucket.size(digest).await?;
         let mut checksums = None;
-        if entry.exists() {
+        if lookup::exists(&entry).await {
             if self.inner.suspects.was_rejected_recently(digest, size) {
                 return Ok(false);
             }
@@ -51,18 +50,22 @@ impl BlobStore {
         };
         let _lock = self.lock(digest).await;
         // A deletion may have finished, or a migration begun, since the first request.
-        if bucket.size(digest).await? != Some(size) || path.exists() || !self.is_stable_cache() {
+        if bucket.size(digest).await? != Some(size)
+            || lookup::exists(&path).await
+            || !self.is_stable_cache()
+        {
             return Ok(false);
         }
-        blocking(move || {
-            files::set_len(&path, size)?;
-            if let Some(checksums) = checksums {
-                fs::write(files::checksums_path(&path), checksums)?;
-                if_exists(fs::remove_file(entry))?;
-            }
-            Ok(())
-        })
-        .await?;
+        self.volume()
+            .write(move || {
+                files::set_len(&path, size)?;
+                if let Some(checksums) = checksums {
+                    fs::write(files::checksums_path(&path), checksums)?;
+                    if_exists(fs::remove_file(entry))?;
+                }
+                Ok(())
+            })
+            .await?;
         tracing::info!(%digest, "recovered a missing or quarantined blob from the bucket");
         Ok(true)
     }
@@ -82,7 +85,7 @@ impl BlobStore {
     ) -> io::Result<bool> {
         let _lock = self.lock(digest).await;
         let (path, entry) = (self.path(digest), quarantine::path(self.root(), digest));
-        if path.exists() {
+        if lookup::exists(&path).await {
             return Ok(false);
         }
         let Some(file) = IntactFile::open(entry.clone(), digest).await? else {
@@ -90,11 +93,12 @@ impl BlobStore {
             return Ok(false);
         };
         file.upload(bucket, digest).await?;
-        blocking(move || {
-            path.parent().map_or(Ok(()), files::create_dir)?;
-            fs::rename(entry, path)
-        })
-        .await?;
+        self.volume()
+            .write(move || {
+                path.parent().map_or(Ok(()), files::create_dir)?;
+                fs::rename(entry, path)
+            })
+            .await?;
         tracing::info!(%digest, "restored an object from an intact file in the quarantine");
         Ok(true)
     }
@@ -103,7 +107,8 @@ impl BlobStore {
     /// downloading it.
     pub(super) async fn has_corrupt_object(&self, digest: &Digest) -> io::Result<bool> {
         let bucket = self.location().bucket().filter(|_| self.location().keeps());
-        let Some(bucket) = bucket.filter(|_| !self.path(digest).exists()) else {
+        let has_file = self.has_file(digest).await;
+        let Some(bucket) = bucket.filter(|_| !has_file) else {
             return Ok(false);
         };
         match bucket.size(digest).await? {

@@ -23,7 +23,7 @@ use crate::blobs::checksums::Checksums;
 use crate::blobs::failure::{Failure, unreachable};
 use crate::blobs::files::{StoredBlob, if_exists};
 use crate::blobs::store::BlobStore;
-use crate::blobs::{checksums, files};
+use crate::blobs::{checksums, files, lookup};
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, Hasher};
 use crate::util::backoff::Backoff;
@@ -190,7 +190,7 @@ impl BlobStore {
         suspected: Failure,
         is_recorded: bool,
     ) -> io::Result<ObjectState> {
-        let Some(file) = if_exists(fs::metadata(self.path(digest)))? else {
+        let Some(file) = lookup::metadata(&self.path(digest)).await? else {
             return Ok(ObjectState::Gone);
         };
         let failure = match bucket.size(digest).await? {
@@ -230,20 +230,23 @@ impl BlobStore {
         size: u64,
         sums: Vec<u8>,
     ) -> io::Result<ObjectState> {
-        let _lock = self.lock(digest).await;
-        let path = self.path(digest);
-        blocking(move || {
-            if !files::has_inode(&path, inode)? {
-                return Ok(ObjectState::Gone);
-            }
-            let stored_checksums = if_exists(fs::read(files::checksums_path(&path)))?;
-            if stored_checksums.as_ref() != Some(&sums) || Blob::open_cache_file(&path)?.is_none() {
-                files::set_len(&path, size)?;
-                fs::write(files::checksums_path(&path), sums)?;
-            }
-            Ok(ObjectState::Intact)
-        })
-        .await
+        let _lock = self.lock_unless_stalled(digest).await?;
+        let (path, volume) = (self.path(digest), self.volume().clone());
+        self.volume()
+            .write(move || {
+                if !files::has_inode(&path, inode)? {
+                    return Ok(ObjectState::Gone);
+                }
+                let stored_checksums = if_exists(fs::read(files::checksums_path(&path)))?;
+                if stored_checksums.as_ref() != Some(&sums)
+                    || Blob::open_cache_file(&path, &volume)?.is_none()
+                {
+                    files::set_len(&path, size)?;
+                    fs::write(files::checksums_path(&path), sums)?;
+                }
+                Ok(ObjectState::Intact)
+            })
+            .await
     }
 
     /// Replaces a corrupt or unlisted object with the cache file `inode`. If that file is
@@ -255,9 +258,9 @@ impl BlobStore {
         inode: u64,
         failure: Failure,
     ) -> io::Result<ObjectState> {
-        let _lock = self.lock(digest).await;
+        let _lock = self.lock_unless_stalled(digest).await?;
         let path = self.path(digest);
-        if !files::has_inode(&path, inode)? {
+        if !lookup::has_inode(&path, inode).await? {
             return Ok(ObjectState::Gone);
         }
         if failure == Failure::Missing && bucket.size(digest).await?.is_some() {
@@ -278,7 +281,7 @@ impl BlobStore {
                 }
             }
             None => {
-                blocking(move || files::delete(&path)).await?;
+                self.volume().write(move || files::delete(&path)).await?;
             }
         }
         Ok(ObjectState::Lost(failure))

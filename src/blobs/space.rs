@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::volume::Volume;
 
 /// Eviction starts this early, because an upload writes a few batches between two checks.
 const HEADROOM_BYTES: u64 = 4 << 20;
@@ -17,26 +18,43 @@ const HEADROOM_BYTES: u64 = 4 << 20;
 type Evict = Box<dyn Fn(u64) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Checks free space, and holds the eviction callback that the blob store registers.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct SpaceManager {
+    volume: Volume,
     evict: Arc<OnceLock<Evict>>,
 }
 
 impl SpaceManager {
+    pub fn new(volume: &Volume) -> SpaceManager {
+        let (volume, evict) = (volume.clone(), Arc::default());
+        SpaceManager { volume, evict }
+    }
+
+    pub fn volume(&self) -> &Volume {
+        &self.volume
+    }
+
     pub fn set_eviction(&self, evict: Evict) {
         self.evict.get_or_init(|| evict);
     }
 
     /// Fails with `StorageFull` if, even after eviction, `bytes` more would use the reserve of the
-    /// volume of `path`.
+    /// volume of `path`. Also fails if the volume is stalled.
     pub async fn ensure(&self, path: &Path, bytes: u64) -> io::Result<()> {
         let wanted = bytes.saturating_add(HEADROOM_BYTES);
-        if durability::check_free_space_for(path, WriteKind::Blobs, wanted).is_ok() {
+        if self.check(path, wanted).await.is_ok() {
             return Ok(());
         }
         if let Some(evict) = self.evict.get() {
-            evict(wanted).await;
+            self.volume.guard(evict(wanted)).await?;
         }
-        durability::check_free_space_for(path, WriteKind::Blobs, bytes)
+        self.check(path, bytes).await
+    }
+
+    /// Like [`Self::ensure`], without eviction.
+    pub async fn check(&self, path: &Path, bytes: u64) -> io::Result<()> {
+        let path = path.to_owned();
+        let check = move || durability::check_free_space_for(&path, WriteKind::Blobs, bytes);
+        self.volume.guarded_write(check).await
     }
 }

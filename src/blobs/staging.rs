@@ -10,12 +10,14 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::blobs::files::if_exists;
+use crate::blobs::lookup;
 use crate::blobs::space::SpaceManager;
 use crate::blobs::upload::{Hashers, Upload};
 use crate::model::oci::Algorithm;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
+use crate::util::volume::Volume;
 
 /// Creates and reopens uploads in the staging directory.
 #[derive(Clone)]
@@ -42,10 +44,10 @@ fn reflink_or_hard_link(source: &Path, destination: &Path) -> io::Result<File> {
 }
 
 impl Staging {
-    pub(super) fn new(dir: PathBuf) -> Staging {
+    pub(super) fn new(dir: PathBuf, volume: &Volume) -> Staging {
         Staging {
             dir,
-            space: SpaceManager::default(),
+            space: SpaceManager::new(volume),
         }
     }
 
@@ -68,23 +70,19 @@ impl Staging {
     }
 
     /// Starts an upload. This call and later appends fail with `StorageFull` if only the volume's
-    /// reserve is left.
+    /// reserve is left, and with `ResourceBusy` if the volume is stalled.
     ///
     /// The data is hashed with `algorithm` as it arrives. Finishing the upload with a digest of
     /// another algorithm reads the file again.
     pub async fn create(&self, algorithm: Algorithm) -> io::Result<Upload> {
         self.make_space_for(0).await?;
-        let path = self.new_path();
-        let file_path = path.clone();
-        let file = blocking(move || {
-            File::options()
-                .read(true)
-                .write(true)
-                .create_new(true)
-                .open(file_path)
-        })
-        .await?;
-        Upload::new(path, file, 0, Hashers::new(algorithm), self.space.clone())
+        let (path, space) = (self.new_path(), self.space.clone());
+        // The upload is built on the thread, so that it deletes its file if the caller is gone.
+        let create = move || {
+            let file = File::create_new(&path)?;
+            Ok(Upload::new(path, file, 0, Hashers::new(algorithm), space))
+        };
+        self.space.volume().guarded_write(create).await
     }
 
     /// Stages an existing file by linking it instead of copying it. The caller must not append to
@@ -94,10 +92,10 @@ impl Staging {
         self.make_space_for(0).await?;
         let space = self.space.clone();
         let (source, path) = (source.to_owned(), self.new_path());
-        blocking(move || {
+        self.space.volume().guarded_write(move || {
             let linked = reflink_or_hard_link(&source, &path).and_then(|file| {
                 let (sums, len) = Hashers::read(&file, algorithm)?;
-                Upload::new(path.clone(), file, len, sums, space)
+                Ok(Upload::new(path.clone(), file, len, sums, space))
             });
             if let Err(error) = &linked {
                 tracing::info!(file = %source.display(), %error, "failed to link a file; it must be uploaded instead");
@@ -120,17 +118,24 @@ impl Staging {
             Ok((file, len, sums))
         })
         .await?;
-        Upload::new(path, file, len, sums, self.space.clone())
+        Ok(Upload::new(path, file, len, sums, self.space.clone()))
     }
 
-    /// Returns the length of a parked upload, or `None` if its file does not exist.
+    /// Returns the length of a parked upload, or `None` if its file does not exist. Blocks.
     pub fn parked_len(&self, name: &str) -> io::Result<Option<u64>> {
         if_exists(fs::metadata(self.dir.join(name)).map(|metadata| metadata.len()))
     }
 
-    /// Removes a parked file.
+    /// Like [`Self::parked_len`], for async callers.
+    pub(crate) async fn look_up_parked_len(&self, name: &str) -> io::Result<Option<u64>> {
+        let file = lookup::metadata(&self.dir.join(name)).await?;
+        Ok(file.map(|file| file.len()))
+    }
+
+    /// Removes a parked file in the background.
     pub fn discard(&self, name: &str) {
-        let _ = fs::remove_file(self.dir.join(name));
+        let (path, volume) = (self.dir.join(name), self.space.volume());
+        volume.clean_up(move || drop(fs::remove_file(path)));
     }
 
     /// Removes every staging file whose name `is_kept` rejects. Must be called before any upload

@@ -26,26 +26,26 @@ use crate::blobs::bucket::Bucket;
 use crate::blobs::claim::{BucketState, Claim, Startup, claim, is_migrating_to_disk};
 use crate::blobs::error::{OpenError, ReadError};
 use crate::blobs::failure::Failure;
-use crate::blobs::files::{Presence, StoredBlob};
+use crate::blobs::files::StoredBlob;
 use crate::blobs::location::{Migration, MigrationDirection, StorageLocation};
+use crate::blobs::locks::DigestLocks;
+use crate::blobs::lookup::Presence;
 use crate::blobs::pins::Pins;
 use crate::blobs::quarantine::Quarantined;
 use crate::blobs::staging::Staging;
 use crate::blobs::suspects::Suspects;
 use crate::blobs::upload::Staged;
-use crate::blobs::{blob, checksums, files, quarantine};
+use crate::blobs::{blob, checksums, files, lookup, quarantine};
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::util::durability;
 use crate::util::tasks::blocking;
 use crate::util::telemetry::Metrics;
+use crate::util::volume::{Stalled, Volume};
 
 /// The verified content of a blob, in chunks.
 pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The number of digest locks. Digests share a fixed set of locks, which bounds memory and rarely
-/// causes contention.
-const DIGEST_LOCK_COUNT: usize = 256;
 /// The size of one read from a blob file. One further chunk is read ahead.
 const CHUNK_BYTES: u64 = 512 << 10;
 /// The number of locks for downloads into the cache, which also limits their concurrency.
@@ -72,6 +72,7 @@ pub struct BadCopy {
 
 pub(super) struct Inner {
     root: PathBuf,
+    volume: Volume,
     location: StorageLocation,
     /// Counts deletes from the bucket, so that other operations can detect a concurrent one.
     delete_count: AtomicU64,
@@ -83,7 +84,7 @@ pub(super) struct Inner {
     pub(super) suspects: Suspects,
     staging: Staging,
     pins: Pins,
-    locks: Vec<Arc<Mutex<()>>>,
+    locks: DigestLocks,
     metrics: Metrics,
     bad_copies: mpsc::Sender<BadCopy>,
 }
@@ -165,6 +166,7 @@ impl BlobStore {
             .map(Arc::new)
             .zip(bucket_state.map(|(owner, _)| owner));
         let (bad_copies, reports) = mpsc::channel(MAX_PENDING_REPORTS);
+        let volume = Volume::new(root);
         let inner = Inner {
             root: root.to_owned(),
             location: StorageLocation::new(bucket, migration, role != Claim::Reads),
@@ -172,10 +174,11 @@ impl BlobStore {
             is_reconciled: AtomicBool::new(false),
             fill_locks: (0..FILL_LOCK_COUNT).map(|_| Arc::default()).collect(),
             buffer_permits: Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS)),
-            staging: Staging::new(root.join("staging")),
+            staging: Staging::new(root.join("staging"), &volume),
+            volume,
             pins: Pins::default(),
             suspects: Suspects::new(),
-            locks: (0..DIGEST_LOCK_COUNT).map(|_| Arc::default()).collect(),
+            locks: DigestLocks::default(),
             metrics,
             bad_copies,
         };
@@ -184,6 +187,11 @@ impl BlobStore {
         };
         store.register_upload_eviction();
         Ok((store, reports))
+    }
+
+    /// Returns the volume of the blob directory. All writes to the directory go through it.
+    pub fn volume(&self) -> &Volume {
+        &self.inner.volume
     }
 
     pub fn staging(&self) -> &Staging {
@@ -197,15 +205,26 @@ impl BlobStore {
     /// Locks a digest. Storing a blob, issuing a receipt for it and deleting it exclude each other
     /// through this lock (A7).
     pub async fn lock(&self, digest: &Digest) -> OwnedMutexGuard<()> {
-        let slot = usize::from(digest.bytes()[0]) % DIGEST_LOCK_COUNT;
-        self.inner.locks[slot].clone().lock_owned().await
+        self.inner.locks.lock(digest).await
+    }
+
+    /// Like [`Self::lock`], but does not wait for the lock while the volume is stalled, because its
+    /// holder may be a hung write. Use it where a request waits.
+    pub(crate) async fn lock_unless_stalled(
+        &self,
+        digest: &Digest,
+    ) -> io::Result<OwnedMutexGuard<()>> {
+        tokio::select! {
+            biased;
+            // Without this, an exhausted task budget would make a free lock look busy.
+            lock = tokio::task::unconstrained(self.lock(digest)) => Ok(lock),
+            () = self.volume().wait_until_stalled() => Err(Stalled.into()),
+        }
     }
 
     /// Waits until every digest lock that is held now has been released.
     pub(super) async fn wait_for_writers(&self) {
-        for lock in &self.inner.locks {
-            drop(lock.lock().await);
-        }
+        self.inner.locks.wait_for_holders().await;
     }
 
     /// Locks one range of a cache file, so that concurrent readers download it only once.
@@ -255,10 +274,8 @@ impl BlobStore {
     /// listing or request; `confirm` asks the store. A file whose checksums do not fit its
     /// size is opened to check it.
     pub async fn stat(&self, digest: &Digest) -> io::Result<Option<u64>> {
-        // This runs on the async thread, because file metadata is almost always cached and a push
-        // looks up all of its blobs.
         let is_cache = self.location().is_in_bucket();
-        match files::presence(&self.path(digest))? {
+        match lookup::presence(&self.path(digest)).await? {
             Presence::Absent => Ok(None),
             Presence::Complete(size) => Ok(Some(size)),
             // A listing created the file, and the first read will fetch the checksums.
@@ -279,20 +296,27 @@ impl BlobStore {
         let (path, expected) = (self.path(digest), digest.clone());
         if let Some(bucket) = self.location().backing_bucket() {
             // A listing may create the file meanwhile, which says nothing about the object.
-            if !path.exists() {
+            if !lookup::exists(&path).await {
                 return Err(ReadError::Unknown);
             }
-            let opened = self.open_cached(&bucket, digest).await;
-            return opened.map_err(|error| {
-                if path.exists() {
-                    ReadError::Io(self.handle_read_error(digest, error))
-                } else {
-                    ReadError::Unknown
-                }
-            });
+            return match self.open_cached(&bucket, digest).await {
+                Ok(blob) => Ok(blob),
+                Err(error) => Err(match lookup::exists(&path).await {
+                    true => ReadError::Io(self.handle_read_error(digest, error)),
+                    false => ReadError::Unknown,
+                }),
+            };
         }
-        match blocking(move || Blob::open(&path, &expected)).await {
-            Ok(blob) => Ok(blob),
+        let (checksums_path, volume) = (files::checksums_path(&path), self.volume().clone());
+        match blocking(move || Blob::open(&path, &expected, &volume)).await {
+            Ok((blob, None)) => Ok(blob),
+            Ok((blob, Some(rebuilt))) => {
+                let write = move || std::fs::write(checksums_path, rebuilt);
+                if let Err(error) = self.volume().guarded_write(write).await {
+                    tracing::info!(%digest, %error, "failed to store rebuilt block checksums");
+                }
+                Ok(blob)
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ReadError::Unknown),
             Err(error) => {
                 if error.kind() == io::ErrorKind::InvalidData
@@ -391,13 +415,28 @@ impl BlobStore {
         tracing::warn!(%digest, "replica is corrupt and will not be served; moving it to quarantine");
         let path = self.path(digest);
         let to = quarantine::path(&self.inner.root, digest);
-        let moved = blocking(move || files::move_blob(&path, &to, opened)).await;
+        let moved = self
+            .write_blob_files(move || files::move_blob(&path, &to, opened))
+            .await;
         if let Err(error) = &moved
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%digest, %error, "failed to quarantine a corrupt replica");
         }
         moved.is_ok()
+    }
+
+    /// Runs a [`Volume::guarded_write`] that adds or removes a blob. After a stall, an inventory
+    /// finds out whether it took effect.
+    async fn write_blob_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let written = self.volume().guarded_write(work).await;
+        if written.as_ref().is_err_and(Stalled::is) {
+            self.request_inventory();
+        }
+        written
     }
 
     /// Sends a [`BadCopy`] report, or requests an inventory if the channel does not accept it.
@@ -419,7 +458,7 @@ impl BlobStore {
             let examined = self.examine(&bucket, digest, Failure::Corrupt, false).await;
             return match examined.map_err(ReadError::Io)?.is_lost() {
                 true => Ok(false),
-                false if path.exists() => Ok(true),
+                false if lookup::exists(&path).await => Ok(true),
                 false => Err(ReadError::Unknown),
             };
         }
@@ -435,26 +474,26 @@ impl BlobStore {
     }
 
     /// Stores a verified upload under its digest and returns its size. On success, the blob is
-    /// durable on disk or in the bucket.
+    /// durable on disk or in the bucket. Fails with `ResourceBusy` if the volume stalls.
     pub async fn adopt(&self, staged: Staged) -> io::Result<u64> {
-        let path = self.path(staged.digest());
         loop {
             let Some(bucket) = self.location().bucket() else {
-                let _lock = self.lock(staged.digest()).await;
+                let lock = self.lock_unless_stalled(staged.digest()).await?;
                 // A migration into a bucket may have begun, and passed this digest, during the wait
                 // for the lock.
                 if self.location().bucket().is_some() {
                     continue;
                 }
-                return blocking(move || blob::adopt(staged, &path, Durability::Synced)).await;
+                return self.move_into_place(staged, Durability::Synced, lock).await;
             };
             // The upload can take minutes, so it runs without the digest's lock. A concurrent
             // delete may therefore remove the new object, which the counter detects.
             let delete_count = self.delete_count();
             let (digest, size) = (staged.digest().clone(), staged.size());
             let (file, sums) = (staged.file()?, staged.checksums());
-            bucket.put(&digest, file, size, sums).await?;
-            let _lock = self.lock(&digest).await;
+            let put = bucket.put(&digest, file, size, sums);
+            self.volume().guard(put).await??;
+            let lock = self.lock_unless_stalled(&digest).await?;
             let current = self.location().bucket();
             if !current.is_some_and(|current| Arc::ptr_eq(&current, &bucket)) {
                 // The node left this bucket during the upload.
@@ -465,13 +504,33 @@ impl BlobStore {
                     None if self.location().is_in_bucket() => Durability::CacheOnly,
                     _ => Durability::Synced,
                 };
-                return blocking(move || blob::adopt(staged, &path, mode)).await;
+                return self.move_into_place(staged, mode, lock).await;
             }
         }
     }
 
-    /// Returns why this node cannot delete blobs now: it manages a bucket but holds no lease on it.
+    /// Renames a staging file to its digest. `lock` is held until the write ends, even if the caller
+    /// stops waiting, so that no receipt is issued for a file that is not durable yet (A7).
+    pub(super) async fn move_into_place(
+        &self,
+        staged: Staged,
+        mode: Durability,
+        lock: OwnedMutexGuard<()>,
+    ) -> io::Result<u64> {
+        let path = self.path(staged.digest());
+        let write = move || {
+            let _lock = lock;
+            blob::adopt(staged, &path, mode)
+        };
+        self.write_blob_files(write).await
+    }
+
+    /// Returns why this node cannot delete blobs now: its volume is stalled, or it manages a bucket
+    /// but holds no lease on it.
     pub(crate) fn deletion_blocker(&self) -> Option<String> {
+        if self.volume().is_stalled() {
+            return Some("the blob volume is stalled".to_owned());
+        }
         let bucket = self
             .location()
             .bucket()
@@ -487,7 +546,7 @@ impl BlobStore {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
         }
         let path = self.path(digest);
-        let existed = blocking(move || files::delete(&path)).await?;
+        let existed = self.volume().write(move || files::delete(&path)).await?;
         self.delete_object(digest).await?;
         Ok(existed)
     }
@@ -537,9 +596,15 @@ impl BlobStore {
     }
 
     /// Returns when the blob was quarantined in Unix milliseconds, or `None` if it is not in
-    /// quarantine.
+    /// quarantine. Blocks.
     pub fn quarantined_since_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
         quarantine::since_ms(&self.inner.root, digest)
+    }
+
+    /// Like [`Self::quarantined_since_ms`], for async callers.
+    pub(crate) async fn look_up_quarantine_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
+        let (store, digest) = (self.clone(), digest.clone());
+        blocking(move || store.quarantined_since_ms(&digest)).await
     }
 
     /// Deletes a quarantine entry. The blob's object is deleted only if this call reads it and
@@ -549,15 +614,22 @@ impl BlobStore {
         self.recover(digest).await?;
         let is_corrupt = self.has_corrupt_object(digest).await?;
         let _lock = self.lock(digest).await;
-        if is_corrupt && !self.path(digest).exists() {
+        if is_corrupt && !self.has_file(digest).await {
             self.delete_object(digest).await?;
         }
         let path = quarantine::path(&self.inner.root, digest);
-        blocking(move || files::if_exists(std::fs::remove_file(path)).map(drop)).await
+        let remove = move || files::if_exists(std::fs::remove_file(path)).map(drop);
+        self.volume().write(remove).await
     }
 
-    /// Returns the total and free bytes of the store's volume.
+    /// Returns the total and free bytes of the store's volume. Blocks.
     pub fn disk(&self) -> io::Result<(u64, u64)> {
         durability::volume_space(&self.inner.root)
+    }
+
+    /// Like [`Self::disk`], for async callers.
+    pub(crate) async fn measure_disk(&self) -> io::Result<(u64, u64)> {
+        let store = self.clone();
+        blocking(move || store.disk()).await
     }
 }

@@ -138,7 +138,7 @@ async fn quarantine_skips_replaced_file() {
     let (_dir, store) = new_store().await;
     let bytes = some_bytes(200_000);
     let digest = put(&store, Algorithm::Sha256, &bytes).await;
-    let opened = blob::Blob::open(&store.path(&digest), &digest).unwrap();
+    let (opened, _) = blob::Blob::open(&store.path(&digest), &digest, store.volume()).unwrap();
     put(&store, Algorithm::Sha256, &bytes).await;
     assert!(!store.quarantine(&digest, Some(opened.inode()), false).await);
     assert!(read(&store, &digest, 0..200_000).await.unwrap() == bytes);

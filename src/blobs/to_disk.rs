@@ -14,10 +14,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::blobs::blob::Durability;
 use crate::blobs::bucket::Bucket;
-use crate::blobs::files::{Presence, SHARD_COUNT, StoredBlob, if_exists};
+use crate::blobs::files::{SHARD_COUNT, StoredBlob, if_exists};
+use crate::blobs::lookup::Presence;
 use crate::blobs::store::BlobStore;
 use crate::blobs::upload::FinishError;
-use crate::blobs::{blob, checksums, files};
+use crate::blobs::{checksums, files, lookup};
 use crate::model::oci::Digest;
 use crate::util::durability;
 use crate::util::tasks::blocking;
@@ -51,7 +52,7 @@ impl BlobStore {
             Ok(blob.size.saturating_sub(cached))
         };
         let needed: u64 = blocking(move || blobs.iter().map(uncached).sum()).await?;
-        let (total, free) = self.disk()?;
+        let (total, free) = self.measure_disk().await?;
         if needed > 0 && durability::is_too_full_for_blobs(total, free.saturating_sub(needed)) {
             return Err(io::Error::other(format!(
                 "not enough free space: {needed} bytes must be downloaded, and the disk has \
@@ -119,7 +120,7 @@ impl BlobStore {
     /// Fails if a file that appeared during the downloads is incomplete.
     pub(super) async fn verify_new_files(&self) -> io::Result<()> {
         for StoredBlob { digest, .. } in self.unverified(self.list().await?).await? {
-            if !self.has_intact_file(&digest).await? && self.has_file(&digest) {
+            if !self.has_intact_file(&digest).await? && self.has_file(&digest).await {
                 return Err(io::Error::other(format!("{digest} is not on disk yet")));
             }
         }
@@ -128,30 +129,30 @@ impl BlobStore {
 
     /// Returns the blobs that this migration has not verified, or whose files have been deleted
     /// since.
-    async fn unverified(&self, mut blobs: Vec<StoredBlob>) -> io::Result<Vec<StoredBlob>> {
-        let (store, verified) = (self.clone(), self.location().downloads().verified.clone());
-        blocking(move || {
-            let exists = |digest: &Digest| {
-                matches!(
-                    files::presence(&store.path(digest)),
-                    Ok(Presence::Complete(_))
-                )
-            };
-            blobs.retain(|blob| !(verified.contains(&blob.digest) && exists(&blob.digest)));
-            Ok(blobs)
-        })
-        .await
+    async fn unverified(&self, blobs: Vec<StoredBlob>) -> io::Result<Vec<StoredBlob>> {
+        let verified = self.location().downloads().verified.clone();
+        let mut unverified = Vec::new();
+        for blob in blobs {
+            tokio::task::consume_budget().await;
+            let path = self.path(&blob.digest);
+            if !verified.contains(&blob.digest)
+                || !matches!(lookup::presence(&path).await, Ok(Presence::Complete(_)))
+            {
+                unverified.push(blob);
+            }
+        }
+        Ok(unverified)
     }
 
     async fn has_intact_file(&self, digest: &Digest) -> io::Result<bool> {
         let (path, digest) = (self.path(digest), digest.clone());
-        blocking(move || is_intact(&path, &digest)).await
+        self.volume().write(move || is_intact(&path, &digest)).await
     }
 
     /// Completes the blob on disk. Returns false if its object is missing or corrupt.
     async fn fetch(&self, bucket: &Bucket, digest: &Digest, is_listed: bool) -> io::Result<bool> {
         let path = self.path(digest);
-        let inode = if_exists(fs::metadata(&path))?.map(|file| file.ino());
+        let inode = lookup::metadata(&path).await?.map(|file| file.ino());
         if self.has_intact_file(digest).await? {
             return Ok(true);
         }
@@ -166,7 +167,7 @@ impl BlobStore {
             if self.has_intact_file(digest).await? {
                 return Ok(true);
             }
-            blocking(move || files::delete(&path)).await?;
+            self.volume().write(move || files::delete(&path)).await?;
             return Ok(false);
         };
         let mut upload = self.staging().create(digest.algorithm()).await?;
@@ -176,8 +177,9 @@ impl BlobStore {
         }
         match upload.finish(digest).await {
             Ok(staged) => {
-                let _lock = self.lock(digest).await;
-                blocking(move || blob::adopt(staged, &path, Durability::Synced)).await?;
+                let lock = self.lock(digest).await;
+                self.move_into_place(staged, Durability::Synced, lock)
+                    .await?;
                 Ok(true)
             }
             Err(FinishError::DigestMismatch { .. }) => {

@@ -11,11 +11,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::blobs::checksums;
 use crate::blobs::checksums::Checksums;
+use crate::blobs::open_file::OpenFile;
 use crate::blobs::space::SpaceManager;
 use crate::blobs::upload_reader::{Progress, UploadReader};
 use crate::model::fault::Fault;
@@ -23,6 +25,7 @@ use crate::model::oci::{Algorithm, Digest, Hasher};
 use crate::util::durability;
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
+use crate::util::volume::WritePermit;
 
 /// Appended data is buffered up to this size. One more batch may be in the middle of being written.
 const BATCH_BYTES: usize = 1 << 20;
@@ -31,13 +34,15 @@ const BATCH_BYTES: usize = 1 << 20;
 const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// A staging file that is being written. Dropping the upload without finishing or parking it
-/// deletes the file.
+/// deletes the file in the background.
+///
+/// When the volume stalls, calls fail with `ResourceBusy`. The upload can continue after the stall.
 pub struct Upload {
     /// `None` once the upload has been finished or parked.
     path: Option<PathBuf>,
     /// Whether the file's directory entry has been synced.
     is_dir_synced: bool,
-    reader: Arc<File>,
+    file: Arc<OpenFile>,
     /// Accepted data that has not been handed to a write task yet.
     pending: Vec<Bytes>,
     pending_len: usize,
@@ -57,7 +62,7 @@ pub struct Upload {
 
 /// The state that moves into the blocking task for each write.
 struct WriterState {
-    file: File,
+    file: Arc<OpenFile>,
     written: u64,
     hashers: Hashers,
 }
@@ -85,9 +90,9 @@ impl Hashers {
 
 impl WriterState {
     /// Writes and hashes a batch on two separate threads, because both take significant time.
-    fn write(self, chunks: Vec<Bytes>) -> JoinHandle<io::Result<WriterState>> {
+    fn write(self, chunks: Vec<Bytes>, permit: WritePermit) -> JoinHandle<io::Result<WriterState>> {
         let WriterState {
-            mut file,
+            file,
             mut written,
             mut hashers,
         } = self;
@@ -101,9 +106,9 @@ impl WriterState {
             // The receiver is gone if the write has failed.
             let _ = hash_sender.send(hashers);
         });
-        tokio::task::spawn_blocking(move || {
+        permit.spawn(move || {
             for chunk in &chunks {
-                file.write_all(chunk)?;
+                (&**file).write_all(chunk)?;
                 written += chunk.len() as u64;
             }
             let hashers = hash_receiver.blocking_recv().map_err(io::Error::other)?;
@@ -120,7 +125,7 @@ impl WriterState {
 pub struct Staged {
     digest: Digest,
     path: Option<PathBuf>,
-    file: Option<File>,
+    file: Arc<OpenFile>,
     checksums: Checksums,
     size: u64,
 }
@@ -132,6 +137,16 @@ pub enum FinishError {
     DigestMismatch { expected: Digest, actual: Digest },
     #[error("failed to finalize a staging file")]
     Io(#[from] io::Error),
+}
+
+/// Deletes a staging file on the cleanup thread.
+fn discard(path: PathBuf, file: &Arc<OpenFile>) {
+    let open = file.clone();
+    file.volume().clean_up(move || {
+        let _ = std::fs::remove_file(path);
+        // The last close frees the blocks, so it belongs on this thread too.
+        drop(open);
+    });
 }
 
 fn sync_data(file: &File) {
@@ -147,17 +162,17 @@ impl Upload {
         len: u64,
         hashers: Hashers,
         space: SpaceManager,
-    ) -> io::Result<Upload> {
-        let reader = Arc::new(file.try_clone()?);
+    ) -> Upload {
+        let file = Arc::new(OpenFile::new(file, space.volume()));
         let state = WriterState {
-            file,
+            file: file.clone(),
             written: len,
             hashers,
         };
-        Ok(Upload {
+        Upload {
             path: Some(path),
             is_dir_synced: false,
-            reader,
+            file,
             pending: Vec::new(),
             pending_len: 0,
             bytes_since_space_check: 0,
@@ -168,7 +183,7 @@ impl Upload {
             accepted: len,
             progress: watch::Sender::new(Progress::Growing { len }),
             space,
-        })
+        }
     }
 
     /// Returns the name of the staging file, by which the upload can be reopened.
@@ -190,6 +205,7 @@ impl Upload {
     /// Appends `bytes`, and waits only if a batch is full while the previous one is still being
     /// written. After `StorageFull`, the bytes have been accepted and the upload can continue.
     pub async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
+        self.file.volume().check()?;
         self.accepted += bytes.len() as u64;
         self.pending_len += bytes.len();
         self.bytes_since_space_check += bytes.len();
@@ -202,18 +218,20 @@ impl Upload {
         }
         if self.pending_len >= BATCH_BYTES {
             self.wait_for_write().await?;
-            self.start_write();
+            self.start_write().await?;
         }
         Ok(())
     }
 
     /// Starts writing the buffered data. No other write may be in progress.
-    fn start_write(&mut self) {
+    async fn start_write(&mut self) -> io::Result<()> {
+        let permit = self.file.volume().write_permit().await?;
         let chunks = std::mem::take(&mut self.pending);
         self.pending_len = 0;
         if let Some(state) = self.state.take() {
-            self.writing = Some(state.write(chunks));
+            self.writing = Some(state.write(chunks, permit));
         }
+        Ok(())
     }
 
     /// Waits for the write in progress, if any. Fails if this or an earlier write has failed.
@@ -221,7 +239,7 @@ impl Upload {
         // The handle is cleared only after the task has finished. This future may be dropped at any
         // await, and the next request must be able to continue the upload.
         if let Some(writing) = &mut self.writing {
-            let written = writing.await;
+            let written = self.file.volume().guard(writing).await?;
             self.writing = None;
             let state = written.map_err(io::Error::other)??;
             self.progress
@@ -238,10 +256,16 @@ impl Upload {
     /// Starts a background sync if enough data has been written and none is running.
     fn sync_in_background(&mut self, written: u64) {
         let is_idle = self.syncing.as_ref().is_none_or(JoinHandle::is_finished);
-        if is_idle && written - self.synced >= SYNC_INTERVAL_BYTES {
+        if is_idle
+            && written - self.synced >= SYNC_INTERVAL_BYTES
+            && let Some(Ok(permit)) = self.file.volume().write_permit().now_or_never()
+        {
             self.synced = written;
-            let file = self.reader.clone();
-            self.syncing = Some(tokio::task::spawn_blocking(move || sync_data(&file)));
+            let file = self.file.clone();
+            self.syncing = Some(permit.spawn(move || {
+                sync_data(&file);
+                file.volume().record_progress();
+            }));
         }
     }
 
@@ -249,7 +273,7 @@ impl Upload {
     pub async fn flush(&mut self) -> io::Result<u64> {
         self.wait_for_write().await?;
         if self.pending_len > 0 {
-            self.start_write();
+            self.start_write().await?;
             self.wait_for_write().await?;
         }
         Ok(self.accepted)
@@ -258,9 +282,9 @@ impl Upload {
     /// Makes all accepted data and the file's directory entry durable, and returns the length.
     pub async fn sync(&mut self) -> io::Result<u64> {
         let len = self.flush().await?;
-        let (file, path) = (self.reader.clone(), self.path.clone());
+        let (file, path) = (self.file.clone(), self.path.clone());
         let is_dir_synced = self.is_dir_synced;
-        blocking(move || {
+        let sync = move || {
             let dir_synced = match path.filter(|_| !is_dir_synced) {
                 Some(path) => sync_parent(&path),
                 None => Ok(()),
@@ -270,31 +294,35 @@ impl Upload {
                 durability::abort_on_sync_failure("upload", &error);
             }
             Ok(())
-        })
-        .await?;
+        };
+        self.file.volume().guarded_write(sync).await?;
         self.is_dir_synced = true;
         Ok(len)
     }
 
     /// Truncates the file to `len` bytes and leaves it in staging, to be reopened later. Readers
     /// see [`Progress::Failed`].
+    ///
+    /// Waits out a stall, because a late write or truncation would corrupt the reopened upload.
     pub async fn park(mut self, len: u64) -> io::Result<()> {
-        // A failed write can only have affected data past `len`.
-        let _ = self.wait_for_write().await;
+        if let Some(writing) = self.writing.take() {
+            // A failed write can only have affected data past `len`.
+            let _ = writing.await;
+        }
         self.path = None;
         self.progress.send_replace(Progress::Failed);
-        let file = self.reader.clone();
+        let file = self.file.clone();
         blocking(move || file.set_len(len)).await
     }
 
     /// Returns a reader of the upload. Its reads skip the block checksums, so the file is locked
     /// against cache eviction until the upload and all its readers are dropped.
     pub fn follow(&self) -> UploadReader {
-        if let Err(error) = self.reader.try_lock_shared() {
+        if let Err(error) = self.file.try_lock_shared() {
             tracing::warn!(%error, "failed to lock a staging file against cache eviction");
         }
         UploadReader {
-            file: self.reader.clone(),
+            file: self.file.clone(),
             progress: self.progress.subscribe(),
         }
     }
@@ -320,7 +348,7 @@ impl Upload {
         Ok(Staged {
             digest: actual,
             path: self.path.take(),
-            file: Some(state.file),
+            file: state.file,
             checksums: state.hashers.checksums,
             size: state.written,
         })
@@ -328,7 +356,7 @@ impl Upload {
 }
 
 fn rehash(mut state: WriterState, algorithm: Algorithm) -> io::Result<WriterState> {
-    state.file.seek(SeekFrom::Start(0))?;
+    (&**state.file).seek(SeekFrom::Start(0))?;
     state.hashers = Hashers::read(&state.file, algorithm)?.0;
     Ok(state)
 }
@@ -337,7 +365,7 @@ impl Drop for Upload {
     fn drop(&mut self) {
         if let Some(path) = self.path.take() {
             self.progress.send_replace(Progress::Failed);
-            let _ = std::fs::remove_file(path);
+            discard(path, &self.file);
         }
     }
 }
@@ -352,8 +380,7 @@ impl Staged {
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<File>> {
-        let file = self.file.as_ref().expect("taken only with all of this");
-        Ok(Arc::new(file.try_clone()?))
+        Ok(Arc::new(self.file.try_clone()?))
     }
 
     /// Returns the content of the blob's checksum file.
@@ -361,8 +388,8 @@ impl Staged {
         self.checksums.clone().encode(self.size)
     }
 
-    pub(super) fn into_parts(mut self) -> (File, PathBuf, Checksums, u64) {
-        let file = self.file.take().expect("taken once, here");
+    pub(super) fn into_parts(mut self) -> (Arc<OpenFile>, PathBuf, Checksums, u64) {
+        let file = self.file.clone();
         let path = self.path.take().expect("taken once, here");
         (file, path, std::mem::take(&mut self.checksums), self.size)
     }
@@ -371,7 +398,7 @@ impl Staged {
 impl Drop for Staged {
     fn drop(&mut self) {
         if let Some(path) = self.path.take() {
-            let _ = std::fs::remove_file(path);
+            discard(path, &self.file);
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Read access to an upload in progress, which lets a blob be streamed to peers and clients while
 //! it is still arriving.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::blobs::open_file::OpenFile;
 use crate::model::oci::{Algorithm, Hasher};
 use crate::util::tasks::blocking;
 
@@ -29,7 +29,7 @@ pub enum Progress {
 /// Reads an upload's file. Remains usable after the upload has been stored or dropped.
 #[derive(Clone)]
 pub struct UploadReader {
-    pub(super) file: Arc<File>,
+    pub(super) file: Arc<OpenFile>,
     pub(super) progress: watch::Receiver<Progress>,
 }
 

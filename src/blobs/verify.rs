@@ -22,18 +22,20 @@ use crate::blobs::bucket::Bucket;
 use crate::blobs::checksums::{BLOCK_BYTES, Checksums};
 use crate::blobs::failure::Failure;
 use crate::blobs::files::{has_inode, if_exists, open_noatime};
+use crate::blobs::open_file::OpenFile;
 use crate::blobs::repair::ObjectState;
 use crate::blobs::store::BlobStore;
-use crate::blobs::{cache, files};
+use crate::blobs::{cache, files, lookup};
 use crate::model::oci::{Digest, Hasher};
 use crate::util::durability;
 use crate::util::tasks::blocking;
+use crate::util::volume::Volume;
 
 /// The size of one read from disk.
 const CHUNK_BYTES: usize = 4 * BLOCK_BYTES;
 
 enum Source {
-    Disk(File),
+    Disk(OpenFile),
     /// An object and its size, or None if the store did not find it.
     Bucket(Arc<Bucket>, Option<u64>),
 }
@@ -62,7 +64,7 @@ pub enum VerificationResult {
 }
 
 impl Verification {
-    fn open(path: &Path, digest: &Digest) -> io::Result<Option<Verification>> {
+    fn open(path: &Path, digest: &Digest, volume: &Volume) -> io::Result<Option<Verification>> {
         let Some(file) = if_exists(open_noatime(path))? else {
             return Ok(None);
         };
@@ -71,7 +73,7 @@ impl Verification {
         Ok(Some(Verification {
             digest: digest.clone(),
             inode: file.metadata()?.ino(),
-            source: Source::Disk(file),
+            source: Source::Disk(OpenFile::new(file, volume)),
             hasher: Hasher::new(digest.algorithm()),
             checksums: Checksums::default(),
             bytes_read: 0,
@@ -92,14 +94,15 @@ impl Verification {
     }
 
     fn read_disk_chunk(&mut self) -> io::Result<u64> {
-        let Source::Disk(file) = &mut self.source else {
+        let Source::Disk(file) = &self.source else {
             return Ok(0);
         };
+        let mut file: &File = file;
         let mut buffer = vec![0; CHUNK_BYTES];
         let bytes_read = file.read(&mut buffer)?;
         // Keep verified data from displacing frequently read data in the page cache.
         if let Some(len) = NonZeroU64::new(bytes_read as u64) {
-            let _ = fadvise(&*file, self.bytes_read, Some(len), Advice::DontNeed);
+            let _ = fadvise(file, self.bytes_read, Some(len), Advice::DontNeed);
         }
         Ok(self.hash_chunk(&buffer[..bytes_read]))
     }
@@ -148,7 +151,8 @@ impl BlobStore {
     /// Starts verifying a blob. Returns `None` if this node does not store it.
     pub async fn start_verification(&self, digest: &Digest) -> io::Result<Option<Verification>> {
         let (path, expected) = (self.path(digest), digest.clone());
-        let verification = blocking(move || Verification::open(&path, &expected)).await?;
+        let volume = self.volume().clone();
+        let verification = blocking(move || Verification::open(&path, &expected, &volume)).await?;
         match (verification, self.location().backing_bucket()) {
             (Some(verification), Some(bucket)) => {
                 let size = bucket.size(digest).await?;
@@ -226,7 +230,7 @@ impl BlobStore {
         };
         // A cache file has no checksums until its first read, which is no damage.
         let lacks_checksums =
-            self.location().is_in_bucket() && !files::checksums_path(&path).exists();
+            self.location().is_in_bucket() && !lookup::exists(&files::checksums_path(&path)).await;
         if checksums_match.await? {
             return Ok(Some(VerificationResult::Good));
         }
@@ -234,18 +238,19 @@ impl BlobStore {
         let _lock = self.lock(&digest).await;
         let temporary = self.root().join("staging");
         let temporary = temporary.join(format!("{}.mend", digest.hex()));
-        blocking(move || {
-            if !has_inode(&path, inode)? {
-                return Ok(Some(VerificationResult::Gone));
-            }
-            write_checksums(&path, &temporary, &encoded)?;
-            Ok(Some(if lacks_checksums {
-                VerificationResult::Good
-            } else {
-                VerificationResult::Mended
-            }))
-        })
-        .await
+        self.volume()
+            .write(move || {
+                if !has_inode(&path, inode)? {
+                    return Ok(Some(VerificationResult::Gone));
+                }
+                write_checksums(&path, &temporary, &encoded)?;
+                Ok(Some(if lacks_checksums {
+                    VerificationResult::Good
+                } else {
+                    VerificationResult::Mended
+                }))
+            })
+            .await
     }
 
     /// Quarantines the corrupt or unreadable file `inode`. Returns [`VerificationResult::Bad`] if
@@ -255,13 +260,13 @@ impl BlobStore {
         digest: &Digest,
         inode: u64,
     ) -> io::Result<VerificationResult> {
-        if !has_inode(&self.path(digest), inode)? {
+        if !lookup::has_inode(&self.path(digest), inode).await? {
             return Ok(VerificationResult::Gone);
         }
         if self.quarantine(digest, Some(inode), true).await {
             return Ok(VerificationResult::Bad);
         }
-        if has_inode(&self.path(digest), inode)? {
+        if lookup::has_inode(&self.path(digest), inode).await? {
             Err(io::Error::other("failed to quarantine a corrupt file"))
         } else {
             Ok(VerificationResult::Gone)

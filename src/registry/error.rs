@@ -10,6 +10,7 @@ use crate::model::access::Action;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::util::durability;
+use crate::util::volume::Stalled;
 
 /// The reason why a registry operation failed. The messages are sent to clients.
 #[derive(Debug, thiserror::Error)]
@@ -82,8 +83,8 @@ impl Error {
     }
 }
 
-/// A full disk and a busy or unreachable bucket are reported to the client. Any other I/O error is
-/// internal.
+/// A full or stalled disk and a busy or unreachable bucket are reported to the client. Any other
+/// I/O error is internal.
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
         match error.kind() {
@@ -99,6 +100,12 @@ impl From<io::Error> for Error {
             }
             _ => Error::internal(error),
         }
+    }
+}
+
+impl From<Stalled> for Error {
+    fn from(stalled: Stalled) -> Error {
+        Error::Unavailable(stalled.to_string())
     }
 }
 

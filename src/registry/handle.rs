@@ -28,6 +28,7 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::state::View;
 use crate::util::audit::Audit;
+use crate::util::volume::Volume;
 
 /// The registry of one node. Cheap to clone.
 #[derive(Clone)]
@@ -119,12 +120,15 @@ impl Registry {
         traffic.collect()
     }
 
-    /// Returns the total and free bytes of the blob volume, or zeros if they cannot be read.
+    /// Returns the total and free bytes of the blob volume as of its last probe, or zeros if they
+    /// are unknown.
     pub fn disk(&self) -> (u64, u64) {
-        self.node().blobs.disk().unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to read the free space of the blob volume");
-            (0, 0)
-        })
+        self.blob_volume().space().unwrap_or_default()
+    }
+
+    /// Returns the volume of the blob directory, which also stages the uploads of a node on a bucket.
+    pub fn blob_volume(&self) -> &Volume {
+        self.node().blobs.volume()
     }
 
     /// Returns this node's position in the log, as `<lineage>:<applied index>`. The lineage
@@ -144,12 +148,7 @@ impl Registry {
     /// not count against it, because load balancers would otherwise remove every region for its
     /// duration.
     pub fn takes_pushes(&self) -> bool {
-        let metadata = &self.node().metadata;
-        let is_announced = *metadata.boot_applied().borrow();
-        is_announced
-            && metadata.has_recent_quorum()
-            && !matches!(self.node().drain_record(), Ok(Some(_)))
-            && self.storage().accepts_pushes()
+        self.check_pushes().is_ok()
     }
 
     /// Returns whether this region is in maintenance or in a failover drill. Load balancers should

@@ -158,6 +158,7 @@ impl Registry {
         // `spawn_after_boot` delays a task until this start of the node is recorded in the log.
         let (node, tasks) = (&inner.node, &inner.node.tasks);
         let (storage, scrubber, repairer) = (&inner.storage, &inner.scrubber, &inner.repairer);
+        node.blobs.volume().start_monitor(tasks);
         tasks.spawn_until_stop(remove_expired(inner.clone()));
         tasks.spawn_until_stop(node.blobs.clone().probe_bucket());
         tasks.spawn_until_stop(storage.clone().track_health());

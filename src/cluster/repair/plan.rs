@@ -20,7 +20,7 @@ pub struct DataNode {
     /// Whether the node's replicas count: it is neither gone nor draining. This includes a node
     /// that is still checking its files after a start, so that a restart does not trigger repair.
     pub is_counted: bool,
-    /// Whether the node can accept new replicas: it is live and reachable.
+    /// Whether the node can accept new replicas: it is live and reachable, and its storage works.
     pub accepts_replicas: bool,
     /// Whether the node is reachable now, so that it can be the source of a transfer.
     pub is_reachable: bool,

@@ -179,7 +179,7 @@ impl<'a> Planner<'a> {
                 id: node.id,
                 // Gone: declared unreachable. Draining: being emptied for removal.
                 is_counted: !node.gone && !node.draining,
-                accepts_replicas: node.is_live() && is_reachable,
+                accepts_replicas: node.is_live() && is_reachable && self.peers.can_store(node.id),
                 is_reachable,
                 is_in_contact: node.id == this_node || silent_for < self.contact_timeout,
                 region: node.region,

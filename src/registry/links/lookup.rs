@@ -22,6 +22,7 @@ use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
 use crate::util::budget::Budget;
+use crate::util::volume::Stalled;
 
 /// The time that peers get to respond to a lookup, unless their round trips are slower.
 const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -112,8 +113,15 @@ impl Links {
         digest: &Digest,
     ) -> Result<Option<bool>, Error> {
         let can_promise = self.presence.can_promise();
-        if can_promise && self.renew(repository, digest).await?.is_some() {
-            return Ok(Some(true));
+        let mut stall = None;
+        if can_promise {
+            match self.renew(repository, digest).await {
+                Ok(Some(_)) => return Ok(Some(true)),
+                Ok(None) => {}
+                // A peer may still be able to make the promise.
+                Err(error) if Stalled::is(&error) => stall = Some(error),
+                Err(error) => return Err(error.into()),
+            }
         }
         let digest_strings = [digest.to_string()];
         let deadline = Instant::now() + self.lookup_timeout();
@@ -143,6 +151,9 @@ impl Links {
                 }
                 return Ok(Some(true));
             }
+        }
+        if let Some(error) = stall {
+            return Err(error.into());
         }
         if !can_promise {
             return Ok(None);
@@ -245,6 +256,11 @@ impl Links {
         let applied_index = self.node.view().applied_index().unwrap_or(0);
         let size = self.node.blobs.stat(digest).await.ok()?;
         let linked_size = match repository {
+            Some(repository)
+                if size.is_some() && self.awaits_handover(repository, digest).ok()? =>
+            {
+                return None;
+            }
             Some(repository) => self.renew(repository, digest).await.ok()?,
             None => None,
         };

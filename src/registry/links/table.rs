@@ -23,6 +23,7 @@ use crate::registry::gc::passes::grace_ms;
 use crate::registry::links::presence::Presence;
 use crate::registry::local::blobs::stored_key;
 use crate::registry::local::node::LocalNode;
+use crate::util::volume::Stalled;
 
 /// The key prefix in the node's local tree. A key is `link/DIGEST`, a zero byte and the repository.
 const PREFIX: &[u8] = b"link/";
@@ -84,6 +85,7 @@ impl Links {
     /// Writes a link with a full lifetime, without syncing it or lowering its log index. The caller
     /// must hold the digest's lock.
     fn write(&self, repository: &RepositoryName, digest: &Digest, index: u64) -> io::Result<()> {
+        self.node.metadata.metadata_volume().check()?;
         let previous = self.stored_link(repository, digest)?;
         let link = LinkRecord {
             expires_at_ms: self.node.view().log_time_ms()? + ttl_ms(self.grace_ms),
@@ -102,7 +104,7 @@ impl Links {
         digest: &Digest,
         index: u64,
     ) -> io::Result<()> {
-        let lock = self.node.blobs.lock(digest).await;
+        let lock = self.node.blobs.lock_unless_stalled(digest).await?;
         self.write(repository, digest, index)?;
         drop(lock);
         self.node.metadata.sync().await
@@ -120,7 +122,7 @@ impl Links {
 
     /// Removes one local link.
     pub async fn remove(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
-        let _lock = self.node.blobs.lock(digest).await;
+        let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
         let mut batch = Batch::default();
         batch.delete(key(repository, digest));
         self.node.metadata.local().apply(batch)
@@ -176,7 +178,7 @@ impl Links {
         if !is_linked || !self.node.is_active() || self.node.drain_record()?.is_some() {
             return Ok(None);
         }
-        let _lock = self.node.blobs.lock(digest).await;
+        let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
         let Some(size) = self.node.blobs.stat(digest).await? else {
             return Ok(None);
         };
@@ -189,6 +191,20 @@ impl Links {
         Ok(Some(size))
     }
 
+    /// Returns whether this node has a link that it may no longer confirm, because it is a standby
+    /// or is draining, and has yet to hand over to another node.
+    pub fn awaits_handover(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
+        Ok(
+            (!self.node.is_active() || self.node.drain_record()?.is_some())
+                && self.live_link(repository, digest)?.is_some()
+                && !self.node.view().is_blob_linked(repository, digest)?,
+        )
+    }
+
     /// Links a blob that a peer or upstream confirmed, if this node has the file. The link gets log
     /// index 0, because the peer's index is unknown, so any delete invalidates it.
     pub async fn link_if_stored(
@@ -199,9 +215,13 @@ impl Links {
         if !self.node.accepts_blobs_of(repository)? {
             return Ok(());
         }
-        let _lock = self.node.blobs.lock(digest).await;
+        // The link only saves a later lookup, so a read must not fail without it.
+        let Ok(_lock) = self.node.blobs.lock_unless_stalled(digest).await else {
+            return Ok(());
+        };
         if self.node.blobs.stat(digest).await?.is_some() {
-            self.write(repository, digest, 0)?;
+            let written = self.write(repository, digest, 0);
+            return written.or_else(|error| Stalled::is(&error).then_some(()).ok_or(error));
         }
         Ok(())
     }

@@ -119,7 +119,7 @@ impl LocalBlobs {
         if !is_announced || !self.node.is_inventory_current() || !self.node.is_active() {
             return Ok(None);
         }
-        let _lock = self.node.blobs.lock(digest).await;
+        let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
         let Some(size) = self.node.blobs.stat(digest).await? else {
             return Ok(None);
         };

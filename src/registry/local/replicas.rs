@@ -110,9 +110,10 @@ impl LocalNode {
         Ok(eligible.map(|node| (node.id, node.region)).collect())
     }
 
-    /// Returns whether this node may store new blobs of the repository.
+    /// Returns whether this node may store new blobs of the repository, and is able to.
     pub fn accepts_blobs_of(&self, name: &RepositoryName) -> io::Result<bool> {
-        Ok(self.stores_blobs_of(name)? && self.drain_record()?.is_none())
+        let is_writable = !self.blobs.volume().is_stalled();
+        Ok(is_writable && self.stores_blobs_of(name)? && self.drain_record()?.is_none())
     }
 
     /// Returns whether a fresh state shows no holder for a referenced blob.
@@ -122,7 +123,8 @@ impl LocalNode {
         Ok(is_fresh && blob.is_some_and(|blob| blob.refs > 0 && blob.holders.is_empty()))
     }
 
-    /// Returns one reachable node from each region that is not in `excluded`, nearest first.
+    /// Returns one reachable node with working storage from each region that is not in `excluded`,
+    /// nearest first.
     pub fn replication_targets(
         &self,
         excluded: &BTreeSet<&RegionName>,
@@ -132,7 +134,8 @@ impl LocalNode {
         let mut targets = self.peers.by_distance();
         targets.retain(|node| {
             let region = regions.get(node);
-            region.is_some_and(|region| self.peers.is_reachable(*node) && seen.insert(region))
+            let is_healthy = self.peers.is_reachable(*node) && self.peers.can_store(*node);
+            region.is_some_and(|region| is_healthy && seen.insert(region))
         });
         targets
     }

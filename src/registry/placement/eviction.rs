@@ -127,6 +127,7 @@ impl Evictor {
         let mut backoff_until = Instant::now();
         loop {
             tokio::time::sleep(interval).await;
+            self.node.blobs.volume().wait_until_writable().await;
             if let Err(error) = self.node.blobs.evict_if_needed().await {
                 tracing::warn!(%error, "failed to evict bucket data from the disk cache");
             }
@@ -151,7 +152,7 @@ impl Evictor {
         let disk = if ignore_disk || self.node.blobs.location().is_in_bucket() {
             (0, 0)
         } else {
-            self.node.blobs.disk()?
+            self.node.blobs.measure_disk().await?
         };
         if limit.is_none() && excess(0, None, disk) == 0 {
             return Ok(None);
@@ -260,14 +261,16 @@ impl Evictor {
         Ok(true)
     }
 
-    /// Returns whether reachable peers satisfy the blob's replication policy.
+    /// Returns whether reachable peers with working storage satisfy the blob's replication policy.
     pub(super) fn is_replicated_elsewhere(
         &self,
         blob: &Blob,
         rules: &CopyRules,
         nodes: &[NodeInfo],
     ) -> bool {
-        satisfies_policy(blob, rules, nodes, |id| self.node.peers.is_reachable(id))
+        let peers = &self.node.peers;
+        let is_healthy = |id| peers.is_reachable(id) && peers.can_store(id);
+        satisfies_policy(blob, rules, nodes, is_healthy)
     }
 }
 

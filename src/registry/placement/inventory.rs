@@ -31,6 +31,7 @@ use crate::registry::placement::queue::RepairQueue;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::scrub::state::ScrubState;
 use crate::util::backoff::Backoff;
+use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::telemetry::InventoryDifference;
 use crate::util::test_overrides;
@@ -170,30 +171,26 @@ impl Inventory {
     }
 
     /// Records a finding. Must run before the loss is reported, to see whether it was a replica.
-    fn record_bad_copy(&self, digest: &Digest) {
-        let result = self.node.holds_replica(digest).and_then(|counted| {
-            // Only corrupt copies are quarantined, and only an object can be reported as missing.
-            let is_corrupt =
-                !self.node.blobs.location().is_in_bucket() || self.was_just_quarantined(digest)?;
-            self.scrub_state.record_finding(digest, is_corrupt, counted)
-        });
-        if let Err(error) = result {
-            tracing::warn!(%digest, %error, "failed to record a lost replica for the integrity check report");
-        }
+    async fn record_bad_copy(&self, digest: &Digest) -> io::Result<()> {
+        let counted = self.node.holds_replica(digest)?;
+        // Only corrupt copies are quarantined, and only an object can be reported as missing.
+        let is_corrupt =
+            !self.node.blobs.location().is_in_bucket() || self.was_just_quarantined(digest).await?;
+        self.scrub_state.record_finding(digest, is_corrupt, counted)
     }
 
     /// Records a finding for a missing replica, unless it was just quarantined: the reader that
     /// found the corruption records that.
-    pub fn record_missing(&self, digest: &Digest) -> io::Result<()> {
-        if self.was_just_quarantined(digest)? {
+    pub async fn record_missing(&self, digest: &Digest) -> io::Result<()> {
+        if self.was_just_quarantined(digest).await? {
             Ok(())
         } else {
             self.scrub_state.record_finding(digest, false, true)
         }
     }
 
-    fn was_just_quarantined(&self, digest: &Digest) -> io::Result<bool> {
-        let quarantined_ms = self.node.blobs.quarantined_since_ms(digest)?;
+    async fn was_just_quarantined(&self, digest: &Digest) -> io::Result<bool> {
+        let quarantined_ms = self.node.blobs.look_up_quarantine_ms(digest).await?;
         let threshold_ms = wall_ms().saturating_sub(RECENT_QUARANTINE_MS);
         Ok(quarantined_ms.is_some_and(|since_ms| since_ms > threshold_ms))
     }
@@ -204,8 +201,10 @@ impl Inventory {
         recorded: mpsc::Sender<Digest>,
     ) {
         while let Some(copy) = bad_copies.recv().await {
-            if !copy.is_noted {
-                self.record_bad_copy(&copy.digest);
+            if !copy.is_noted
+                && let Err(error) = self.record_bad_copy(&copy.digest).await
+            {
+                tracing::warn!(digest = %copy.digest, %error, "failed to record a lost replica for the integrity check report");
             }
             if recorded.send(copy.digest).await.is_err() {
                 return;
@@ -258,15 +257,22 @@ impl Inventory {
 
     /// Runs one inventory, and then tells the cluster that this node's replicas count again.
     async fn compare_and_report(&self, snapshot: u64, is_registered: bool) -> Result<(), Error> {
+        // A node that was declared gone because of a stall must not report back during that stall.
+        let volume = self.node.blobs.volume();
+        volume.wait_until_writable().await;
         self.compare_files(snapshot).await?;
+        volume.check()?;
         if !is_registered {
             // `Listed` records that this node has completed the inventory since its start.
-            self.node.submit(Body::Listed(pb::Listed {})).await?;
+            let listed = Body::Listed(pb::Listed {});
+            self.node.commit(listed, Budget::default()).await?;
         }
         if self.is_gone()? {
             // `Back` clears the node's `gone` flag.
-            let node = self.node.id().0;
-            self.node.submit(Body::Back(pb::Back { node })).await?;
+            let back = Body::Back(pb::Back {
+                node: self.node.id().0,
+            });
+            self.node.commit(back, Budget::default()).await?;
             tracing::info!("this node is no longer marked as down; its replicas count again");
         }
         Ok(())
@@ -351,7 +357,7 @@ impl Inventory {
             );
         }
         for (digest, _) in lost.iter().zip(&counted).filter(|(_, counted)| **counted) {
-            self.record_missing(digest)?;
+            self.record_missing(digest).await?;
         }
         self.write_lost(&lost).await?;
         Ok(lost.len())

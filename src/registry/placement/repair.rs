@@ -55,8 +55,12 @@ pub(crate) struct Repairer {
 }
 
 impl Repairer {
-    /// Queues repairs until the queue is full, and returns how many of `blobs` were accepted.
+    /// Queues repairs until the queue is full, and returns how many of `blobs` were accepted. A
+    /// node that cannot store blobs accepts none.
     pub fn enqueue(&self, blobs: &[SizedBlob]) -> usize {
+        if !self.node.peers.can_store(self.node.id()) {
+            return 0;
+        }
         self.repairs.add(blobs)
     }
 
@@ -116,8 +120,9 @@ impl Repairer {
         }
     }
 
-    /// Queues a prefetch request. Fails if the queue is full.
+    /// Queues a prefetch request. Fails if the queue is full or the blob volume is stalled.
     pub fn prefetch(&self, blobs: Vec<SizedBlob>) -> Result<(), Error> {
+        self.node.blobs.volume().check()?;
         self.repairs.prefetches.try_send(blobs).map_err(|_| {
             Error::Unavailable(format!(
                 "the prefetch queue of region {} is full ({MAX_QUEUED_PREFETCHES} requests); try again later",

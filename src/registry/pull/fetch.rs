@@ -24,9 +24,6 @@ use crate::registry::pull::fetcher::{
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
 
-/// How long a finished fetch can still be joined, so that a reader that just missed the stored file
-/// does not start another.
-const JOIN_WINDOW: Duration = Duration::from_millis(250);
 /// How long received data may stay buffered before it is flushed for readers.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(5);
 /// How long other regions read a blob from the node that claimed its upstream fetch.
@@ -41,6 +38,15 @@ pub(super) enum Purpose {
     Repair,
 }
 
+/// The state in which the caller found this node's copy of a blob.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LocalCopy {
+    /// There was no copy. One that has arrived since makes a fetch unnecessary.
+    Missing,
+    /// The copy could not be read, so the blob is fetched even if its file exists.
+    Unreadable,
+}
+
 /// How a fetched blob was stored.
 enum StoredAs {
     /// As a cached copy of a blob that other regions hold.
@@ -51,23 +57,26 @@ enum StoredAs {
 }
 
 impl BlobFetcher {
-    /// Joins the running fetch of `digest`, or starts one.
+    /// Joins the running fetch of `digest`, or starts one. Returns `None` if the blob was missing
+    /// and has been stored since.
     pub(super) async fn start_or_join(
         self: &Arc<Self>,
         digest: &Digest,
         size: u64,
         purpose: Purpose,
         origin: Option<&Origin>,
-    ) -> Result<Arc<Fetch>, Error> {
-        let fetches = &self.fetches;
-        let join = |fetch: Arc<Fetch>| {
+        local_copy: LocalCopy,
+    ) -> io::Result<Option<Arc<Fetch>>> {
+        let _starting = self.fetches.start_locks.lock(digest).await;
+        if let Some(fetch) = self.fetches.get(digest) {
             if purpose == Purpose::Read {
                 fetch.has_reader.store(true, Ordering::Relaxed);
             }
-            fetch
-        };
-        if let Some(fetch) = fetches.get(digest) {
-            return Ok(join(fetch));
+            return Ok(Some(fetch));
+        }
+        // A fetch stores its blob before it unregisters, so one of these two checks finds it.
+        if local_copy == LocalCopy::Missing && self.node.blobs.stat(digest).await?.is_some() {
+            return Ok(None);
         }
         let staging = self.node.blobs.staging();
         staging.make_space_for(size).await?;
@@ -83,20 +92,13 @@ impl BlobFetcher {
             status: status_rx,
             failure: OnceLock::new(),
         });
-        let running = fetches.add(digest, &fetch);
-        if !Arc::ptr_eq(&running, &fetch) {
-            return Ok(join(running));
-        }
-        let (fetcher, digest) = (self.clone(), digest.clone());
+        self.fetches.add(digest, fetch.clone());
+        let (fetcher, digest, running) = (self.clone(), digest.clone(), fetch.clone());
         self.node.tasks.spawn(async move {
-            let fetches = &fetcher.fetches;
             let result = fetcher
                 .transfer(upload, &digest, purpose, &running, &source)
                 .await;
-            let stays_joinable = result.is_ok() && purpose == Purpose::Read;
-            if !stays_joinable {
-                fetches.remove(&digest, &running);
-            }
+            fetcher.fetches.remove(&digest);
             fetcher.count_fetch(match &result {
                 Ok(_) => "ok",
                 Err(Error::DigestMismatch(_)) => "bad_digest",
@@ -109,17 +111,14 @@ impl BlobFetcher {
             status.send_replace(match &result {
                 Ok(_) => FetchStatus::Stored,
                 Err(Error::DiskFull) => FetchStatus::DiskFull,
+                Err(_) if fetcher.node.blobs.volume().is_stalled() => FetchStatus::Stalled,
                 Err(_) => FetchStatus::Failed,
             });
-            if stays_joinable {
-                if let Ok(StoredAs::Cached) = result {
-                    fetcher.repairs.register_cached(&digest);
-                }
-                tokio::time::sleep(JOIN_WINDOW).await;
-                fetches.remove(&digest, &running);
+            if purpose == Purpose::Read && matches!(result, Ok(StoredAs::Cached)) {
+                fetcher.repairs.register_cached(&digest);
             }
         });
-        Ok(fetch)
+        Ok(Some(fetch))
     }
 
     /// Downloads a blob from its holders and then from the upstream, if any, and stores it.
@@ -263,10 +262,11 @@ impl BlobFetcher {
         digest: &Digest,
         size: u64,
     ) -> Result<(), Error> {
-        let fetch = self
-            .start_or_join(digest, size, Purpose::Repair, None)
-            .await?;
-        fetch.finished().await
+        let fetch = self.start_or_join(digest, size, Purpose::Repair, None, LocalCopy::Missing);
+        match fetch.await? {
+            Some(fetch) => fetch.finished().await,
+            None => Ok(()),
+        }
     }
 
     /// Stores a blob on this node and links it to the cached repository. Returns false if the
@@ -282,9 +282,15 @@ impl BlobFetcher {
         let Some(size) = origin.blob_size(digest).await? else {
             return Ok(false);
         };
-        if self.node.blobs.stat(digest).await?.is_none() {
-            let fetch = self.start_or_join(digest, size, Purpose::Read, Some(origin));
-            fetch.await?.finished().await?;
+        let fetch = self.start_or_join(
+            digest,
+            size,
+            Purpose::Read,
+            Some(origin),
+            LocalCopy::Missing,
+        );
+        if let Some(fetch) = fetch.await? {
+            fetch.finished().await?;
         }
         self.links.create(&origin.repository, digest, index).await?;
         Ok(true)

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use crate::blobs::UploadReader;
+use crate::blobs::{DigestLocks, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
@@ -30,6 +30,7 @@ use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
 use crate::util::rate_limit::RateLimit;
 use crate::util::telemetry::FetchResult;
+use crate::util::volume::Stalled;
 
 /// How long a peer gets to report whether it has a blob.
 const STAT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -188,6 +189,8 @@ impl BlobFetcher {
 /// The running fetches, the suspect holders and the pass-through permits.
 pub(crate) struct Fetches {
     running: Mutex<HashMap<Digest, Arc<Fetch>>>,
+    /// Held from the decision to start a fetch until it is registered.
+    pub(super) start_locks: DigestLocks,
     /// When each node was suspected of having a corrupt copy of a blob.
     suspects: Mutex<HashMap<(NodeId, Digest), Instant>>,
     pass_through_permits: Arc<Semaphore>,
@@ -219,6 +222,7 @@ impl Fetch {
         match (ended.map(|status| *status), self.failure.get()) {
             (Ok(FetchStatus::Stored), _) => Ok(()),
             (Ok(FetchStatus::DiskFull), _) => Err(Error::DiskFull),
+            (Ok(FetchStatus::Stalled), _) => Err(Stalled.into()),
             (_, Some(reason)) => Err(Error::Unavailable(reason.clone())),
             (_, None) => Err(Error::Unavailable("the fetch was canceled".to_owned())),
         }
@@ -232,6 +236,8 @@ pub(crate) enum FetchStatus {
     Stored,
     /// This node's disk has no space for the blob.
     DiskFull,
+    /// Writes to this node's disk hang.
+    Stalled,
     Failed,
 }
 
@@ -255,6 +261,7 @@ impl Default for Fetches {
     fn default() -> Fetches {
         Fetches {
             running: Mutex::default(),
+            start_locks: DigestLocks::default(),
             suspects: Mutex::default(),
             pass_through_permits: Arc::new(Semaphore::new(MAX_PASS_THROUGHS)),
         }
@@ -270,30 +277,13 @@ impl Fetches {
         self.running().get(digest).cloned()
     }
 
-    /// Registers `fetch` unless another one is running, and returns the registered one.
-    pub(super) fn add(&self, digest: &Digest, fetch: &Arc<Fetch>) -> Arc<Fetch> {
-        let mut running = self.running();
-        let entry = running.entry(digest.clone());
-        entry.or_insert_with(|| fetch.clone()).clone()
+    /// Registers `fetch`. The caller must hold the digest's start lock.
+    pub(super) fn add(&self, digest: &Digest, fetch: Arc<Fetch>) {
+        self.running().insert(digest.clone(), fetch);
     }
 
-    /// Unregisters `fetch`, unless another one has replaced it.
-    pub(super) fn remove(&self, digest: &Digest, fetch: &Arc<Fetch>) {
-        let mut running = self.running();
-        let current = running.get(digest);
-        if current.is_some_and(|current| Arc::ptr_eq(current, fetch)) {
-            running.remove(digest);
-        }
-    }
-
-    /// Unregisters a successful fetch whose file proved unreadable, so that the next reader starts
-    /// a new one.
-    pub(super) fn remove_if_stored(&self, digest: &Digest) {
-        let mut running = self.running();
-        let current = running.get(digest);
-        if current.is_some_and(|current| *current.status.borrow() == FetchStatus::Stored) {
-            running.remove(digest);
-        }
+    pub(super) fn remove(&self, digest: &Digest) {
+        self.running().remove(digest);
     }
 
     /// Waits within the budget for a permit to pass one blob through.
@@ -306,7 +296,7 @@ impl Fetches {
         permit.ok().and_then(Result::ok).ok_or_else(|| {
             Error::Unavailable(
                 "this node is at its limit for proxying blobs that it cannot store because of \
-                 low disk space or a residency policy; pull from another region"
+                 a full or stalled disk or a residency policy; pull from another region"
                     .to_owned(),
             )
         })

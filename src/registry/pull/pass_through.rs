@@ -1,5 +1,5 @@
-//! Proxies a blob from another region without storing it, because the disk is full or a policy
-//! forbids storing it here.
+//! Proxies a blob from another region without storing it, because the disk is full or stalled, or
+//! a policy forbids storing it here.
 //!
 //! Each reader has its own transfer from a holder, a node that stores the blob. If that fails, the
 //! transfer resumes from the next holder.
@@ -220,8 +220,8 @@ impl BlobFetcher {
             .await
     }
 
-    /// Proxies the rest of `range` from `offset` on, for a reader whose fetch ran out of disk
-    /// space.
+    /// Proxies the rest of `range` from `offset` on, for a reader whose fetch can no longer write
+    /// to the disk.
     pub(super) async fn pass_through_rest(
         self: &Arc<Self>,
         fetch: &Fetch,

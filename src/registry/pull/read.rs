@@ -2,8 +2,8 @@
 //! own pace, from any offset.
 //!
 //! Invariant (P8): the last 64 KiB of a blob are withheld until its digest is verified. A blob that
-//! does not fit on the disk, or may not be stored here, is passed through instead: proxied without
-//! being stored. A `Budget` is the total time that one request may spend waiting.
+//! cannot be stored here because of a full or stalled disk or a policy is passed through instead:
+//! proxied without being stored. A `Budget` is the total time that one request may spend waiting.
 
 use std::io;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use futures_util::{StreamExt, stream};
 use crate::blobs::{ByteStream, Progress};
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
-use crate::registry::pull::fetch::Purpose;
+use crate::registry::pull::fetch::{LocalCopy, Purpose};
 use crate::registry::pull::fetcher::{
     BlobFetcher, Fetch, FetchStatus, HELD_BACK_BYTES, RETRY_INTERVAL, holders_unreachable,
 };
@@ -22,8 +22,14 @@ use crate::registry::types::Source;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::util::budget::Budget;
 use crate::util::durability;
+use crate::util::volume::Stalled;
 
 const MAX_CHUNK_BYTES: u64 = 256 << 10;
+
+/// Returns whether a write failed because the disk is full or stalled.
+fn is_unwritable(error: &io::Error) -> bool {
+    durability::is_full(error) || Stalled::is(error)
+}
 
 impl BlobFetcher {
     /// Reads a range from another region or from the upstream `origin`, and caches the blob if
@@ -35,6 +41,7 @@ impl BlobFetcher {
         range: Range<u64>,
         size: u64,
         (may_store, origin): (bool, Option<&Origin>),
+        mut local_copy: LocalCopy,
         budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
         if !may_store {
@@ -42,14 +49,20 @@ impl BlobFetcher {
         }
         let (mut waiting, mut failures) = (None, 0);
         loop {
-            let fetch = match self
-                .start_or_join(digest, size, Purpose::Read, origin)
-                .await
-            {
-                Err(Error::DiskFull) => {
+            let fetch = self.start_or_join(digest, size, Purpose::Read, origin, local_copy);
+            let fetch = match fetch.await {
+                Ok(Some(fetch)) => fetch,
+                Ok(None) => {
+                    if let Ok(bytes) = self.open_local(digest, range.clone()).await {
+                        return Ok((Source::Local, bytes));
+                    }
+                    local_copy = LocalCopy::Unreadable;
+                    continue;
+                }
+                Err(error) if is_unwritable(&error) => {
                     return self.pass_through(digest, range, size, origin, budget).await;
                 }
-                fetch => fetch?,
+                Err(error) => return Err(error.into()),
             };
             let mut source = fetch.source.clone();
             let mut status = fetch.status.clone();
@@ -71,7 +84,7 @@ impl BlobFetcher {
                 }
                 tokio::select! {
                     biased;
-                    _ = status.wait_for(|status| matches!(status, FetchStatus::Failed | FetchStatus::DiskFull)) => None,
+                    _ = status.wait_for(|status| !matches!(status, FetchStatus::Running | FetchStatus::Stored)) => None,
                     from = source.wait_for(Option::is_some) => from.ok().and_then(|from| from.clone()),
                 }
             };
@@ -93,7 +106,8 @@ impl BlobFetcher {
         }
     }
 
-    /// Streams `range` of a fetch as it arrives. If the disk fills up, passes the rest through.
+    /// Streams `range` of a fetch as it arrives. If the disk fills up or stalls, passes the rest
+    /// through.
     pub(super) fn follow(
         self: &Arc<Self>,
         fetch: Arc<Fetch>,
@@ -119,7 +133,7 @@ impl BlobFetcher {
                         let next = offset + chunk.len() as u64;
                         Some((Ok(chunk), (next, None)))
                     }
-                    Err(error) if durability::is_full(&error) => {
+                    Err(error) if is_unwritable(&error) => {
                         let rest = fetcher.pass_through_rest(&fetch, &digest, offset, range, size);
                         let mut rest = rest.await;
                         let chunk = rest.next().await?;
@@ -152,11 +166,15 @@ impl BlobFetcher {
                     let fails_over = chunk.is_err() && !has_failed_over;
                     if fails_over && let Err(error) = &chunk {
                         tracing::warn!(%digest, %error, "failed to read the local replica; continuing from another region");
-                        // A finished fetch would read the same bad file.
-                        fetcher.fetches.remove_if_stored(&digest);
                         let (fallback, budget) = ((may_store, origin.as_ref()), Budget::default());
-                        let read =
-                            fetcher.read_from_peer(&digest, offset..end, size, fallback, budget);
+                        let read = fetcher.read_from_peer(
+                            &digest,
+                            offset..end,
+                            size,
+                            fallback,
+                            LocalCopy::Unreadable,
+                            budget,
+                        );
                         chunk = match read.await {
                             Ok((_, rest)) => {
                                 bytes = rest;
@@ -181,8 +199,10 @@ impl BlobFetcher {
         match self.local.open(digest, offset).await {
             Err(Error::BlobUnknown) => {
                 let fetch = self.fetches.get(digest);
-                let fetch = fetch.filter(|fetch| fetch.origin.is_some());
-                let fetch = fetch.ok_or(Error::BlobUnknown)?;
+                let Some(fetch) = fetch.filter(|fetch| fetch.origin.is_some()) else {
+                    // A fetch may have stored the blob and ended since the first attempt.
+                    return self.local.open(digest, offset).await;
+                };
                 let (size, offset) = (fetch.size, offset.min(fetch.size));
                 Ok((size, self.follow(fetch, digest, offset..size, size)))
             }
@@ -222,6 +242,7 @@ async fn next_chunk(
         .await;
     Err(match ended.map(|status| *status) {
         Ok(FetchStatus::DiskFull) => io::ErrorKind::StorageFull.into(),
+        Ok(FetchStatus::Stalled) => Stalled.into(),
         _ => io::Error::other("the transfer from another region failed"),
     })
 }

@@ -13,6 +13,7 @@ use futures_util::{StreamExt, stream};
 use crate::blobs::{ByteStream, ReadError};
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
+use crate::registry::pull::fetch::LocalCopy;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
@@ -46,26 +47,25 @@ impl BlobFetcher {
                 .unwrap_or_else(|elapsed| Err(ReadError::Io(io::Error::from(elapsed)))),
             None => open.await,
         };
-        match opened {
+        let local_copy = match opened {
             Ok(bytes) => return Ok(local(bytes)),
-            Err(ReadError::Unknown) => {}
+            Err(ReadError::Unknown) => LocalCopy::Missing,
             Err(ReadError::Io(error)) => {
                 tracing::warn!(%digest, %error, "failed to read the local replica");
                 if is_in_bucket {
-                    // A finished fetch has the same file, and the store may have used up the
-                    // budget.
-                    self.fetches.remove_if_stored(digest);
+                    // The store may have used up the budget.
                     budget = Budget::default();
                 }
+                LocalCopy::Unreadable
             }
-        }
+        };
         tokio::select! {
-            read = self.read_from_peer(digest, range.clone(), size, fallback, budget) => read,
+            read = self.read_from_peer(digest, range.clone(), size, fallback, local_copy, budget) => read,
             bytes = Box::pin(self.retry_store(digest, range.clone())), if is_in_bucket => Ok(local(bytes)),
         }
     }
 
-    async fn open_local(
+    pub(super) async fn open_local(
         &self,
         digest: &Digest,
         range: Range<u64>,
@@ -119,7 +119,7 @@ impl BlobFetcher {
             }
         }
         let (_, body) = self
-            .read_from_peer(digest, 0..size, size, (false, None), budget)
+            .pass_through(digest, 0..size, size, None, budget)
             .await?;
         Ok((size, body))
     }

@@ -31,6 +31,7 @@ use crate::registry::local::node::LocalNode;
 use crate::state::View;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
+use crate::util::disk_io::may_block;
 use crate::util::last_used::LastUsed;
 use crate::util::tasks::blocking;
 
@@ -216,7 +217,8 @@ impl PullTracker {
             let (is_last, now) = (stop.is_cancelled(), tokio::time::Instant::now());
             let mut written = self.flush_pulls().await;
             if sync_at.take_if(|at| *at <= now).is_some() {
-                written = written.and(self.node.metadata.sync().await.map(|()| false));
+                let store = self.node.metadata.store();
+                written = written.and(store.sync().await.map(|()| false));
             }
             let mut pause = FLUSH_INTERVAL;
             match written {
@@ -236,7 +238,8 @@ impl PullTracker {
 
     async fn flush_pulls(self: &Arc<Self>) -> io::Result<bool> {
         let (tracker, view, local) = (self.clone(), self.node.view(), self.node.metadata.local());
-        blocking(move || tracker.images.flush(&view, &local)).await
+        // Waits out a hung disk, so that the pulls are written as soon as it recovers.
+        blocking(move || may_block(|| tracker.images.flush(&view, &local))).await
     }
 
     async fn report_image_pulls(self: &Arc<Self>) -> Result<(), Error> {

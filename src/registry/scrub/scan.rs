@@ -144,6 +144,8 @@ impl Scrubber {
             digests.extend(self.node.blobs.list_shard(shard).await?);
             let is_next = |digest: &&Digest| after.as_ref().is_none_or(|after| *digest > after);
             for digest in digests.iter().filter(is_next) {
+                // A damaged file could be neither mended nor quarantined during a stall.
+                self.node.blobs.volume().wait_until_writable().await;
                 self.scrub_blob(digest, &rate).await;
                 let position = digest.to_string();
                 self.scrub_state.update_pass(|pass| pass.after = position);
@@ -187,7 +189,7 @@ impl Scrubber {
     /// Checks one blob. Errors are logged and counted, so that the pass continues.
     async fn scrub_blob(&self, digest: &Digest, rate: &RateLimit) {
         let result = match self.node.blobs.start_verification(digest).await {
-            Ok(None) => self.record_if_missing(digest),
+            Ok(None) => self.record_if_missing(digest).await,
             Ok(Some(verification)) => {
                 rate.take(FILE_OVERHEAD_BYTES).await;
                 let inode = verification.inode();
@@ -267,11 +269,11 @@ impl Scrubber {
 
     /// Records a finding for a missing file if the metadata lists this node as holding a replica.
     /// Does nothing unless this node has a valid read lease and its file inventory is current.
-    fn record_if_missing(&self, digest: &Digest) -> io::Result<()> {
+    async fn record_if_missing(&self, digest: &Digest) -> io::Result<()> {
         let is_fresh = self.node.is_inventory_current() && self.node.metadata.is_fresh();
         if !is_fresh || !self.node.holds_replica(digest)? {
             return Ok(());
         }
-        self.inventory.record_missing(digest)
+        self.inventory.record_missing(digest).await
     }
 }

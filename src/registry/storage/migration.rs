@@ -174,7 +174,7 @@ impl StorageBackend {
                     || (blob.holders.is_empty()
                         && self.node.may_store(digest, None)?
                         && self.node.view().is_under_replicated(blob)?);
-                if is_needed && !self.node.blobs.has_file(digest) {
+                if is_needed && !self.node.blobs.has_file(digest).await {
                     absent.push(digest.clone());
                 }
             }

@@ -31,6 +31,7 @@ use crate::registry::types::UploadId;
 use crate::registry::uploads::session::{Completed, OpenUpload, Session, SessionLookup, State};
 use crate::registry::uploads::table::Sessions;
 use crate::util::budget::Budget;
+use crate::util::volume::Stalled;
 
 /// The offset and length that the client declared for a chunk, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,7 +129,7 @@ impl Uploads {
         }
         let mut open = OpenUpload::new(name, upload);
         self.replicator.start_streaming(&mut open.transfers)?;
-        open.transfers.apply_backpressure(size, size).await;
+        open.transfers.throttle(size).await;
         self.commit(open, digest).await.map(|_| true)
     }
 
@@ -147,7 +148,11 @@ impl Uploads {
             SessionLookup::Completed(done) => return repeat_response(done, step).await,
         };
         if let Step::Offset | Step::Length = step {
-            return self.offset(&session, matches!(step, Step::Offset));
+            return self.offset(&session, matches!(step, Step::Offset)).await;
+        }
+        let volume = self.node.blobs.volume();
+        if !matches!(step, Step::Cancel) {
+            volume.check()?;
         }
         let Ok(state) = tokio::time::timeout_at(budget.deadline(), session.lock()).await else {
             return Err(Error::Unavailable(
@@ -161,7 +166,12 @@ impl Uploads {
                 .run_step(&name, &principal, session, state, step)
                 .await
         };
-        self.node.tasks.run_to_completion(work).await
+        tokio::select! {
+            biased;
+            result = self.node.tasks.run_to_completion(work) => result,
+            // The step continues in the background, and keeps the session locked until it ends.
+            () = volume.wait_until_stalled() => Err(Stalled.into()),
+        }
     }
 
     /// Runs a step that changes the session, whose lock is held through `state`.
@@ -208,7 +218,7 @@ impl Uploads {
 
     /// Returns the number of bytes received, without waiting for a running request.
     /// `is_offset_known` says whether the client will see the result.
-    fn offset(&self, session: &Session, is_offset_known: bool) -> Result<u64, Error> {
+    async fn offset(&self, session: &Session, is_offset_known: bool) -> Result<u64, Error> {
         let staging = self.node.blobs.staging();
         match session.try_lock().as_deref_mut() {
             Some(State::Open(open)) => {
@@ -216,7 +226,7 @@ impl Uploads {
                 Ok(open.upload.len())
             }
             Some(State::Parked) => {
-                let length = staging.parked_len(&session.file)?;
+                let length = staging.look_up_parked_len(&session.file).await?;
                 length.ok_or(Error::UploadUnknown)
             }
             Some(State::Ended) => Err(Error::UploadUnknown),
@@ -361,6 +371,11 @@ impl Uploads {
             let size = uploads.local.store(upload, &digest).await?;
             let index = uploads.node.view().applied_index()?;
             uploads.links.create(&name, &digest, index).await?;
+            uploads
+                .replicator
+                .transfers
+                .throttle_response(&digest, size)
+                .await;
             Ok(size)
         };
         self.node.tasks.run_to_completion(store).await

@@ -83,9 +83,7 @@ impl OpenUpload {
     pub async fn append(&mut self, bytes: Bytes) -> Result<(), Error> {
         let len = bytes.len() as u64;
         self.upload.append(bytes).await?;
-        self.transfers
-            .apply_backpressure(self.upload.len(), len)
-            .await;
+        self.transfers.throttle(len).await;
         Ok(())
     }
 }
