@@ -21,6 +21,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -78,7 +79,7 @@ impl Login {
         let file = data_dir.join(PASSWORD_FILE);
         let (password, password_file) = match std::env::var(PASSWORD_VARIABLE) {
             Ok(configured) if !configured.is_empty() => (SecretString::from(configured), None),
-            _ => (initial_password(&file)?, Some(file)),
+            _ => (may_block(|| initial_password(&file))?, Some(file)),
         };
         let admin_grant = pb::GrantRecord {
             pattern: Pattern::All.to_string(),

@@ -1,6 +1,7 @@
 //! `roadstead serve`: builds the configuration and runs a node until it is shut down.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rustix::fs::Mode;
 use rustix::process::{
@@ -14,6 +15,9 @@ use crate::node;
 use crate::node::config::{Config, Draft, JoinTokenSource, Problem, Profile, startup_problems};
 use crate::util::traces::Traces;
 use crate::util::{log_writer, telemetry};
+
+/// How long the exit waits for threads that are still busy after shutdown, such as on a hung disk.
+const BLOCKED_THREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Each option overrides the key of the same name in the configuration file.
 #[derive(Debug, Default, clap::Args)]
@@ -98,7 +102,9 @@ pub fn run(args: Args) -> Result<(), Failure> {
     if let Some(traces) = traces {
         traces.stop();
     }
-    log_writer::flush();
+    // A task that was waiting for a hung disk would report the teardown of its runtime as an error.
+    log_writer::close();
+    runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
     result.map_err(|error| {
         let message = error_chain(&error);
         if error.is_refusal() {

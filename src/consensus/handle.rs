@@ -35,6 +35,7 @@ use crate::state::machine::deletion_plan::DeletionPlan;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
 use crate::util::telemetry::{JobRecords, ScannerMetrics};
+use crate::util::volume::Volume;
 
 /// A handle to this node's replica of the Raft-replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -202,9 +203,16 @@ impl Metadata {
         self.inner.node.kv.clone()
     }
 
-    /// Makes earlier writes to the [`local`](Self::local) tree durable.
+    /// Makes earlier writes to the [`local`](Self::local) tree durable. Fails if the metadata
+    /// volume is stalled.
     pub async fn sync(&self) -> io::Result<()> {
-        self.inner.node.kv.sync().await
+        let node = &self.inner.node;
+        node.volume.guard(node.kv.sync()).await?
+    }
+
+    /// Returns the stall detector of the volume that holds the metadata.
+    pub fn metadata_volume(&self) -> &Volume {
+        &self.inner.node.volume
     }
 
     /// Returns this node's ID, region, cluster and boot number (how often it has started).

@@ -34,6 +34,7 @@ mod open;
 pub(crate) mod raft;
 mod read;
 pub(crate) mod snapshot;
+mod stall;
 mod start;
 pub(crate) mod state_machine;
 mod status;

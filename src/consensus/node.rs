@@ -27,11 +27,15 @@ use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::volume::Volume;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// A node that is missing at most this many entries can become a voter without delaying writes.
 pub const MAX_CATCH_UP_LAG: u64 = 100;
+
+/// The reason that a node with a stalled metadata volume gives for rejecting a request.
+pub const STALLED: &str = "the metadata volume of this node is stalled; use another region";
 
 /// The leader and term that this node currently knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub struct KnownLeader {
 pub(crate) struct RaftNode {
     pub raft: Raft,
     pub kv: Kv,
+    /// The volume that holds `kv`, the log and the snapshots.
+    pub volume: Volume,
     pub state: StateHandle,
     pub log: LogStore,
     pub snapshot_dir: PathBuf,
@@ -108,10 +114,13 @@ impl RaftNode {
     }
 
     /// Fails once Raft is stopping. The peer listener outlives Raft, and openraft would report a
-    /// call that arrives in between as an internal error.
+    /// call that arrives in between as an internal error. Also fails while the volume is stalled,
+    /// because calls would pile up in openraft's queue.
     pub fn ensure_running(&self) -> Result<(), Status> {
         if self.stop.is_cancelled() {
             Err(Status::unavailable("this node is stopping"))
+        } else if self.volume.is_stalled() {
+            Err(Status::unavailable(STALLED))
         } else {
             Ok(())
         }
@@ -154,8 +163,12 @@ impl RaftNode {
         latest.get_node(&node.0).is_some() && committed.get_node(&node.0).is_some()
     }
 
-    /// Returns whether node `id` has nearly the whole log. Always `false` on a follower.
+    /// Returns whether node `id` has nearly the whole log and can append to it. Always `false` on a
+    /// follower.
     pub fn has_caught_up(&self, id: NodeId) -> bool {
+        if self.peers.has_stalled_metadata(id) {
+            return false;
+        }
         let metrics = self.raft_metrics();
         let last_log = metrics.last_log_index.unwrap_or(0);
         let mut progress = progress(&metrics).into_iter();

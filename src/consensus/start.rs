@@ -32,6 +32,7 @@ use crate::consensus::raft::watch::watch_raft;
 use crate::consensus::read::ReadPath;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::consensus::snapshot::server::SnapshotServer;
+use crate::consensus::stall::{keep_index_flushed, withdraw_while_stalled};
 use crate::consensus::state_machine::machine::StateMachine;
 use crate::consensus::write::WritePath;
 use crate::db::kv::error::OpenError;
@@ -40,9 +41,10 @@ use crate::net::peers::{Identity, Peers};
 use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
-use crate::util::tasks::Tasks;
+use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
 use crate::util::test_overrides;
+use crate::util::volume::Volume;
 
 /// How often the leader appends a `Tick` entry, which advances the replicated clock (log time).
 const TICK_INTERVAL: Duration = Duration::from_secs(10);
@@ -97,9 +99,12 @@ impl Metadata {
             .map_err(|error| StartError::Raft(error.to_string()))?;
 
         let local = kv.tree(identity::TREE)?;
+        let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
+        let volume = kv.directory().map_or_else(Volume::default, monitor);
         let node = Arc::new(RaftNode {
             raft,
             kv,
+            volume,
             state,
             log,
             snapshot_dir: snapshots,
@@ -139,6 +144,10 @@ impl Metadata {
         tasks.spawn(compactor.clone().compact_log());
         tasks.spawn(reconciler.apply_member_changes());
         tasks.spawn(placement.clone().place_leadership(change_lock.clone()));
+        tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
+        if node.kv.directory().is_some() {
+            tasks.spawn(keep_index_flushed(node.clone()));
+        }
 
         let inner = Arc::new(Components {
             admission: Arc::new(Admission {
@@ -195,21 +204,32 @@ impl Metadata {
     }
 
     /// Transfers leadership if this node is the leader, stops Raft and its loops, and syncs the
-    /// store.
+    /// store. Does not wait for a stalled volume.
     pub async fn shutdown(&self) {
         let (node, reads) = (&self.inner.node, &self.inner.reads);
         // Release the lease first, or this node would request one from the new leader.
         reads.lease().release();
-        self.inner.placement.transfer_before_shutdown().await;
+        self.inner.placement.resign("this node is stopping").await;
         node.stop.cancel();
         reads.release_lease().await;
+        if node.volume.guard(self.stop_raft()).await.is_err() {
+            tracing::warn!("failed to sync the metadata store because its volume is stalled");
+        }
+    }
+
+    async fn stop_raft(&self) {
+        let node = &self.inner.node;
         // Raft may be blocked waiting for free space on a full disk.
         match tokio::time::timeout(RAFT_SHUTDOWN_TIMEOUT, node.raft.shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "Raft failed to shut down cleanly"),
             Err(_) => tracing::warn!("timed out waiting for Raft to shut down"),
         }
-        let flushed = node.log.flush_committed();
+        let log = node.log.clone();
+        let flushed = match node.kv {
+            Kv::Disk(_) => blocking(move || log.flush_committed()).await,
+            Kv::Memory(_) => Ok(()),
+        };
         if let Err(error) = flushed.and(node.kv.sync().await) {
             tracing::warn!(%error, "failed to sync the metadata store");
         }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::consensus::error::Error;
 use crate::consensus::in_flight::InFlight;
 use crate::consensus::leader::propose::{Proposed, Proposer};
-use crate::consensus::node::RaftNode;
+use crate::consensus::node::{RaftNode, STALLED};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::propose_response::Result as Proposal;
 use crate::model::proto::state::v1 as pb;
@@ -145,14 +145,22 @@ impl WritePath {
     }
 
     async fn run(self: Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
+        // Another node could commit the write, but this node could not apply it.
+        let volume = &self.node.volume;
+        let stalled = || Error::Unavailable(STALLED.to_owned());
+        let booted = volume.guard(self.wait_for_boot(budget)).await;
+        booted.map_err(|_| stalled())??;
         if matches!(body, Body::PutManifest(_)) {
             self.node.check_free_space()?;
         }
-        self.wait_for_boot(budget).await?;
         self.check_version(&body)?;
         let mut request = PendingRequest::new(&self);
         let started_at = Instant::now();
-        let result = self.propose(&mut request, body, budget).await;
+        let result = match volume.guard(self.propose(&mut request, body, budget)).await {
+            Ok(result) => result,
+            Err(_) if request.sent => Err(Error::OutcomeUnknown),
+            Err(_) => Err(stalled()),
+        };
         let seconds = started_at.elapsed().as_secs_f64();
         self.node.metrics.write_seconds.observe(seconds);
         drop(request);

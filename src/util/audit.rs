@@ -2,7 +2,8 @@
 //!
 //! Pushes have their own files and their own share of each read, so they cannot displace other
 //! entries. An entry never contains a secret, and is written (but not synced) before the response
-//! is sent. A failed write is logged as an error and does not fail the request.
+//! is sent. A failed write is logged as an error and does not fail the request. While the disk
+//! hangs, a limited number of entries wait in memory, and the number of dropped ones is logged.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,6 +11,7 @@ use std::io;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::util::disk_io::WriterThread;
 use crate::util::terminal::escape_json;
 
 const FILE: &str = "audit.log";
@@ -32,6 +35,8 @@ const MAX_FILE_BYTES: u64 = 32 << 20;
 const MAX_ROTATED_FILES: usize = 10;
 /// The number of characters to which client-supplied text is truncated.
 const MAX_TEXT_CHARS: usize = 300;
+/// A request stops waiting for its entry when a write takes this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -123,6 +128,29 @@ struct Inner {
     max_file_bytes: u64,
     general: Log,
     pushes: Log,
+    writer: WriterThread,
+    /// The number of entries that were dropped since the last write.
+    dropped: AtomicU64,
+}
+
+impl Inner {
+    fn append(&self, event: &Event) {
+        let log = if event.action == PUSH && event.outcome != Outcome::Denied {
+            &self.pushes
+        } else {
+            &self.general
+        };
+        if let Err(error) = log.append(event, self.max_file_bytes) {
+            tracing::error!(%error, file = %log.path.display(), "failed to write the audit log");
+        }
+        let dropped = self.dropped.swap(0, Ordering::Relaxed);
+        if dropped > 0 {
+            tracing::error!(
+                dropped,
+                "failed to write audit log entries while the disk was stalled"
+            );
+        }
+    }
 }
 
 /// One series of rotated files.
@@ -254,6 +282,8 @@ impl Audit {
                 max_file_bytes,
                 general: Log::new(dir.join(FILE))?,
                 pushes: Log::new(dir.join(PUSH_FILE))?,
+                writer: WriterThread::start("audit log", WRITE_TIMEOUT)?,
+                dropped: AtomicU64::default(),
             }),
         })
     }
@@ -267,13 +297,10 @@ impl Audit {
         if let Some(request) = crate::util::request_id::RequestId::current() {
             event.request = request.to_string();
         }
-        let log = if event.action == PUSH && event.outcome != Outcome::Denied {
-            &self.inner.pushes
-        } else {
-            &self.inner.general
-        };
-        if let Err(error) = log.append(&event, self.inner.max_file_bytes) {
-            tracing::error!(%error, file = %log.path.display(), "failed to write the audit log");
+        let inner = self.inner.clone();
+        let append = move || inner.append(&event);
+        if self.inner.writer.run_eventually(append).is_err() {
+            self.inner.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -365,6 +392,22 @@ mod tests {
         assert_eq!(events.len(), 1);
         assert_eq!(events[0].target, "canceled");
         assert!(events[0].detail.contains("may still take effect"));
+    }
+
+    #[test]
+    fn entries_wait_in_memory_while_the_disk_hangs() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::open(dir.path(), "r1").unwrap();
+        let read = || audit.read(OffsetDateTime::UNIX_EPOCH, 1000).unwrap();
+        let hung = audit.inner.general.open.lock().unwrap();
+        (0..100).for_each(|n| audit.write(Event::new("ann", "login", n, Outcome::Done)));
+        assert_eq!(read(), []);
+        drop(hung);
+        let (done, drained) = std::sync::mpsc::channel();
+        let last = move || done.send(()).unwrap();
+        audit.inner.writer.run_eventually(last).unwrap();
+        drained.recv().unwrap();
+        assert_eq!(read().len(), 100);
     }
 
     #[test]

@@ -63,12 +63,17 @@ pub fn flush() {
     }
 }
 
-/// Flushes the lines logged so far and exits the process.
-pub fn exit(code: i32) -> ! {
+/// Flushes the lines logged so far, and discards all later ones.
+pub(crate) fn close() {
     if let Some(writer) = STDERR.get() {
         writer.close();
         writer.flush(FLUSH_TIMEOUT);
     }
+}
+
+/// Flushes the lines logged so far and exits the process.
+pub fn exit(code: i32) -> ! {
+    close();
     std::process::exit(code)
 }
 

@@ -57,11 +57,15 @@ impl Leader {
         self.inherited.lock().expect("no panic while held")
     }
 
-    /// Returns the state of the current term, or `None` if this node is not the leader.
+    /// Returns the state of the current term, or `None` if this node is not the leader. A leader
+    /// whose volume is stalled may have been replaced without noticing, and does not count.
     ///
     /// The Raft metrics are read under the lock, so that terms are observed in order and each term
     /// gets exactly one [`Leadership`].
     pub fn leadership(&self) -> Option<Arc<Leadership>> {
+        if self.node.volume.is_stalled() {
+            return None;
+        }
         let mut current = self.leadership.lock().expect("no panic while held");
         let term = {
             let metrics = self.node.raft.metrics();

@@ -2,7 +2,10 @@
 //!
 //! Leadership moves to the region that the operator prefers once its voter has been healthy for a
 //! while. It moves away from a node that is *draining* (being emptied before its removal), or whose
-//! disk is too full, since a full leader would reject the pushes of all regions.
+//! disk is too full, since a full leader would reject the pushes of all regions. It never moves to
+//! a voter whose metadata volume is stalled, and moves to one that depends on relays to reach other
+//! voters only if this leader must step down. A relayed link alone never moves it, so a flapping
+//! link causes no transfers.
 //!
 //! A failed transfer costs an election. The target must therefore have responded recently and be
 //! nearly caught up, and failed transfers are retried with exponential backoff.
@@ -18,7 +21,9 @@ use tokio::time::Instant;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::node::{MAX_CATCH_UP_LAG, RaftNode, progress};
 use crate::consensus::raft::types::TypeConfig;
+use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
+use crate::net::peers::Peers;
 use crate::state::machine::node_info::NodeInfo;
 use crate::util::backoff::Backoff;
 use crate::util::test_overrides;
@@ -39,12 +44,14 @@ struct Candidate {
     node: NodeId,
     /// The number of log entries that the voter is missing.
     lag: u64,
-    /// Whether the voter responded to a recent heartbeat.
+    /// Whether the voter responded to a recent heartbeat, and can write its log.
     is_responsive: bool,
     /// Whether the voter should not lead. See [`should_not_lead`].
     is_draining: bool,
     /// Whether the voter's disk is too full to accept pushes.
     is_full: bool,
+    /// Whether the voter reaches another voter only through a relay.
+    is_relayed: bool,
     is_preferred: bool,
 }
 
@@ -54,8 +61,8 @@ impl Candidate {
     }
 }
 
-/// Returns the best responsive candidate. In order of priority, it is healthy, has free space, is
-/// in the preferred region, is not draining, and has the least lag.
+/// Returns the best responsive candidate. In order of priority, it is healthy, has free space,
+/// needs no relay, is in the preferred region, is not draining, and has the least lag.
 fn best_candidate(candidates: &[Candidate]) -> Option<&Candidate> {
     let responsive = candidates
         .iter()
@@ -64,6 +71,7 @@ fn best_candidate(candidates: &[Candidate]) -> Option<&Candidate> {
         (
             candidate.is_healthy(),
             candidate.is_healthy() && !candidate.is_full,
+            candidate.is_healthy() && !candidate.is_relayed,
             candidate.is_healthy() && candidate.is_preferred,
             !candidate.is_draining,
             Reverse(candidate.lag),
@@ -93,7 +101,7 @@ impl TransferPlanner {
     ) -> Option<NodeId> {
         let accepts_pushes = |c: &&Candidate| c.is_healthy() && !c.is_full;
         let mut eligible = candidates.iter().filter(accepts_pushes);
-        let preferred = eligible.find(|c| c.is_preferred);
+        let preferred = eligible.find(|c| c.is_preferred && !c.is_relayed);
         self.healthy_since = preferred.map(|candidate| match self.healthy_since {
             Some((node, since)) if node == candidate.node => (node, since),
             _ => (candidate.node, now),
@@ -125,6 +133,14 @@ fn should_not_lead(info: &NodeInfo, maintenance_region: Option<&str>) -> bool {
         || maintenance_region == Some(info.region.as_str())
 }
 
+/// Returns whether a node with this `health` reaches one of `voters` only through a relay.
+fn needs_relay(health: &pb::Health, mut voters: impl Iterator<Item = u64>) -> bool {
+    voters.any(|voter| {
+        let mut routes = health.routes.iter();
+        routes.any(|route| route.node == voter && !route.relays.is_empty())
+    })
+}
+
 /// Describes every voter other than this node.
 fn candidates(
     raft: &RaftMetrics<TypeConfig>,
@@ -132,6 +148,7 @@ fn candidates(
     maintenance_region: Option<&str>,
     preferred: Option<&RegionName>,
     max_silence: Duration,
+    peers: &Peers,
     is_full: impl Fn(NodeId) -> bool,
 ) -> Vec<Candidate> {
     let (members, followers) = (raft.membership_config.membership(), progress(raft));
@@ -146,9 +163,12 @@ fn candidates(
             lag: last_log.saturating_sub(progress.map_or(0, |(_, matching, _)| *matching)),
             is_responsive: progress.is_some_and(|(.., since_response)| {
                 since_response.is_some_and(|s| s < max_silence)
-            }),
+            }) && !peers.has_stalled_metadata(node),
             is_draining: info.is_some_and(|info| should_not_lead(info, maintenance_region)),
             is_full: is_full(node),
+            is_relayed: peers
+                .health(node)
+                .is_some_and(|health| needs_relay(&health, members.voter_ids())),
             is_preferred: member.is_some_and(|member| Some(&member.region) == preferred),
         }
     };
@@ -188,6 +208,7 @@ impl LeaderPlacement {
             view.region_in_maintenance(false)?.as_deref(),
             preferred.as_ref(),
             max_silence,
+            &self.node.peers,
             |node| {
                 leadership
                     .as_ref()
@@ -277,10 +298,12 @@ impl LeaderPlacement {
         }
     }
 
-    /// Transfers leadership before shutdown, if this node is the leader and has a successor.
-    pub async fn transfer_before_shutdown(&self) {
-        if let Some(to) = self.leader.leadership().and_then(|_| self.successor()) {
-            self.transfer_to(to, "this node is stopping").await;
+    /// Transfers leadership if this node is the leader and has a successor. Unlike
+    /// [`Self::transfer_or_reelect`], does not campaign after a failure.
+    pub async fn resign(&self, reason: &'static str) {
+        // Only a leader gets responses to heartbeats, so a follower has no successor.
+        if let Some(to) = self.successor() {
+            self.transfer_to(to, reason).await;
         }
     }
 
@@ -334,6 +357,7 @@ mod tests {
             is_responsive: true,
             is_draining: false,
             is_full: false,
+            is_relayed: false,
             is_preferred: false,
         }
     }
@@ -396,6 +420,38 @@ mod tests {
         assert_eq!(at(130, &[voter(2), full.clone()]), None, "disk is full");
         assert_eq!(best_of(&[full, voter(2)]), Some(2));
         assert_eq!(at(200, &[voter(2), voter(3)]), None, "none is preferred");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relayed_voter_leads_only_as_last_resort() {
+        let relayed = Candidate {
+            is_relayed: true,
+            ..preferred(3)
+        };
+        assert_eq!(best_of(&[voter(2).behind(9), relayed.clone()]), Some(2));
+        assert_eq!(best_of(&[voter(2).silent(), relayed.clone()]), Some(3));
+        let (mut planner, start) = (TransferPlanner::default(), Instant::now());
+        let mut at = |seconds: u64, candidate: &Candidate| {
+            let now = start + Duration::from_secs(seconds);
+            planner.next_target(false, std::slice::from_ref(candidate), PREFER_AFTER, now)
+        };
+        for seconds in (0..600).step_by(50) {
+            assert_eq!(at(seconds, &preferred(3)), None, "the link flaps");
+            assert_eq!(at(seconds + 40, &relayed), None);
+        }
+        assert_eq!(at(600, &preferred(3)), None);
+        assert_eq!(at(660, &preferred(3)), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn only_relays_to_voters_count() {
+        let route = |node, relays| pb::PeerRoute { node, relays };
+        let health = pb::Health {
+            storage: None,
+            routes: vec![route(1, vec![]), route(4, vec![1])],
+        };
+        assert!(!needs_relay(&health, 1..=3));
+        assert!(needs_relay(&health, 1..=4));
     }
 
     #[tokio::test(start_paused = true)]

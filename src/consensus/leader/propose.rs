@@ -219,11 +219,11 @@ impl Proposer {
         if membership.voter_ids().count() / 2 + 1 >= regions {
             return true;
         }
-        let followers = progress(&metrics);
+        // This includes the leader, which can commit an entry that it has not synced itself.
+        let synced = progress(&metrics);
         let has_entry = |id: u64| {
-            let mut followers = followers.iter();
-            id == metrics.id
-                || followers.any(|(node, matching, _)| node.0 == id && *matching >= index)
+            let mut synced = synced.iter();
+            synced.any(|(node, matching, _)| node.0 == id && *matching >= index)
         };
         let holders = membership.nodes().filter(|(id, _)| has_entry(**id));
         let logged_in: BTreeSet<_> = holders.map(|(_, node)| &node.region).collect();

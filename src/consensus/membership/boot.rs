@@ -63,6 +63,10 @@ pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>) 
         }
     }
     writes.set_boot_applied();
+    // A node that has just joined must find its own membership after a crash.
+    if let Err(error) = node.log.flush_committed() {
+        tracing::warn!(%error, "failed to record the commit index");
+    }
     while let Err(error) = create_cluster(&node, &writes).await {
         tracing::warn!(%error, "failed to create the cluster; will retry");
         if node.sleep_or_stop(Duration::from_secs(1)).await {

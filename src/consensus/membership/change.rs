@@ -21,6 +21,7 @@ use crate::consensus::raft::types::Membership;
 use crate::consensus::write::WritePath;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::outcome::Result as Outcome;
 use crate::model::topology::{Node, NodeId, Role};
 use crate::state::machine::node_info::NodeInfo;
 use crate::util::budget::Budget;
@@ -63,6 +64,8 @@ fn next_step(
     let mut nodes = nodes.iter().filter(is_member);
     nodes.find_map(|node| match node.wanted_role {
         _ if node.removing > 0 => Some(Step::Remove(node.id)),
+        // In a failover, the only voter keeps its vote until its successor has one.
+        Some(role) if !role.votes() && members.voter_ids().eq([node.id.0]) => None,
         Some(role) => Some(Step::ChangeRole(node.id, role)),
         None => None,
     })
@@ -151,10 +154,15 @@ impl Reconciler {
         if id == self.node.id() {
             return self.step_down().await;
         }
+        self.check_remaining_voters(members, id)?;
         while !self.is_forgotten(id)? {
             let step = Body::Forget(pb::Forget { node: id.0 });
             let step = self.writes.write(step, Budget::new(FORGET_TIMEOUT)).await;
-            step.map_err(|error| error.to_string())?;
+            match step.map_err(|error| error.to_string())?.result {
+                Some(Outcome::Done(_)) => {}
+                Some(Outcome::Refused(refused)) => return Err(refused.message),
+                _ => return Err(format!("the replica records of node {id} were not deleted")),
+            }
         }
         // The node's lease must have expired before the entry that removes it is written.
         loop {
@@ -175,6 +183,20 @@ impl Reconciler {
         self.change_members(change, false).await?;
         tracing::info!(node = %id, "permanently removed a node from the cluster");
         Ok(())
+    }
+
+    /// Fails if stalled volumes would leave the voters without a quorum once `leaving` has no vote.
+    /// The change could not be committed, and would block every later write.
+    fn check_remaining_voters(&self, members: &Membership, leaving: NodeId) -> Result<(), String> {
+        let remaining = members.voter_ids().map(NodeId).filter(|id| *id != leaving);
+        let (stalled, working): (Vec<_>, Vec<_>) =
+            remaining.partition(|id| self.node.peers.has_stalled_metadata(*id));
+        match stalled.first() {
+            Some(id) if stalled.len() >= working.len() => Err(format!(
+                "the remaining voters need node {id} for a quorum, but its metadata volume is stalled"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether all records of the node's replicas have been deleted.
@@ -207,7 +229,10 @@ impl Reconciler {
             }
             (false, true) => vec![node, ChangeMembers::AddVoterIds(ids)],
             (true, false) if id == self.node.id() => return self.step_down().await,
-            (true, false) => vec![ChangeMembers::RemoveVoters(ids), node],
+            (true, false) => {
+                self.check_remaining_voters(members, id)?;
+                vec![ChangeMembers::RemoveVoters(ids), node]
+            }
             _ => vec![node],
         };
         self.change_members(ChangeMembers::Batch(change), true)
@@ -268,6 +293,15 @@ mod tests {
         assert_eq!(step(2, "new:1"), moved);
         assert_eq!(step(2, &Node::default().peer), None);
         assert_eq!(step(9, "new:1"), None);
+    }
+
+    #[test]
+    fn promotes_a_standby_before_demoting_the_only_voter() {
+        let mut nodes = [node(1), node(2)];
+        nodes[0].wanted_role = Some(Role::Standby);
+        nodes[1].wanted_role = Some(Role::Voter);
+        let step = next_step(&members(vec![BTreeSet::from([1])]), &nodes, BTreeMap::new());
+        assert_eq!(step, Some(Step::ChangeRole(NodeId(2), Role::Voter)));
     }
 
     #[test]

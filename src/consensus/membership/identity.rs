@@ -17,6 +17,7 @@ use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::peers::{ClusterIdentity, Identity};
+use crate::util::disk_io::may_block;
 
 pub(crate) const TREE: &str = "local";
 pub(crate) const KEY: &[u8] = b"identity";
@@ -229,7 +230,7 @@ pub(crate) fn was_last_used_by_older_release(kv: &Kv) -> io::Result<bool> {
 }
 
 async fn store(kv: &Kv, record: &pb::IdentityRecord) -> io::Result<()> {
-    put(kv, record)?;
+    may_block(|| put(kv, record))?;
     kv.sync().await
 }
 

@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::model::proto::state::v1 as pb;
+use crate::util::disk_io::may_block;
 
 const FILE_NAME: &str = "committed";
 /// The entry's term, node and index, and a CRC-32 of all three, in little-endian order.
@@ -73,7 +74,8 @@ impl CommittedFile {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+        let wait = |_| may_block(|| self.state.lock().expect("no panic while held"));
+        self.state.try_lock().unwrap_or_else(wait)
     }
 
     pub fn get(&self) -> Option<pb::LogId> {
@@ -94,7 +96,7 @@ impl CommittedFile {
         }
     }
 
-    /// Writes the latest log ID regardless of the write interval. Called at shutdown.
+    /// Writes the latest log ID regardless of the write interval.
     pub fn flush(&self) -> io::Result<()> {
         self.write(&mut self.state())
     }
@@ -102,7 +104,7 @@ impl CommittedFile {
     fn write(&self, state: &mut State) -> io::Result<()> {
         state.written_at = Some(Instant::now());
         match (&self.file, &state.id) {
-            (Some(file), Some(id)) => file.write_all_at(&encode(id), 0),
+            (Some(file), Some(id)) => may_block(|| file.write_all_at(&encode(id), 0)),
             _ => Ok(()),
         }
     }

@@ -5,6 +5,8 @@
 //! it acknowledged is not opened (A18). A crash can leave either the log or the state ahead of the
 //! other. If the state is ahead, its entries were committed, and openraft continues after them.
 //! Only entries that a snapshot covers are purged.
+//!
+//! Writes can hang with the disk, so they run inside `may_block`. openraft makes one at a time.
 
 use std::fmt::Debug;
 use std::io;
@@ -35,6 +37,7 @@ use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
 use crate::db::wal::acknowledged::AcknowledgedFile;
 use crate::model::proto::state::v1 as pb;
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 
 /// The size limit of one log read, so that a batch fits in a message and in memory (A13).
@@ -158,7 +161,7 @@ impl LogStore {
         self.id_at(id.index).is_ok_and(|found| found == Some(id))
     }
 
-    /// Writes the latest commit index to its file. Called at shutdown.
+    /// Writes the latest commit index to its file, which otherwise lags.
     pub fn flush_committed(&self) -> io::Result<()> {
         self.committed.flush()
     }
@@ -192,7 +195,7 @@ impl LogStore {
 async fn retry_while_disk_full<T>(mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let mut has_warned = false;
     loop {
-        match write() {
+        match may_block(&mut write) {
             Err(error) if durability::is_full(&error) => {
                 if !has_warned {
                     has_warned = true;
@@ -356,9 +359,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let end = last.map_or(0, |id| id.index);
-        self.acknowledged.lower(end);
-        self.extent.last.store(end, Ordering::Release);
-        self.log.truncate(next_index(last))?;
+        may_block(|| {
+            self.acknowledged.lower(end);
+            self.extent.last.store(end, Ordering::Release);
+            self.log.truncate(next_index(last))
+        })?;
         self.update_size()
     }
 
@@ -366,7 +371,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         retry_while_disk_full(|| self.put_meta(PURGED_KEY, &log_id_to_pb(&upto))).await?;
         self.kv.sync().await?;
         self.extent.last.fetch_max(upto.index, Ordering::AcqRel);
-        self.log.purge(next_index(Some(upto)))?;
+        may_block(|| self.log.purge(next_index(Some(upto))))?;
         self.update_size()
     }
 }

@@ -122,6 +122,16 @@ fn network_error(message: &str) -> RPCError<TypeConfig> {
 }
 
 impl Link {
+    /// Waits until the peer has responded since its last unanswered append. Pings count too, because
+    /// the round trip of a relayed route can exceed openraft's heartbeat timeout.
+    async fn wait_until_responsive(&self) -> bool {
+        tokio::select! {
+            biased;
+            is_responsive = self.follower.wait_until_responsive(APPEND_TIMEOUT) => is_responsive,
+            () = self.peers.wait_for_ping_response(self.target) => true,
+        }
+    }
+
     /// Sends a vote or pre-vote request, and records the log position that a granted vote reports.
     async fn request_vote(
         &self,
@@ -184,9 +194,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         {
             return Ok(predicted);
         }
-        if !is_heartbeat && !self.follower.wait_until_responsive(APPEND_TIMEOUT).await {
+        if !is_heartbeat && !self.wait_until_responsive().await {
             return Err(network_error(
-                "no response to an append request or to any later heartbeat",
+                "no response to an append request or to any later heartbeat or ping",
             ));
         }
         let message = pb::AppendRequest {

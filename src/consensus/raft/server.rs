@@ -151,6 +151,7 @@ impl RaftServer {
     ) -> Result<pb::TransferLeaderResponse, Status> {
         use openraft::raft::TransferLeaderError;
         use pb::transfer_leader_response::Result as Answer;
+        self.node.ensure_running()?;
         let from = required_vote(request.from.as_ref()).map_err(invalid_argument)?;
         let last_log = request.last_log.as_ref().map(log_id_from_pb);
         if request.to == self.node.id().0 {

@@ -21,7 +21,7 @@ pub(crate) async fn watch_raft(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     loop {
         let metrics = node.raft_metrics();
         exit_if_raft_failed(&node, &metrics);
-        publish_leader(&node, &metrics);
+        publish_leader(&node);
         if installed.has_changed().unwrap_or(false) {
             installed.mark_unchanged();
             reads.lease().invalidate();
@@ -45,20 +45,24 @@ pub(crate) async fn watch_raft(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     }
 }
 
-fn publish_leader(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
-    let current = KnownLeader {
-        node: metrics.current_leader.map(NodeId),
-        term: metrics.current_term,
-    };
-    let previous = *node.leader.borrow();
-    if previous == current {
-        return;
-    }
-    node.leader.send_replace(current);
-    if let Some(leader) = current.node.filter(|_| current.node != previous.node) {
-        node.metrics.leader_changes.inc();
-        tracing::info!(%leader, term = current.term, "leader changed");
-    }
+/// Publishes the current leader. A node whose volume is stalled cannot follow elections, and so
+/// knows no leader.
+pub(crate) fn publish_leader(node: &RaftNode) {
+    // The metrics are read under the lock, so that concurrent calls cannot publish an older leader.
+    node.leader.send_if_modified(|known| {
+        let metrics = node.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader.filter(|_| !node.volume.is_stalled());
+        let current = KnownLeader {
+            node: leader.map(NodeId),
+            term: metrics.current_term,
+        };
+        if let Some(leader) = current.node.filter(|_| current.node != known.node) {
+            node.metrics.leader_changes.inc();
+            tracing::info!(%leader, term = current.term, "leader changed");
+        }
+        std::mem::replace(known, current) != current
+    });
 }
 
 /// Gives the peer client the addresses of the current members, and drops all others.

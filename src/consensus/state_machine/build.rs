@@ -19,6 +19,7 @@ use crate::consensus::snapshot::{content, file};
 use crate::db::kv::batch::{Batch, Pair};
 use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
@@ -132,7 +133,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let written = if self.is_inline {
             builder.write()
         } else {
-            tokio::task::spawn_blocking(move || builder.write())
+            tokio::task::spawn_blocking(move || may_block(|| builder.write()))
                 .await
                 .map_err(io::Error::other)?
         };

@@ -7,6 +7,8 @@
 //! Applying entries syncs nothing: after a crash, the state is rebuilt from the latest snapshot and
 //! the log. An entry may therefore be purged only once a snapshot covers it, and an installed
 //! snapshot must have its final name before the log is purged up to it.
+//!
+//! Writes can hang with the disk, so they run inside `may_block`. openraft makes one at a time.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,6 +43,7 @@ use crate::state::machine::applied::{last_applied, state_hash};
 use crate::state::machine::commands;
 use crate::state::machine::commands::ApplyError;
 use crate::state::machine::transaction::Pending;
+use crate::util::disk_io::may_block;
 use crate::util::telemetry::Metrics;
 
 /// Entries are grouped into one write until they reach this size.
@@ -226,7 +229,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     None
                 };
             }
-            let outcomes = self.apply_group(&entries).map_err(io::Error::other)?;
+            let outcomes = may_block(|| self.apply_group(&entries)).map_err(io::Error::other)?;
             for (responder, outcome) in responders.into_iter().zip(outcomes) {
                 if let Some(responder) = responder {
                     responder.send(outcome);
@@ -258,9 +261,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let tree = current(&self.tree);
         let overlay = Arc::new(Mutex::new(Overlay::default()));
         self.build_overlay = Some(overlay.clone());
-        let read = tree
-            .flush()
-            .and_then(|()| Ok((last_applied(&tree)?, state_hash(&tree)?.1)));
+        let read = may_block(|| {
+            tree.flush()?;
+            io::Result::Ok((last_applied(&tree)?, state_hash(&tree)?.1))
+        });
         // A read error surfaces during the build, as a hash mismatch.
         let (applied, hash) = read.unwrap_or_default();
         SnapshotBuilder {
@@ -278,14 +282,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         file: SnapshotFile,
     ) -> io::Result<()> {
-        let index = self.install(&file)?;
+        let index = may_block(|| self.install(&file))?;
         let mut pointer = Batch::default();
         pointer.put(CURRENT_TREE_KEY, self.tree_number.to_be_bytes().to_vec());
-        self.meta.apply(pointer)?;
+        may_block(|| self.meta.apply(pointer))?;
         self.kv.sync().await?;
-        let applied = last_applied(&current(&self.tree))?;
-        file::adopt(&self.snapshots, &file, &applied)?;
-        file::keep_newest(&self.snapshots, false)?;
+        may_block(|| {
+            let applied = last_applied(&current(&self.tree))?;
+            file::adopt(&self.snapshots, &file, &applied)?;
+            file::keep_newest(&self.snapshots, false)
+        })?;
         self.progress.hashes.clear();
         self.progress.recent_manifests.record_gap();
         self.progress.installed.send_modify(|count| *count += 1);

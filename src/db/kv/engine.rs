@@ -16,9 +16,17 @@ pub enum Tree {
 }
 
 impl Tree {
+    /// Runs `read`, which may wait for the engine's writes, without blocking the async runtime.
+    pub fn guard_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        match self {
+            Tree::Sled(tree) => tree.guard_read(read),
+            Tree::Memory(_) => read(),
+        }
+    }
+
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self {
-            Tree::Sled(tree) => tree.get(key),
+            Tree::Sled(tree) => tree.guard_read(|| tree.get(key)),
             Tree::Memory(tree) => Ok(tree.get(key)),
         }
     }
@@ -31,14 +39,14 @@ impl Tree {
         limit: usize,
     ) -> io::Result<Vec<Pair>> {
         match self {
-            Tree::Sled(tree) => tree.page(from, to, limit),
+            Tree::Sled(tree) => tree.guard_read(|| tree.page(from, to, limit)),
             Tree::Memory(tree) => Ok(tree.page(from, to, limit)),
         }
     }
 
     pub fn last(&self) -> io::Result<Option<Pair>> {
         match self {
-            Tree::Sled(tree) => tree.last(),
+            Tree::Sled(tree) => tree.guard_read(|| tree.last()),
             Tree::Memory(tree) => Ok(tree.last()),
         }
     }

@@ -9,11 +9,14 @@
 //! - A new journal is renamed into place only when it is complete.
 //! - A journal that lacks synced entries is rejected, because a node must not forget its vote or
 //!   its identity.
+//! - A hung disk fails a request's write, and does not block its thread indefinitely.
 
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -22,11 +25,12 @@ use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::{Batch, Pair};
 use crate::db::kv::engine;
 use crate::db::kv::error::OpenError;
-use crate::db::wal::acknowledged::AcknowledgedFile;
+use crate::db::wal::acknowledged::{AcknowledgedFile, Epoch};
 use crate::db::wal::files;
 use crate::db::wal::files::SegmentedLog;
 use crate::db::wal::group_commit::OnSynced;
 use crate::model::proto::state::v1 as pb;
+use crate::util::disk_io::WriterThread;
 use crate::util::durability;
 
 /// The names of the journaled trees.
@@ -39,18 +43,21 @@ const PAIRS_PER_ENTRY: usize = 200;
 const MAX_READ_BYTES: usize = 2 << 20;
 /// The minimum number of bytes that are appended between two compactions.
 const MIN_COMPACTION_BYTES: u64 = 16 << 20;
+/// A write, which needs no sync, fails after this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The journal's segment files and write position.
 pub struct Journal {
     files: SegmentedLog,
     /// Records the last synced entry, so that a truncated journal can be detected.
     synced: Arc<AcknowledgedFile>,
+    /// The index of the next entry. Changed only under `writer`, which a hung write can hold.
+    next_index: AtomicU64,
     writer: Mutex<Writer>,
+    thread: WriterThread,
 }
 
 struct Writer {
-    /// The index of the next entry.
-    next_index: u64,
     /// The size of the last checkpoint, which is a copy of all pairs in the journal.
     checkpoint_bytes: u64,
     /// The number of bytes appended since the last checkpoint.
@@ -67,7 +74,7 @@ pub struct Tree {
 
 impl Tree {
     /// Journals a batch and then applies it. The engine writes each key separately, so a crash may
-    /// leave only part of the batch there.
+    /// leave only part of the batch there. A batch that fails with `Stalled` may be applied later.
     pub fn apply(&self, batch: Batch) -> io::Result<()> {
         if batch.is_empty() {
             return Ok(());
@@ -75,9 +82,12 @@ impl Tree {
         let writes = batch.writes.iter();
         let writes = writes.map(|(key, write)| (key.as_slice(), write.value.clone()));
         let entry = encode(self.name, writes);
-        let mut writer = self.journal.writer();
-        writer.append(&self.journal.files, entry)?;
-        self.inner.apply(&batch.into())
+        let (journal, inner) = (self.journal.clone(), self.inner.clone());
+        self.journal.thread.run(move || {
+            let mut writer = journal.writer();
+            journal.append(&mut writer, entry)?;
+            inner.apply(&batch.into())
+        })
     }
 }
 
@@ -89,14 +99,6 @@ fn encode(tree: &str, writes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Byt
     });
     let writes = writes.collect();
     pb::StoredWrites { writes }.encode_to_vec()
-}
-
-impl Writer {
-    fn append(&mut self, files: &SegmentedLog, entry: Vec<u8>) -> io::Result<()> {
-        self.bytes_since_checkpoint += files.append(self.next_index, &[entry])?;
-        self.next_index += 1;
-        Ok(())
-    }
 }
 
 /// Returns whether the store directory contains a journal.
@@ -132,14 +134,15 @@ impl Journal {
             return Err(OpenError::damaged(store, reason));
         }
         let writer = Writer {
-            next_index: next,
             checkpoint_bytes: 0,
             bytes_since_checkpoint: files.bytes(),
         };
         Ok(Journal {
             files,
             synced: Arc::new(synced),
+            next_index: AtomicU64::new(next),
             writer: Mutex::new(writer),
+            thread: WriterThread::start("local journal", WRITE_TIMEOUT).map_err(io_error)?,
         })
     }
 
@@ -171,6 +174,16 @@ impl Journal {
         self.writer.lock().expect("no panic while held")
     }
 
+    fn next_index(&self) -> u64 {
+        self.next_index.load(Ordering::Acquire)
+    }
+
+    fn append(&self, writer: &mut Writer, entry: Vec<u8>) -> io::Result<()> {
+        writer.bytes_since_checkpoint += self.files.append(self.next_index(), &[entry])?;
+        self.next_index.fetch_add(1, Ordering::Release);
+        Ok(())
+    }
+
     /// Calls `visit` for each write in order, with the tree's name, the key and the new value
     /// (`None` for a delete).
     pub fn replay(
@@ -178,7 +191,7 @@ impl Journal {
         mut visit: impl FnMut(&str, &[u8], Option<Bytes>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut from = 0;
-        let end = self.writer().next_index;
+        let end = self.next_index();
         while from < end {
             from = from.max(self.files.first_index());
             let entries = self.files.read(from, end, MAX_READ_BYTES)?;
@@ -201,8 +214,9 @@ impl Journal {
 
     /// Calls `done` once all earlier writes are durable.
     pub fn sync_then(&self, done: OnSynced) {
-        let last = self.writer().next_index.saturating_sub(1);
-        let (synced, epoch) = (self.synced.clone(), self.synced.epoch());
+        let last = self.next_index().saturating_sub(1);
+        // The journal is never truncated, so its epoch never changes.
+        let (synced, epoch) = (self.synced.clone(), Epoch::default());
         self.files.sync_then(Box::new(move |result| {
             if result.is_ok() {
                 synced.raise(epoch, last, 0);
@@ -226,7 +240,7 @@ impl Journal {
             {
                 return Ok(());
             }
-            writer.next_index
+            self.next_index()
         };
         self.write_checkpoint(trees)?;
         self.sync()?;
@@ -251,16 +265,16 @@ impl Journal {
                 let writes = page.into_iter().map(|(key, value)| (key, Some(value)));
                 let entry = encode(name, writes);
                 checkpoint_bytes += entry.len() as u64;
-                writer.append(&self.files, entry)?;
+                self.append(&mut writer, entry)?;
             }
         }
         let mut writer = self.writer();
-        if writer.next_index == 1
+        if self.next_index() == 1
             && let Some((name, _)) = trees.first()
         {
             // `replay` treats an empty journal as lost, so start it by deleting an unused key.
             let entry = encode(name, std::iter::once(("journal-start", None)));
-            writer.append(&self.files, entry)?;
+            self.append(&mut writer, entry)?;
         }
         (writer.checkpoint_bytes, writer.bytes_since_checkpoint) = (checkpoint_bytes, 0);
         Ok(())

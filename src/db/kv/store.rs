@@ -147,6 +147,15 @@ impl Kv {
         }
     }
 
+    /// Writes the index's buffer to its file, without syncing it. Until then, a read may have to
+    /// wait for that write. Calls must not overlap.
+    pub(crate) async fn flush_index(&self) -> io::Result<()> {
+        match self {
+            Kv::Disk(disk) => disk.index.flush().await,
+            Kv::Memory(_) => Ok(()),
+        }
+    }
+
     pub fn memory() -> Kv {
         Kv::Memory(memory::Store::default())
     }

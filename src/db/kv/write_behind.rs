@@ -9,7 +9,8 @@
 //! - Readers see each batch immediately and atomically.
 //! - After [`Tree::flush`] or after the tree is closed, the engine holds only complete batches.
 //! - The cached key ranges always match the tree.
-//! - The amount of unflushed data is bounded.
+//! - The amount of unflushed data is bounded. A writer blocks at that bound, so an async task must
+//!   write inside `may_block`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 
 use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write, is_inverted_range, prefix_end};
 use crate::db::kv::engine;
+use crate::util::disk_io::Waiters;
 
 /// A flush starts once the buffered writes add up to this size, counting overwritten ones. A larger
 /// value coalesces more writes.
@@ -50,6 +52,8 @@ pub struct Tree {
     buffer: Arc<RwLock<Buffer>>,
     /// Locked while a batch is added or a flush is started.
     flusher: Mutex<Flusher>,
+    /// The readers that wait for a flush.
+    waiters: Waiters,
 }
 
 /// Writes buffered groups to the engine.
@@ -153,6 +157,7 @@ impl Tree {
             cached_prefixes,
             buffer,
             flusher: Mutex::new(flusher),
+            waiters: Waiters::default(),
         })
     }
 
@@ -177,8 +182,12 @@ impl Tree {
         ends_within && self.is_cached(from)
     }
 
-    fn buffer(&self) -> RwLockReadGuard<'_, Buffer> {
-        self.buffer.read().expect("no panic while held")
+    /// Locks the buffer for reading. A writer that is ahead of the caller can itself be waiting for
+    /// a reader that hangs in the engine.
+    fn buffer(&self) -> io::Result<RwLockReadGuard<'_, Buffer>> {
+        let wait = || Ok(self.buffer.read().expect("no panic while held"));
+        let buffer = self.buffer.try_read();
+        buffer.or_else(|_| self.inner.guard_read(wait))
     }
 
     fn flusher(&self) -> MutexGuard<'_, Flusher> {
@@ -186,7 +195,7 @@ impl Tree {
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let buffer = self.buffer();
+        let buffer = self.buffer()?;
         if self.is_cached(key) {
             return Ok(buffer.cache.get(key).cloned());
         }
@@ -206,7 +215,7 @@ impl Tree {
     ) -> io::Result<Vec<Pair>> {
         let mut attempts = 1;
         loop {
-            let buffer = self.buffer();
+            let buffer = self.buffer()?;
             match self.page_with(&buffer, from, to, limit) {
                 // A chunked value that is being flushed is incomplete in the engine and fails to
                 // read. Wait for the flush and retry.
@@ -220,7 +229,7 @@ impl Tree {
                 page => return page,
             }
             drop(buffer);
-            self.flusher().poll_flush(true)?;
+            self.waiters.run(|| self.flusher().poll_flush(true))??;
         }
     }
 
@@ -264,7 +273,7 @@ impl Tree {
     }
 
     pub fn last(&self) -> io::Result<Option<Pair>> {
-        self.flush()?;
+        self.waiters.run(|| self.flush())??;
         self.inner.last()
     }
 
@@ -359,4 +368,48 @@ fn merge<'a>(
         }
     }
     output.extend(page);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::kv::sled;
+    use crate::util::disk_io::may_block;
+    use crate::util::tasks::Tasks;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn hung_flush_blocks_the_writer_at_the_bound_but_not_readers() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = sled::Store::open(dir.path(), 16).unwrap();
+        let tree = Tree::new(engine::Tree::Sled(store.tree("state").unwrap()), &[]).unwrap();
+        let (tree, tasks) = (Arc::new(tree), Tasks::new());
+        // The test takes the place of the flusher's thread.
+        let (groups, _flushed) = mpsc::sync_channel(1);
+        let (finish_flush, results) = mpsc::sync_channel(1);
+        *tree.flusher() = Flusher::Thread {
+            groups,
+            results,
+            is_flushing: true,
+        };
+        let writer = tree.clone();
+        let writer = tasks.spawn(async move {
+            for key in 0..5 {
+                let mut batch = Batch::default();
+                batch.put([key], vec![0; MAX_BUFFERED_BYTES / 4]);
+                may_block(|| writer.apply(batch)).unwrap();
+            }
+        });
+        let reader = tree.clone();
+        let reader = tasks.spawn(async move {
+            while reader.get(&[3]).unwrap().is_none() {
+                tokio::task::yield_now().await;
+            }
+            reader.page(Bound::Unbounded, Bound::Unbounded, 10).unwrap()
+        });
+        assert_eq!(reader.await.unwrap().len(), 4);
+        assert!(!writer.is_finished());
+        finish_flush.send(Ok(())).unwrap();
+        writer.await.unwrap();
+        assert!(tree.get(&[4]).unwrap().is_some());
+    }
 }

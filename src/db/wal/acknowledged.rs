@@ -13,8 +13,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 
 const FILE_NAME: &str = "acknowledged";
@@ -91,17 +92,23 @@ impl AcknowledgedFile {
         })
     }
 
+    /// Locks the record. The lock is held while the file is written, which can hang.
+    fn state(&self) -> MutexGuard<'_, (Acknowledged, Epoch)> {
+        let wait = |_| may_block(|| self.state.lock().expect("no panic while held"));
+        self.state.try_lock().unwrap_or_else(wait)
+    }
+
     pub fn get(&self) -> Acknowledged {
-        self.state.lock().expect("no panic while held").0
+        self.state().0
     }
 
     pub fn epoch(&self) -> Epoch {
-        self.state.lock().expect("no panic while held").1
+        self.state().1
     }
 
     /// Raises the record after a sync. Does nothing if the log was truncated since `epoch`.
     pub fn raise(&self, epoch: Epoch, last_index: u64, vote_term: u64) {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state();
         if state.1 != epoch {
             return;
         }
@@ -112,7 +119,7 @@ impl AcknowledgedFile {
         if raised != state.0 {
             state.0 = raised;
             // A failed write leaves the file lagging, which is safe.
-            if let Err(error) = self.write(raised) {
+            if let Err(error) = may_block(|| self.write(raised)) {
                 tracing::warn!(%error, "failed to write the acknowledgment file");
             }
         }
@@ -120,7 +127,7 @@ impl AcknowledgedFile {
 
     /// Durably lowers the record to `last_index`, before the log is truncated there.
     pub fn lower(&self, last_index: u64) {
-        let mut state = self.state.lock().expect("no panic while held");
+        let mut state = self.state();
         state.1.0 += 1;
         if last_index < state.0.last_index {
             state.0.last_index = last_index;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::db::wal::group_commit::{GroupCommit, OnSynced};
 use crate::db::wal::segment::{Segment, parse_first_index};
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 
 /// Purging deletes whole segments, so this trades wasted space against the number of files.
@@ -263,8 +264,10 @@ fn truncate_segments(segments: &mut Vec<Segment>, from: u64) -> io::Result<()> {
     }
 }
 
+/// Locks the segments for reading. A writer holds the lock during its write, which can hang.
 fn read(retained: &RwLock<Retained>) -> RwLockReadGuard<'_, Retained> {
-    retained.read().expect("no panic while held")
+    let wait = |_| may_block(|| retained.read().expect("no panic while held"));
+    retained.try_read().unwrap_or_else(wait)
 }
 
 fn abort_on_sync_error(error: &io::Error) -> ! {

@@ -9,12 +9,14 @@
 //! - Opening a corrupt database may panic, so it is opened inside `catch_unwind`.
 //! - A sled batch seals the write buffer twice and blocks all readers until it completes. Each key
 //!   is therefore written separately.
+//! - A read can wait for a write. See `read_gate.rs`.
 //!
 //! Release 0.1.0 stored a write intent under the key prefix `2` before each batch.
 //! [`Tree::recover_legacy_batch`] replays an intent that a crash left behind.
 
 mod format;
 mod preallocate;
+mod read_gate;
 mod store;
 mod tree;
 

@@ -13,11 +13,15 @@ use std::{io, panic};
 
 use crate::db::kv::error::OpenError;
 use crate::db::kv::sled::preallocate::Preallocator;
+use crate::db::kv::sled::read_gate::ReadGate;
 use crate::db::kv::sled::tree::{FirstCorruption, Tree, from_sled};
 use crate::util::durability;
+use crate::util::tasks::blocking;
 
 const DB_FILE: &str = "db";
 const CLEAN_SHUTDOWN_FILE: &str = "whole";
+/// A flush that takes longer than this may be hung.
+const FLUSH_OVERDUE_AFTER: Duration = Duration::from_millis(100);
 
 /// An open sled database.
 #[derive(Clone)]
@@ -25,6 +29,7 @@ pub struct Store {
     db: sled::Db,
     dir: PathBuf,
     preallocator: Arc<Preallocator>,
+    reads: Arc<ReadGate>,
     corruption: FirstCorruption,
     was_closed_cleanly: bool,
 }
@@ -71,8 +76,8 @@ impl Store {
         let io_error = |source| OpenError::io(dir, source);
         std::fs::create_dir_all(dir).map_err(io_error)?;
         let was_closed_cleanly = take_clean_shutdown_marker(dir).map_err(io_error)?;
-        // Periodic flushes are unnecessary, because the files are only trusted after a clean
-        // shutdown.
+        // sled's own periodic flush also syncs, which is unnecessary because the files are only
+        // trusted after a clean shutdown.
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(cache_mib << 20)
@@ -107,6 +112,7 @@ impl Store {
             db,
             dir: dir.to_owned(),
             preallocator,
+            reads: Arc::default(),
             corruption: FirstCorruption::default(),
             was_closed_cleanly,
         })
@@ -123,13 +129,25 @@ impl Store {
         durability::sync_dir(dir)
     }
 
+    /// Writes sled's buffer to its file. Calls must not overlap.
+    pub async fn flush(&self) -> io::Result<()> {
+        let db = self.db.clone();
+        let mut flush = std::pin::pin!(blocking(move || db.flush().map(drop).map_err(from_sled)));
+        if let Ok(flushed) = tokio::time::timeout(FLUSH_OVERDUE_AFTER, &mut flush).await {
+            return flushed;
+        }
+        self.reads.set_flush_overdue(true);
+        let flushed = flush.await;
+        self.reads.set_flush_overdue(false);
+        flushed
+    }
+
     /// Flushes the database, waits up to `limit` for sled to release it, syncs its files and marks
     /// the shutdown as clean.
     pub async fn close(self, limit: Duration) -> io::Result<()> {
         let (db, dir) = (self.db.clone(), self.dir.clone());
         drop(self);
-        let flushed = tokio::task::spawn_blocking(move || db.flush().map(drop).map_err(from_sled));
-        flushed.await.map_err(io::Error::other)??;
+        blocking(move || db.flush().map(drop).map_err(from_sled)).await?;
         wait_until_closed(&dir, limit).await?;
         let sync = move || {
             for file in sled_files(&dir)? {
@@ -161,6 +179,7 @@ impl Store {
         Ok(Tree {
             tree: self.db.open_tree(name).map_err(from_sled)?,
             preallocator: self.preallocator.clone(),
+            reads: self.reads.clone(),
             corruption: self.corruption.clone(),
         })
     }

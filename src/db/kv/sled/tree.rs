@@ -13,6 +13,7 @@ use crate::db::kv::sled::format::{
     chunks, corrupt, decode_len, encode_header, header_key, intent_key,
 };
 use crate::db::kv::sled::preallocate::Preallocator;
+use crate::db::kv::sled::read_gate::ReadGate;
 use crate::model::proto::state::v1 as pb;
 
 /// The first corruption error that sled reported, shared by all trees of a database.
@@ -23,6 +24,7 @@ pub type FirstCorruption = Arc<OnceLock<String>>;
 pub struct Tree {
     pub(super) tree: sled::Tree,
     pub(super) preallocator: Arc<Preallocator>,
+    pub(super) reads: Arc<ReadGate>,
     pub(super) corruption: FirstCorruption,
 }
 
@@ -44,6 +46,11 @@ impl Tree {
             }
             from_sled(error)
         })
+    }
+
+    /// Runs `read`, which must be the only way in which an async task reads this tree.
+    pub fn guard_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.reads.run(read)
     }
 
     fn get_raw(&self, key: impl AsRef<[u8]>) -> io::Result<Option<sled::IVec>> {
