@@ -52,6 +52,18 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
 pub fn render(current: Option<&Maintenance>) -> String {
     match current {
         None => "no region is out of service\n".to_owned(),
+        Some(
+            window @ Maintenance {
+                peer_region: Some(peer),
+                ..
+            },
+        ) => format!(
+            "the link from {} to {peer} is in a drill ({}, started by {}); time remaining: up to {}\n",
+            window.region,
+            window.what,
+            window.by,
+            output::approximate_duration(window.seconds_left)
+        ),
         Some(window) => format!(
             "region {} is out of service ({}, started by {}); time remaining: up to {}\n",
             window.region,

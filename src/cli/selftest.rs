@@ -53,7 +53,12 @@ pub(super) struct Image {
 impl Image {
     /// Generates an image with a random 64 KiB layer, so that no registry already has its blobs.
     pub fn random() -> Image {
-        let mut layer = vec![0; 64 * 1024];
+        Image::with_layer_size(64 * 1024)
+    }
+
+    /// Generates an image with a random layer of `size` bytes.
+    pub fn with_layer_size(size: usize) -> Image {
+        let mut layer = vec![0; size];
         rand::fill(layer.as_mut_slice());
         let layer = Content::new(layer);
         let config = serde_json::json!({
@@ -91,7 +96,7 @@ pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
 
     for blob in [&image.layer, &image.config] {
         let description = format!("push a blob to {origin}");
-        let push = push_blob(&client, &origin, blob);
+        let push = push_blob(&client, &origin, &origin, blob);
         report.step(&description, push).await?;
     }
     let description = format!("push the image to {origin}");
@@ -175,12 +180,29 @@ pub(super) async fn push(
     tag: &str,
     image: &Image,
 ) -> Result<(), String> {
-    push_blob(client, server, &image.layer).await?;
-    push_blob(client, server, &image.config).await?;
+    push_through(client, server, server, tag, image).await
+}
+
+/// Pushes `image` to `server`, but sends the layer's data to `entry`, which forwards it to `server`.
+pub(super) async fn push_through(
+    client: &Client,
+    entry: &str,
+    server: &str,
+    tag: &str,
+    image: &Image,
+) -> Result<(), String> {
+    push_blob(client, entry, server, &image.layer).await?;
+    push_blob(client, server, server, &image.config).await?;
     push_manifest(client, server, tag, &image.manifest).await
 }
 
-async fn push_blob(client: &Client, server: &str, blob: &Content) -> Result<(), String> {
+/// Opens an upload on `server`, and completes it through `entry`.
+async fn push_blob(
+    client: &Client,
+    entry: &str,
+    server: &str,
+    blob: &Content,
+) -> Result<(), String> {
     let uploads = format!("{server}/v2/{REPOSITORY}/blobs/uploads/");
     let post = client.request(Method::POST, &uploads);
     let upload = expect_status(post, StatusCode::ACCEPTED).await?;
@@ -189,7 +211,13 @@ async fn push_blob(client: &Client, server: &str, blob: &Content) -> Result<(), 
         .get(header::LOCATION)
         .and_then(|value| value.to_str().ok());
     let location = location.ok_or("the upload response has no Location header")?;
-    let mut url = upload.url().join(location).map_err(|e| e.to_string())?;
+    let base = if entry == server {
+        Ok(upload.url().clone())
+    } else {
+        reqwest::Url::parse(entry)
+    };
+    let url = base.and_then(|base| base.join(location));
+    let mut url = url.map_err(|error| error.to_string())?;
     url.query_pairs_mut().append_pair("digest", &blob.digest);
     let put = client
         .request(Method::PUT, url.as_str())

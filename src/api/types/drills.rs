@@ -1,12 +1,15 @@
 //! API types for failover drills and maintenance.
 //!
-//! Both take one region out of service. A drill does so to measure how the cluster handles the
-//! loss.
+//! Maintenance takes one region out of service. A drill does the same, or simulates a faulty link or
+//! disk, to measure how the cluster handles the failure.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::proto::state::v1 as pb;
+
+/// The lowest rate, in bytes per second, at which guarantee P1 promises that a push succeeds.
+const MIN_LINK_RATE: u64 = 64 << 10;
 
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum,
@@ -21,6 +24,12 @@ pub enum Scenario {
     Partition,
     /// Make a region unreachable for both the other regions and its clients
     RegionDown,
+    /// Break the link between two regions; a third region relays their traffic
+    BrokenLink,
+    /// Limit the bandwidth of the link between two regions
+    SlowLink,
+    /// Make writes to a region's blob volume hang
+    StalledDisk,
 }
 
 impl Scenario {
@@ -29,13 +38,28 @@ impl Scenario {
         matches!(self, Scenario::Partition | Scenario::RegionDown)
     }
 
+    /// Returns whether the scenario is a partial failure: a link or a disk fails, but no region does.
+    pub fn is_partial(self) -> bool {
+        self.affects_link() || self == Scenario::StalledDisk
+    }
+
+    /// Returns whether the scenario affects the link between two regions.
+    pub fn affects_link(self) -> bool {
+        matches!(self, Scenario::BrokenLink | Scenario::SlowLink)
+    }
+
+    /// Returns whether nodes simulate a fault, which requires `[drills] enabled` and confirmation.
+    pub fn simulates_fault(self) -> bool {
+        self.partitions_region() || self.is_partial()
+    }
+
     /// Returns the duties that the region gives up through the replicated state during the outage:
     /// leadership (`Lead`), leadership and client traffic (`All`), or none (`Not`).
     pub fn suspended_duties(self) -> pb::Aside {
         match self {
             Scenario::LeaderMove => pb::Aside::Lead,
             Scenario::RegionDrain => pb::Aside::All,
-            Scenario::Partition | Scenario::RegionDown => pb::Aside::Not,
+            _ => pb::Aside::Not,
         }
     }
 
@@ -46,6 +70,9 @@ impl Scenario {
             Scenario::RegionDrain => "region-drain",
             Scenario::Partition => "partition",
             Scenario::RegionDown => "region-down",
+            Scenario::BrokenLink => "broken-link",
+            Scenario::SlowLink => "slow-link",
+            Scenario::StalledDisk => "stalled-disk",
         }
     }
 
@@ -62,6 +89,12 @@ pub struct Maintenance {
     pub id: String,
     /// `maintenance`, or the name of the drill scenario.
     pub what: String,
+    /// The region at the other end of the link, in the `broken-link` and `slow-link` scenarios.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_region: Option<String>,
+    /// The link's rate in each direction, in the `slow-link` scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
     pub by: String,
     /// Time until the maintenance or drill ends automatically.
     pub seconds_left: u64,
@@ -83,6 +116,12 @@ pub struct DrillRequest {
     /// The target region. Default: the leader's region.
     #[serde(default)]
     pub region: Option<String>,
+    /// The region at the other end of the link, in the `broken-link` and `slow-link` scenarios.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_region: Option<String>,
+    /// The link's rate in each direction, in the `slow-link` scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
     pub seconds: u64,
     /// Runs the drill even if some blobs are stored only in the target region.
     /// Pulls of those blobs will fail in other regions.
@@ -90,7 +129,45 @@ pub struct DrillRequest {
     pub accept_single_copies: bool,
 }
 
-// One preflight check. `what` is the condition, and `detail` explains a failure.
+impl DrillRequest {
+    /// Checks that the link options suit the scenario. Returns the problem and the next step.
+    pub(crate) fn validate(&self) -> Result<(), (String, &'static str)> {
+        let name = self.scenario.as_str();
+        match (&self.peer_region, self.scenario.affects_link()) {
+            (None, true) => Err((
+                format!("{name} requires the region at the other end of the link"),
+                "add `--peer-region REGION` (`peer_region` in the API)",
+            )),
+            (Some(_), false) => Err((
+                format!("{name} does not affect a link, so it takes no peer region"),
+                "remove `--peer-region` (`peer_region` in the API)",
+            )),
+            (Some(peer), true) if self.region.as_ref() == Some(peer) => Err((
+                format!("both ends of the link are in region {peer}"),
+                "name two different regions with `--region` (default: the leader's region) and `--peer-region`",
+            )),
+            _ => Ok(()),
+        }?;
+        match (self.bytes_per_second, self.scenario == Scenario::SlowLink) {
+            (None, true) => Err((
+                format!("{name} requires a rate"),
+                "add `--rate 5MB` (`bytes_per_second` in the API)",
+            )),
+            (Some(_), false) => Err((
+                format!("{name} takes no rate"),
+                "remove `--rate` (`bytes_per_second` in the API)",
+            )),
+            (Some(rate), true) if rate < MIN_LINK_RATE => Err((
+                format!("a rate of {rate} B/s is below the minimum of 64 KiB/s"),
+                "use `--rate 64KiB` or more, or run the broken-link scenario",
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+// One check of a plan or a report. `what` is the condition, and `detail` explains a failure or gives
+// a measurement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrillCheck {
     pub what: String,
@@ -102,6 +179,12 @@ pub struct DrillCheck {
 pub struct DrillPlan {
     pub scenario: Scenario,
     pub region: String,
+    /// The region at the other end of the link, in the `broken-link` and `slow-link` scenarios.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_region: Option<String>,
+    /// The link's rate in each direction, in the `slow-link` scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
     pub seconds: u64,
     pub checks: Vec<DrillCheck>,
 }
@@ -134,12 +217,21 @@ pub struct DrillReport {
     pub id: String,
     pub scenario: Scenario,
     pub region: String,
+    /// The region at the other end of the link, in the `broken-link` and `slow-link` scenarios.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_region: Option<String>,
+    /// The link's rate in each direction, in the `slow-link` scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<u64>,
     /// Start time in milliseconds since the Unix epoch.
     pub began_ms: u64,
     pub seconds: u64,
     pub passed: bool,
     /// The reasons the drill failed.
     pub problems: Vec<String>,
+    /// The guarantees that were checked under a partial failure. Absent in other scenarios.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<DrillCheck>,
     /// The longest period without an acknowledged push in any of the other regions.
     pub write_outage_ms: u64,
     pub write_outage_limit_ms: u64,
@@ -155,7 +247,7 @@ pub struct DrillEvent {
     pub what: String,
 }
 
-/// Client results in a region that the drill did not target.
+/// Client results in a region that is expected to accept pushes during the drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrillRegion {
     pub region: String,

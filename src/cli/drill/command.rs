@@ -1,6 +1,6 @@
 //! Arguments and dispatch for the `roadstead drill` subcommands.
 //!
-//! A drill is a deliberate, temporary fault in one region that tests how the cluster copes. A
+//! A drill is a deliberate, temporary fault in a region, link or disk that tests how the cluster copes. A
 //! scenario is the kind of fault.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use reqwest::Method;
 use crate::api::types::{DrillReport, Drills, Scenario};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::execute::RunArgs;
-use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
+use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::report::ReportFormat;
 use crate::cli::drill::{execute, report};
 use crate::cli::output::{Failure, Format};
@@ -30,7 +30,10 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         roadstead drill run leader-move --server https://r1.example.com,https://r2.example.com\n  \
         roadstead drill run region-down --region r2 --for 30s --confirm r2 \\\n    \
-        --server https://r1.example.com,https://r2.example.com,https://r3.example.com")]
+        --server https://r1.example.com,https://r2.example.com,https://r3.example.com\n  \
+        roadstead drill run broken-link --region r1 --peer-region r3 --confirm r1\n  \
+        roadstead drill run slow-link --region r1 --peer-region r3 --rate 5MB --confirm r1\n  \
+        roadstead drill run stalled-disk --region r2 --confirm r2")]
     Run(RunArgs),
     /// Stop the running drill immediately
     Abort,
@@ -64,14 +67,18 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         }
         Command::Abort => abort(&connection.open()?, format).await,
         Command::Report { id, form } => {
-            let drills: Drills = connection.open()?.get(DRILLS_PATH).await?;
+            let drills = drills(&connection.open()?).await?;
             show_report(&drills, id.as_deref(), form, format)
         }
         Command::History => {
-            let drills: Drills = connection.open()?.get(DRILLS_PATH).await?;
+            let drills = drills(&connection.open()?).await?;
             format.show(&drills, render_history)
         }
     }
+}
+
+async fn drills(client: &Client) -> Result<Drills, Failure> {
+    client.get(&format!("{DRILLS_PATH}{ALL_SCENARIOS}")).await
 }
 
 fn list_scenarios(format: Format) -> Result<(), Failure> {
@@ -94,7 +101,7 @@ fn list_scenarios(format: Format) -> Result<(), Failure> {
 
 /// Stops the running drill.
 async fn abort(client: &Client, format: Format) -> Result<(), Failure> {
-    let drills: Drills = client.get(DRILLS_PATH).await?;
+    let drills = drills(client).await?;
     // `running` can also be a maintenance window. Only drill IDs start with `d-`.
     let running = drills
         .running
@@ -105,7 +112,7 @@ async fn abort(client: &Client, format: Format) -> Result<(), Failure> {
             "list recent drills with `roadstead drill history`",
         ));
     };
-    let path = format!("{DRILLS_PATH}/{}", running.id);
+    let path = format!("{DRILLS_PATH}/{}{ALL_SCENARIOS}", running.id);
     let remaining: Drills = client.call(Method::DELETE, &path).await?;
     format.show(&remaining, |remaining| {
         format!(
@@ -143,7 +150,7 @@ fn render_history(drills: &Drills) -> String {
         .column("ID", |drill| &drill.id)
         .column("STARTED", |drill| output::time(drill.began_ms))
         .column("SCENARIO", |drill| drill.scenario.as_str())
-        .column("REGION", |drill| &drill.region)
+        .column("REGION", report::report_target)
         .column("RESULT", result)
         .column("WRITE OUTAGE", outage)
         .render();

@@ -1,5 +1,5 @@
-//! `roadstead drill run`: injects a fault into one region while probing the cluster as a client,
-//! then verifies the acknowledged pushes and reports the result.
+//! `roadstead drill run`: injects a fault into a region, link or disk while probing the cluster as a
+//! client, then verifies the acknowledged pushes and reports the result.
 //!
 //! Invariants:
 //! - Nothing changes until every preflight check has passed.
@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,10 +19,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{
-    DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillStarted, Drills, GoOn, State, Status,
+    DrillCheck, DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillRequest, DrillStarted,
+    Drills, GoOn, Scenario, State, Status,
 };
 use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::cleanup::clean_up;
+use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::probe::{Measurements, Server, milliseconds};
 use crate::cli::drill::{probe, report};
@@ -51,7 +54,7 @@ pub struct RunArgs {
     /// Fail the drill if more than this many pulls fail in the other regions
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     max_pull_errors: u64,
-    /// Confirm the target region by name (required for the partition and region-down scenarios)
+    /// Confirm the target region by name (required for all scenarios except leader-move and region-drain)
     #[arg(long, value_name = "REGION")]
     confirm: Option<RegionName>,
 }
@@ -87,22 +90,27 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let cluster_client =
         cluster_client.filter_servers(|url| servers.iter().any(|server| server.url == url));
     let initial_plan = plan(&cluster_client, &args.scope.request()).await?;
-    // An isolated region does not respond, so probing it would measure nothing.
-    let is_probed = |server: &&Server| {
-        !initial_plan.scenario.partitions_region() || server.region != initial_plan.region
-    };
+    // A region that is isolated or has a stalled disk is not expected to accept pushes.
+    let scenario = initial_plan.scenario;
+    let stops_pushes = scenario.partitions_region() || scenario == Scenario::StalledDisk;
+    let is_probed = |server: &&Server| !stops_pushes || server.region != initial_plan.region;
     let probed: Vec<Server> = servers.iter().filter(is_probed).cloned().collect();
     if probed.is_empty() {
         return Err(Failure::refused(
             format!(
-                "the only reachable registry in `--server` is in {}, the region that the drill will isolate",
+                "the only reachable registry in `--server` is in {}, the region that the drill targets",
                 initial_plan.region
             ),
             "add the other regions' registries with `--server URL,URL`",
         ));
     }
-    let client = cluster_client.filter_servers(|url| probed.iter().any(|server| server.url == url));
-    let plan = plan(&client, &args.scope.request()).await?;
+    let client = control_client(&cluster_client, &probed, &initial_plan);
+    // The default region is the leader's, and leadership can move before the drill starts.
+    let request = DrillRequest {
+        region: Some(initial_plan.region.clone()),
+        ..args.scope.request()
+    };
+    let plan = plan(&client, &request).await?;
     if format == Format::Table {
         output::print(&format!("{}\n", report::plan(&plan)))?;
     }
@@ -110,7 +118,11 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     check_confirmed(args, &plan)?;
 
     let image = Image::random();
-    let request = args.scope.request();
+    let partial = if scenario.is_partial() {
+        Some(PartialProbes::prepare(&cluster_client, &servers, &plan).await?)
+    } else {
+        None
+    };
     let started: DrillStarted = client.send(Method::POST, DRILLS_PATH, &request).await?;
     let drill = Drill {
         args,
@@ -126,6 +138,7 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
             events: RefCell::default(),
         },
         image,
+        partial,
     };
     let measured = tokio::select! {
         measured = drill.measure() => measured,
@@ -178,17 +191,58 @@ async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
     }
 }
 
-/// Requires `--confirm` to name the target region if the scenario isolates it.
+/// Returns the client that controls the drill. It prefers regions outside the target link, whose
+/// calls to the link's ends are not affected by the fault.
+fn control_client(client: &Client, probed: &[Server], plan: &DrillPlan) -> Client {
+    let is_on_link = |server: &Server| {
+        let peer = plan.peer_region.as_ref();
+        peer.is_some_and(|peer| server.region == *peer || server.region == plan.region)
+    };
+    let has_no_alternative = probed.iter().all(is_on_link);
+    client.filter_servers(|url| {
+        let mut servers = probed.iter();
+        servers.any(|server| server.url == url && (has_no_alternative || !is_on_link(server)))
+    })
+}
+
+/// Requires `--confirm` to name the target region if the scenario simulates a fault there.
 fn check_confirmed(args: &RunArgs, plan: &DrillPlan) -> Result<(), Failure> {
     let confirmed = args.confirm.as_ref().map(ToString::to_string);
-    if !plan.scenario.partitions_region() || confirmed.as_ref() == Some(&plan.region) {
+    if !plan.scenario.simulates_fault() || confirmed.as_ref() == Some(&plan.region) {
         return Ok(());
     }
     let region = &plan.region;
+    let peer = plan.peer_region.as_deref().unwrap_or_default();
+    let effect = match plan.scenario {
+        Scenario::BrokenLink => format!("breaks the link between {region} and {peer}"),
+        Scenario::SlowLink => format!("slows the link between {region} and {peer}"),
+        Scenario::StalledDisk => format!("stops blob writes in region {region}"),
+        _ => format!("isolates region {region} from the cluster"),
+    };
     Err(Failure::refused(
-        format!("confirmation required: this drill isolates region {region} from the cluster"),
+        format!("confirmation required: this drill {effect}"),
         format!("add `--confirm {region}`"),
     ))
+}
+
+/// Describes the unreachable regions, stalled disks and broken links in `status`.
+fn failures(status: &Status, scenario: Scenario) -> BTreeSet<String> {
+    let mut failures = BTreeSet::new();
+    for region in &status.regions {
+        let name = &region.name;
+        // One end of a broken link reports the other as unreachable until it has found a relay.
+        if region.state == State::Unreachable && scenario != Scenario::BrokenLink {
+            failures.insert(format!("{name} is unreachable from the other regions"));
+        }
+        if region.has_stalled_disk() {
+            failures.insert(format!("{name} reports a stalled disk"));
+        }
+    }
+    for link in &status.broken_links {
+        let (from, to, relays) = (&link.from, &link.to, link.relays.join(", "));
+        failures.insert(format!("{from} reaches {to} through {relays}"));
+    }
+    failures
 }
 
 /// A drill in progress.
@@ -196,10 +250,10 @@ struct Drill<'a> {
     args: &'a RunArgs,
     /// A client for all reachable servers, including those of the target region.
     cluster_client: Client,
-    /// A client for the probed servers only.
+    /// A client for the servers through which the drill is controlled.
     client: Client,
     servers: Vec<Server>,
-    /// The servers that are probed: all except those that the drill isolates.
+    /// The servers that are probed: those that are expected to accept pushes.
     probed: Vec<Server>,
     started: DrillStarted,
     /// The API path of this drill.
@@ -207,13 +261,16 @@ struct Drill<'a> {
     timeline: Timeline,
     /// The test image that the probes pull.
     image: Image,
+    /// The additional probes of a partial failure.
+    partial: Option<PartialProbes>,
 }
 
 impl Drill<'_> {
     /// Runs the scenario and the probes concurrently, then stores the report in the cluster.
     async fn measure(&self) -> Result<DrillReport, Failure> {
         let id = &self.started.id;
-        let pushed = selftest::push(&self.client, &self.probed[0].url, id, &self.image).await;
+        let client = &self.cluster_client;
+        let pushed = selftest::push(client, &self.probed[0].url, id, &self.image).await;
         pushed.map_err(|reason| {
             let message = format!("failed to push the test image: {reason}");
             Failure::other(
@@ -226,22 +283,34 @@ impl Drill<'_> {
         let probes = self
             .probed
             .iter()
-            .map(|server| probe::probe_region(&self.client, server, id, &self.image, began, &stop));
+            .map(|server| probe::probe_region(client, server, id, &self.image, began, &stop));
         let scenario = async {
-            tokio::select! {
+            let fault = tokio::select! {
                 result = self.run_scenario() => result?,
                 never = self.record_cluster_events() => match never {},
-            }
+            };
             stop.cancel();
-            Ok(())
+            Ok::<_, Failure>(fault)
         };
-        let probing = async { Ok(join_all(probes).await) };
-        let (measurements, ()) = tokio::try_join!(probing, scenario)?;
-        let report = with_elapsed_time(
-            "verifying that all regions have every push",
-            self.evaluate(&measurements),
-        )
-        .await;
+        let probing = async {
+            let pushing_images = async {
+                if let Some(partial) = &self.partial {
+                    partial.push_images(&self.probed, id, &stop).await;
+                }
+            };
+            Ok(tokio::join!(join_all(probes), pushing_images).0)
+        };
+        let (measurements, fault) = tokio::try_join!(probing, scenario)?;
+        let evaluation = async {
+            let limit = self.args.max_write_outage;
+            let checks = match &self.partial {
+                Some(partial) => partial.evaluate(id, &fault, limit).await,
+                None => Vec::new(),
+            };
+            self.evaluate(&measurements, checks).await
+        };
+        let report =
+            with_elapsed_time("verifying that all regions have every push", evaluation).await;
         let path = format!("{}/report", self.path);
         let _: Drills = self.client.send(Method::POST, &path, &report).await?;
         Ok(report)
@@ -257,22 +326,46 @@ impl Drill<'_> {
         Ok(())
     }
 
-    /// Holds the fault for the planned time, lifts it and waits for the region to catch up.
-    async fn run_scenario(&self) -> Result<(), Failure> {
-        let region = &self.started.plan.region;
-        tokio::time::sleep(BASELINE_DURATION).await;
-        let until = Instant::now() + Duration::from_secs(self.started.plan.seconds);
-        self.set_fault(true).await?;
-        let scenario = self.started.plan.scenario.as_str();
-        self.timeline
-            .record(format!("{scenario} started on {region}"));
-        while Instant::now() < until {
-            tokio::time::sleep(RENEW_INTERVAL.min(until - Instant::now())).await;
+    /// Renews the fault until `until` and then lifts it. Returns when it was still in effect.
+    async fn hold_fault(&self, until: Instant) -> Result<Instant, Failure> {
+        // The node rejects a renewal at `until` if the drill has the maximum duration.
+        while Instant::now() + RENEW_INTERVAL + POLL_INTERVAL < until {
+            tokio::time::sleep(RENEW_INTERVAL).await;
             self.set_fault(true).await?;
         }
+        tokio::time::sleep_until(until).await;
+        let ended = Instant::now();
         self.set_fault(false).await?;
+        let plan = &self.started.plan;
+        self.timeline.record(match &plan.peer_region {
+            Some(peer) => format!(
+                "the link from {} to {peer} is returning to service",
+                plan.region
+            ),
+            None => format!("{} is returning to service", plan.region),
+        });
+        Ok(ended)
+    }
+
+    /// Holds the fault for the planned time, lifts it and waits for the region to catch up. Returns
+    /// the period of the fault.
+    async fn run_scenario(&self) -> Result<Range<Instant>, Failure> {
+        let plan = &self.started.plan;
+        let region = &plan.region;
+        tokio::time::sleep(BASELINE_DURATION).await;
+        let until = Instant::now() + Duration::from_secs(plan.seconds);
+        self.set_fault(true).await?;
+        let started = Instant::now();
+        let (scenario, target) = (plan.scenario.as_str(), report::plan_target(plan));
         self.timeline
-            .record(format!("{region} is returning to service"));
+            .record(format!("{scenario} started on {target}"));
+        let observing = async {
+            if let Some(partial) = &self.partial {
+                partial.observe(&self.started.id, started..until).await;
+            }
+            Ok(())
+        };
+        let (ended, ()) = tokio::try_join!(self.hold_fault(until), observing)?;
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while !self.has_caught_up().await {
             if Instant::now() > deadline {
@@ -288,47 +381,47 @@ impl Drill<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.timeline.record(format!("{region} has caught up"));
-        Ok(())
+        Ok(started..ended)
     }
 
     async fn status(&self) -> Option<Status> {
         self.client.get("/api/v1/status").await.ok()
     }
 
+    /// Returns whether the drill's regions are up to date, and the status shows no trace of the fault.
     async fn has_caught_up(&self) -> bool {
-        let status = self.status().await;
-        status.is_some_and(|status| {
-            let mut regions = status.regions.iter();
-            let region = regions.find(|region| region.name == self.started.plan.region);
-            status.leader.is_some()
-                && region.is_some_and(|region| {
-                    region.active_node_state() == State::Up && region.lag < MAX_LAG
-                })
-        })
+        let Some(status) = self.status().await else {
+            return false;
+        };
+        let plan = &self.started.plan;
+        let mut names = [&plan.region].into_iter().chain(&plan.peer_region);
+        let has_recovered = |name: &String| {
+            let region = status.regions.iter().find(|region| region.name == *name);
+            region.is_some_and(|region| {
+                region.active_node_state() == State::Up
+                    && region.lag < MAX_LAG
+                    && !region.has_stalled_disk()
+            })
+        };
+        status.leader.is_some() && names.all(has_recovered) && !is_relayed(&status, plan)
     }
 
-    /// Adds leader changes and newly unreachable regions to the timeline. Never returns.
+    /// Adds leader changes and new failures to the timeline. Never returns.
     async fn record_cluster_events(&self) -> Infallible {
         let (mut leader, mut previous) = (None, BTreeSet::new());
         loop {
             if let Some(status) = self.status().await {
+                let failures = failures(&status, self.started.plan.scenario);
                 if status.leader.is_some() && status.leader != leader {
                     let name = status.leader.clone().unwrap_or_default();
                     self.timeline
                         .record(format!("{name} is the leader (term {})", status.term));
                     leader = status.leader;
                 }
-                let unreachable = status
-                    .regions
-                    .iter()
-                    .filter(|region| region.state == State::Unreachable);
-                let unreachable: BTreeSet<String> =
-                    unreachable.map(|region| region.name.clone()).collect();
-                for name in unreachable.difference(&previous) {
-                    self.timeline
-                        .record(format!("{name} is unreachable from the other regions"));
+                for failure in failures.difference(&previous) {
+                    self.timeline.record(failure);
                 }
-                previous = unreachable;
+                previous = failures;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -336,7 +429,11 @@ impl Drill<'_> {
 
     /// Checks that every region has every acknowledged push, and compares the measurements with the
     /// drill's limits.
-    async fn evaluate(&self, measurements: &[Measurements]) -> DrillReport {
+    async fn evaluate(
+        &self,
+        measurements: &[Measurements],
+        checks: Vec<DrillCheck>,
+    ) -> DrillReport {
         let digests = measurements
             .iter()
             .flat_map(|measured| &measured.acknowledged);
@@ -387,15 +484,21 @@ impl Drill<'_> {
                 "{lost} acknowledged push(es) missing from at least one region"
             ));
         }
+        let failed = checks.iter().filter(|check| !check.ok);
+        problems
+            .extend(failed.map(|check| format!("check {:?} failed: {}", check.what, check.detail)));
         let plan = &self.started.plan;
         DrillReport {
             id: self.started.id.clone(),
             scenario: plan.scenario,
             region: plan.region.clone(),
+            peer_region: plan.peer_region.clone(),
+            bytes_per_second: plan.bytes_per_second,
             began_ms: wall_ms().saturating_sub(milliseconds(self.timeline.began.elapsed())),
             seconds: plan.seconds,
             passed: problems.is_empty(),
             problems,
+            checks,
             write_outage_ms: outage_ms,
             write_outage_limit_ms: limit_ms,
             timeline: self.timeline.events.borrow().clone(),

@@ -1,8 +1,11 @@
-//! `roadstead drill`: injects a failure into one region and measures the impact on clients.
+//! `roadstead drill`: injects a failure into a region, link or disk, and measures the impact on clients.
 
 mod cleanup;
 mod command;
 mod execute;
+mod guarantees;
+mod image_probe;
+mod partial;
 mod plan;
 mod probe;
 mod report;

@@ -13,6 +13,8 @@ use crate::cli::output::Failure;
 use crate::model::topology::RegionName;
 
 pub const DRILLS_PATH: &str = "/api/v1/drills";
+/// Requests the reports of all scenarios, including those that earlier CLI releases cannot read.
+pub const ALL_SCENARIOS: &str = "?scenarios=all";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScenarioArgs {
@@ -22,6 +24,12 @@ pub struct ScenarioArgs {
     /// Target this region [default: the leader's region]
     #[arg(long)]
     region: Option<RegionName>,
+    /// Target the link between `--region` and this region (required for broken-link and slow-link)
+    #[arg(long, value_name = "REGION")]
+    peer_region: Option<RegionName>,
+    /// Limit the link to this many bytes per second, for example 5MB; at least 64KiB (required for slow-link)
+    #[arg(long, value_parser = crate::model::units::size, value_name = "SIZE")]
+    rate: Option<u64>,
     /// Set the duration of the drill
     #[arg(long = "for", visible_alias = "duration", value_parser = output::duration, default_value = "60s", value_name = "TIME")]
     lasts: Duration,
@@ -36,6 +44,8 @@ impl ScenarioArgs {
         DrillRequest {
             scenario: self.scenario,
             region: self.region.as_ref().map(ToString::to_string),
+            peer_region: self.peer_region.as_ref().map(ToString::to_string),
+            bytes_per_second: self.rate,
             seconds: self.lasts.as_secs().max(1),
             accept_single_copies: self.accept_single_copies,
         }
@@ -44,8 +54,22 @@ impl ScenarioArgs {
 
 /// Runs the server's preflight checks for a drill, without changing anything.
 pub async fn plan(client: &Client, request: &DrillRequest) -> Result<DrillPlan, Failure> {
+    let validated = request.validate();
+    validated.map_err(|(message, next_step)| Failure::refused(message, next_step))?;
     let path = format!("{DRILLS_PATH}/plan");
-    client.send(Method::POST, &path, request).await
+    let planned = client.send(Method::POST, &path, request).await;
+    planned.map_err(|failure| {
+        // The request is valid, so only a server that lacks the scenario fails to parse it.
+        let message = failure.body().error.message;
+        if !message.starts_with("invalid request body") {
+            return failure;
+        }
+        let scenario = request.scenario.as_str();
+        Failure::refused(
+            format!("the server runs an earlier release, which does not support {scenario}"),
+            "upgrade every node first; nothing was changed",
+        )
+    })
 }
 
 /// Fails if any preflight check failed.

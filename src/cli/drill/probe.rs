@@ -3,7 +3,7 @@
 //! Each probed region gets one pushing and one pulling client, which each make up to five attempts
 //! per second.
 //!
-//! A drill is a deliberate, temporary fault in one region that tests how the cluster copes.
+//! A drill is a deliberate, temporary fault in a region, link or disk that tests how the cluster copes.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! Renders drill plans as text, and drill reports as text, Markdown or JUnit XML.
 //!
-//! A drill is a deliberate, temporary fault in one region that tests how the cluster copes. Its
+//! A drill is a deliberate, temporary fault in a region, link or disk that tests how the cluster copes. Its
 //! plan lists the preflight checks, and its report what clients experienced. `what` is the
 //! description of a check or event.
 
-use crate::api::types::{DrillPlan, DrillReport};
+use crate::api::types::{DrillCheck, DrillPlan, DrillReport};
 use crate::cli::output;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -27,6 +27,36 @@ const HEADER: [&str; 7] = [
 /// Formats milliseconds as seconds with one decimal, such as `3.4 s`.
 pub fn format_seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1000, ms % 1000 / 100)
+}
+
+/// Names the region or link of a drill: `r1`, or `r1 to r3 at 1.0 MiB/s`.
+fn target(region: &str, peer_region: Option<&str>, bytes_per_second: Option<u64>) -> String {
+    let peer = peer_region.map(|peer| format!(" to {peer}"));
+    let rate = bytes_per_second.map(|rate| format!(" at {}/s", output::bytes(rate)));
+    let (peer, rate) = (peer.unwrap_or_default(), rate.unwrap_or_default());
+    format!("{region}{peer}{rate}")
+}
+
+pub fn plan_target(plan: &DrillPlan) -> String {
+    let peer = plan.peer_region.as_deref();
+    target(&plan.region, peer, plan.bytes_per_second)
+}
+
+pub fn report_target(report: &DrillReport) -> String {
+    let peer = report.peer_region.as_deref();
+    target(&report.region, peer, report.bytes_per_second)
+}
+
+fn result(check: &DrillCheck) -> &'static str {
+    if check.ok { "ok" } else { "FAILED" }
+}
+
+fn checks_table(checks: &[DrillCheck], detail_title: &'static str) -> String {
+    output::Columns::of(checks)
+        .column("", result)
+        .column("CHECK", |check| &check.what)
+        .column(detail_title, |check| &check.detail)
+        .render()
 }
 
 fn rows(report: &DrillReport) -> Vec<Vec<String>> {
@@ -61,7 +91,7 @@ pub fn title(report: &DrillReport) -> String {
     format!(
         "{} {} for {}, {}",
         report.scenario.as_str(),
-        report.region,
+        report_target(report),
         output::approximate_duration(report.seconds),
         output::time(report.began_ms)
     )
@@ -69,18 +99,21 @@ pub fn title(report: &DrillReport) -> String {
 
 /// Renders the preflight checks of a drill as a table.
 pub fn plan(plan: &DrillPlan) -> String {
-    let table = output::Columns::of(&plan.checks)
-        .column("", |check| if check.ok { "ok" } else { "FAILED" })
-        .column("CHECK", |check| &check.what)
-        .column("REASON", |check| &check.detail)
-        .render();
-    format!("{} {}\n\n{table}", plan.scenario.as_str(), plan.region)
+    let table = checks_table(&plan.checks, "REASON");
+    format!(
+        "{} {}\n\n{table}",
+        plan.scenario.as_str(),
+        plan_target(plan)
+    )
 }
 
-/// Renders the per-region results and the outcome, without the timeline.
+/// Renders the per-region results, the checks and the outcome, without the timeline.
 pub fn summary(report: &DrillReport) -> String {
-    let table = output::table(&HEADER, rows(report));
-    format!("\n{table}\n{}\n", outcome(report))
+    let mut tables = output::table(&HEADER, rows(report));
+    if !report.checks.is_empty() {
+        tables += &format!("\n{}", checks_table(&report.checks, "RESULT"));
+    }
+    format!("\n{tables}\n{}\n", outcome(report))
 }
 
 pub fn render(report: &DrillReport, format: ReportFormat) -> String {
@@ -105,6 +138,14 @@ fn markdown(report: &DrillReport) -> String {
     text += &line(&HEADER.map(|_| "---".to_owned()));
     text.extend(rows(report).iter().map(|row| line(row)));
     text += "\n";
+    for check in &report.checks {
+        text += &format!(
+            "- **{}**: {} ({})\n",
+            result(check),
+            check.what,
+            check.detail
+        );
+    }
     for event in &report.timeline {
         text += &format!("- {}: {}\n", format_seconds(event.at_ms), event.what);
     }
@@ -119,7 +160,11 @@ fn escape_xml(text: &str) -> String {
 }
 
 fn junit(report: &DrillReport) -> String {
-    let name = escape_xml(&format!("{} {}", report.scenario.as_str(), report.region));
+    let name = escape_xml(&format!(
+        "{} {}",
+        report.scenario.as_str(),
+        report_target(report)
+    ));
     let problems = report.problems.iter();
     let failures: String = problems
         .map(|problem| format!("<failure message=\"{}\"/>", escape_xml(problem)))
@@ -143,10 +188,13 @@ mod tests {
             id: "d-1".to_owned(),
             scenario: Scenario::RegionDown,
             region: "r2".to_owned(),
+            peer_region: None,
+            bytes_per_second: None,
             began_ms: 0,
             seconds: 60,
             passed: true,
             problems: Vec::new(),
+            checks: Vec::new(),
             write_outage_ms: 3420,
             write_outage_limit_ms: 15_000,
             timeline: Vec::new(),

@@ -1,27 +1,31 @@
 //! Routes that start, extend and finish failover drills.
 //!
-//! A drill takes one region out of service on purpose. It is stored as a maintenance record, in
+//! A drill makes one region, link or disk fail on purpose. It is stored as a maintenance record, in
 //! which `what` names the scenario and `aside` the duties that the region gives up (`Not`: none).
 //!
 //! The client that runs a drill takes the measurements, and must keep renewing the outage. A
-//! partitioned region therefore recovers by itself if the client, this node or the network between
+//! simulated fault therefore ends by itself if the client, this node or the network between
 //! them fails. A drill changes nothing unless all of its preflight checks pass.
 
+use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{FromRequestParts, Path, State};
+use http::header::USER_AGENT;
+use http::request::Parts;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, active_node, milliseconds,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, milliseconds,
 };
+use crate::api::admin::drills::fault::set_fault;
 use crate::api::admin::drills::plan::make_plan;
-use crate::api::admin::drills::running::{HINT, end, running};
+use crate::api::admin::drills::running::{HINT, describe, end, running};
 use crate::api::types::{
     DrillReport, DrillRequest, DrillStarted, Drills, GoOn, Maintenance, Scenario,
 };
-use crate::model::proto::peer::v1::CutOffRequest;
+use crate::model::policy::admission::CLI_PRODUCT;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 
@@ -59,22 +63,44 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// A partition ends by itself unless it is renewed within this time.
-const PARTITION_LEASE: Duration = Duration::from_secs(10);
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A simulated fault ends by itself unless it is renewed within this time.
+const FAULT_LEASE: Duration = Duration::from_secs(10);
 /// Time added to a drill's duration for the region to recover and the client to send its report.
 const RECOVERY_TIME: Duration = Duration::from_secs(600);
 
-async fn list(State(api): State<Api>, _caller: Caller) -> ApiResult<Drills> {
-    Ok(Json(drills(&api)?))
+/// The reports that a client can read.
+///
+/// The CLI of an earlier release fails on a list with a scenario that it does not know, so the CLI
+/// receives reports of partial failures only if it sends `?scenarios=all`.
+#[derive(Clone, Copy)]
+struct Readable {
+    includes_partial: bool,
 }
 
-fn drills(api: &Api) -> io::Result<Drills> {
+impl FromRequestParts<Api> for Readable {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _api: &Api) -> Result<Readable, Infallible> {
+        let agent = parts.headers.get(USER_AGENT);
+        let is_cli =
+            agent.is_some_and(|agent| agent.as_bytes().starts_with(CLI_PRODUCT.as_bytes()));
+        Ok(Readable {
+            includes_partial: !is_cli || parts.uri.query() == Some("scenarios=all"),
+        })
+    }
+}
+
+async fn list(State(api): State<Api>, _caller: Caller, readable: Readable) -> ApiResult<Drills> {
+    Ok(Json(drills(&api, readable)?))
+}
+
+fn drills(api: &Api, readable: Readable) -> io::Result<Drills> {
     let stored = api.metadata.view().drills()?;
     // Skip reports that do not parse, since a later release may have written them.
     let reports = stored
         .iter()
-        .filter_map(|stored| serde_json::from_slice(stored).ok());
+        .filter_map(|stored| serde_json::from_slice::<DrillReport>(stored).ok())
+        .filter(|report| readable.includes_partial || !report.scenario.is_partial());
     Ok(Drills {
         running: running(api)?,
         reports: reports.collect(),
@@ -100,13 +126,13 @@ async fn start(
     let start = Command::StartMaintenance(pb::StartMaintenance {
         region: plan.region.clone(),
         id: id.clone(),
-        what: request.scenario.as_str().to_owned(),
+        what: describe(&plan),
         actor: caller.principal.as_str().to_owned(),
         for_ms: milliseconds(duration),
         // The region stays in service until the client requests the outage.
         aside: pb::Aside::Not.into(),
     });
-    let detail = format!("{} for {} s", request.scenario.as_str(), request.seconds);
+    let detail = format!("{} for {} s", describe(&plan), request.seconds);
     caller
         .commit("drill-start", &plan.region, detail, start)
         .await?;
@@ -118,25 +144,6 @@ fn drill(api: &Api, id: &str) -> Result<Maintenance, ApiError> {
     running(api)?
         .filter(|current| current.id == id)
         .ok_or_else(|| ApiError::unknown(format!("drill {id:?} is not running"), HINT))
-}
-
-/// Partitions the drill's region for `duration`. Zero ends the partition. Does nothing in scenarios
-/// that act through the replicated state.
-async fn set_partition(api: &Api, drill: &Maintenance, duration: Duration) -> Result<(), ApiError> {
-    // The `cut_off` peer call makes the region's node isolate itself.
-    let scenario = Scenario::from_name(&drill.what).filter(|scenario| scenario.partitions_region());
-    let (Some(scenario), Some(node)) = (scenario, active_node(api, &drill.region)?) else {
-        return Ok(());
-    };
-    let request = CutOffRequest {
-        drill: drill.id.clone(),
-        for_ms: milliseconds(duration),
-        clients: scenario == Scenario::RegionDown,
-    };
-    let result = api.peers.cut_off(node.id, request, PEER_TIMEOUT).await;
-    result
-        .map(drop)
-        .map_err(|error| ApiError::conflict(error, HINT))
 }
 
 /// Starts or ends the outage in scenarios that act through the replicated state: the region gives
@@ -187,11 +194,11 @@ async fn set_outage(
     caller.require_global_admin("drill-go-on")?;
     let drill = drill(&api, &id)?;
     let duration = if request.away {
-        PARTITION_LEASE
+        FAULT_LEASE
     } else {
         Duration::ZERO
     };
-    set_partition(&api, &drill, duration).await?;
+    set_fault(&api, &drill, duration).await?;
     set_suspended_duties(&api, &caller, &drill, request.away).await?;
     Ok(Json(request))
 }
@@ -199,20 +206,24 @@ async fn set_outage(
 async fn abort(
     State(api): State<Api>,
     caller: Caller,
+    readable: Readable,
     Path(id): Path<String>,
 ) -> ApiResult<Drills> {
     caller.require_global_admin("drill-abort")?;
-    finish(&api, &caller, &id, None, "drill-abort").await
+    finish(&api, &caller, &id, None, "drill-abort").await?;
+    Ok(Json(drills(&api, readable)?))
 }
 
 async fn report(
     State(api): State<Api>,
     caller: Caller,
+    readable: Readable,
     Path(id): Path<String>,
     Body(report): Body<DrillReport>,
 ) -> ApiResult<Drills> {
     caller.require_global_admin("drill-report")?;
-    finish(&api, &caller, &id, Some(&report), "drill-report").await
+    finish(&api, &caller, &id, Some(&report), "drill-report").await?;
+    Ok(Json(drills(&api, readable)?))
 }
 
 async fn finish(
@@ -221,10 +232,10 @@ async fn finish(
     id: &str,
     report: Option<&DrillReport>,
     action: &str,
-) -> ApiResult<Drills> {
+) -> Result<(), ApiError> {
     let drill = drill(api, id)?;
-    // If this request fails, the partition ends when its lease expires.
-    let _ = set_partition(api, &drill, Duration::ZERO).await;
+    // If this request fails, the fault ends when its lease expires.
+    let _ = set_fault(api, &drill, Duration::ZERO).await;
     end(caller, &drill, report, action).await?;
-    Ok(Json(drills(api)?))
+    Ok(())
 }

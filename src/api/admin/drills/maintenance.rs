@@ -52,14 +52,8 @@ async fn start(
         return Err(ApiError::invalid(message, hint));
     }
     let is_extension = running(&api)?.is_some_and(|current| current.region == request.region);
-    if !is_extension
-        && let Some(other) = other_unreachable_region(&status(&api).await?, &request.region)
-    {
-        let message = format!(
-            "region {other} is unreachable, and only one region can be out of service at a time"
-        );
-        let hint = "bring that region back online or remove it first";
-        return Err(ApiError::conflict(message, hint));
+    if !is_extension {
+        check_other_regions(&status(&api).await?, &request.region)?;
     }
     let start = pb::StartMaintenance {
         // The ID is fixed per region, so that a repeated request extends the maintenance.
@@ -79,12 +73,36 @@ async fn start(
     Ok(Json(running(&api)?))
 }
 
-/// Returns an unreachable region other than `region`. This uses the live status, because the
-/// replicated state marks a region as gone only later, when its replicas are recreated.
-fn other_unreachable_region<'a>(status: &'a Status, region: &str) -> Option<&'a str> {
-    let mut others = status.regions.iter().filter(|other| other.name != region);
-    let found = others.find(|other| other.active_node_state() == types::State::Unreachable);
-    found.map(|other| other.name.as_str())
+/// Fails if the cluster cannot spare `region` because of a failure elsewhere. This uses the live
+/// status, because the replicated state marks a region as gone only later, when its replicas are
+/// recreated.
+fn check_other_regions(status: &Status, region: &str) -> Result<(), ApiError> {
+    for other in status.regions.iter().filter(|other| other.name != region) {
+        let (problem, hint) = if other.active_node_state() == types::State::Unreachable {
+            let hint = "bring that region back online or remove it first";
+            ("is unreachable", hint)
+        } else if other.has_stalled_disk() {
+            ("has a stalled disk", "repair that region's disk first")
+        } else {
+            continue;
+        };
+        let message = format!(
+            "region {} {problem}, and only one region can be out of service at a time",
+            other.name
+        );
+        return Err(ApiError::conflict(message, hint));
+    }
+    let mut links = status.broken_links.iter();
+    match links.find(|link| link.relays.iter().any(|relay| relay == region)) {
+        Some(link) if status.failure_tolerance == 0 => {
+            let message = format!(
+                "region {region} relays the broken link from {} to {}, and the cluster cannot tolerate its loss",
+                link.from, link.to
+            );
+            Err(ApiError::conflict(message, "repair the link first"))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn stop(State(api): State<Api>, caller: Caller) -> ApiResult<Option<Maintenance>> {

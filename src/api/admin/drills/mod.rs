@@ -1,7 +1,8 @@
 //! Routes that take a region out of service on purpose: for maintenance, or for a drill that tests
-//! how the cluster handles the loss of the region.
+//! how the cluster handles the loss of the region, a link or a disk.
 
 pub mod drill;
+mod fault;
 pub mod maintenance;
 pub mod plan;
 mod running;

@@ -1,17 +1,20 @@
-//! Preflight checks that decide whether a failover drill can start. A drill takes one region out of
-//! service on purpose, to test how the cluster handles its loss.
+//! Preflight checks that decide whether a failover drill can start. A drill makes one region,
+//! link or disk fail on purpose, to test how the cluster handles the failure.
 
-use std::time::Duration;
+use std::io;
 
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, active_node};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, active_node, node_statuses,
+};
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
 use crate::api::admin::status::status;
 use crate::api::types;
-use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Region, Status};
-use crate::model::proto::peer::v1::NodeStatusRequest;
+use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Region, Scenario, Status};
+use crate::model::policy::Prefix;
+use crate::model::topology::NodeId;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -22,8 +25,6 @@ pub fn routes() -> Vec<Route> {
             .errors(&[409]),
     ]
 }
-
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn plan(
     State(api): State<Api>,
@@ -44,28 +45,24 @@ pub async fn make_plan(api: &Api, request: &DrillRequest) -> Result<DrillPlan, A
     }
     let status = status(api).await?;
     let region = request.region.clone().or_else(|| status.leader.clone());
-    let found = region
-        .as_ref()
-        .and_then(|name| status.regions.iter().find(|region| region.name == *name));
-    let Some(region) = found else {
-        let message = match region {
-            Some(name) => format!("region {name:?} does not exist"),
-            None => "no region was specified, and the cluster has no leader".to_owned(),
-        };
+    let Some(region) = region else {
+        let message = "no region was specified, and the cluster has no leader";
         return Err(ApiError::conflict(message, HINT));
     };
-    let max_seconds = match active_node(api, &region.name)? {
-        Some(node) if request.scenario.partitions_region() => {
-            let status = api
-                .peers
-                .node_status(node.id, NodeStatusRequest {}, PEER_TIMEOUT)
-                .await;
-            status.map_or(0, |status| status.drill_seconds)
-        }
-        _ => u64::MAX,
+    let region = find_region(&status, &region)?;
+    let resolved = DrillRequest {
+        region: Some(region.name.clone()),
+        ..request.clone()
     };
-    let local_region = api.metadata.identity().region().to_string();
-    let mut checks = checks(request, region, &status, &local_region, max_seconds);
+    let validated = resolved.validate();
+    validated.map_err(|(message, hint)| ApiError::invalid(message, hint))?;
+    let peer = request.peer_region.as_ref();
+    let peer = peer.map(|name| find_region(&status, name)).transpose()?;
+    let mut checks = cluster_checks(&status);
+    checks.extend(scenario_checks(api, request, region, peer, &status)?);
+    if request.scenario.simulates_fault() {
+        checks.extend(node_checks(api, request, region, peer).await?);
+    }
     if let Some(other) = running(api)? {
         let detail = format!(
             "region {} is out of service ({}, started by {})",
@@ -76,8 +73,18 @@ pub async fn make_plan(api: &Api, request: &DrillRequest) -> Result<DrillPlan, A
     Ok(DrillPlan {
         scenario: request.scenario,
         region: region.name.clone(),
+        peer_region: request.peer_region.clone(),
+        bytes_per_second: request.bytes_per_second,
         seconds: request.seconds,
         checks,
+    })
+}
+
+fn find_region<'a>(status: &'a Status, name: &str) -> Result<&'a Region, ApiError> {
+    let found = status.regions.iter().find(|region| region.name == name);
+    found.ok_or_else(|| {
+        let message = format!("region {name:?} does not exist");
+        ApiError::conflict(message, "list the regions with `roadstead status`")
     })
 }
 
@@ -90,62 +97,168 @@ fn check(description: &str, ok: bool, detail: impl Into<String>) -> DrillCheck {
     }
 }
 
-/// Evaluates the checks. `max_seconds` is the longest partition that the region's configuration
-/// allows, or 0 if drills are disabled there.
-fn checks(
-    request: &DrillRequest,
-    region: &Region,
-    status: &Status,
-    local_region: &str,
-    max_seconds: u64,
-) -> Vec<DrillCheck> {
-    let regions = || status.regions.iter();
-    let not_up: Vec<String> = regions()
-        .filter(|entry| entry.active_node_state() != types::State::Up)
-        .map(|entry| format!("{} is {}", entry.name, entry.active_node_state()))
+/// Checks that the cluster has no failure already.
+fn cluster_checks(status: &Status) -> Vec<DrillCheck> {
+    let problem = |region: &Region| match region.active_node_state() {
+        types::State::Up if !region.has_stalled_disk() => None,
+        types::State::Up => Some(format!("{} has a stalled disk", region.name)),
+        state => Some(format!("{} is {state}", region.name)),
+    };
+    let not_up: Vec<String> = status.regions.iter().filter_map(problem).collect();
+    let broken = status.broken_links.iter();
+    let broken: Vec<String> = broken
+        .map(|link| format!("the link from {} to {} is broken", link.from, link.to))
         .collect();
-    let voters = regions().filter(|entry| entry.role.votes()).count();
-    let remaining = voters - usize::from(region.role.votes());
-    let quorum = voters / 2 + 1;
-    let mut checks = vec![
+    vec![
         check("every region is up", not_up.is_empty(), not_up.join(", ")),
         check(
             "the cluster accepts pushes",
             status.writable,
             status.reasons.join(", "),
         ),
-        check(
-            "the other regions have a quorum",
-            remaining >= quorum,
-            format!("{remaining} of {voters} voters would remain, but a quorum requires {quorum}"),
+        check("every link is up", broken.is_empty(), broken.join(", ")),
+    ]
+}
+
+/// Checks that the cluster's topology can tolerate the scenario, and lets the drill measure it.
+fn scenario_checks(
+    api: &Api,
+    request: &DrillRequest,
+    region: &Region,
+    peer: Option<&Region>,
+    status: &Status,
+) -> io::Result<Vec<DrillCheck>> {
+    Ok(match request.scenario {
+        Scenario::LeaderMove | Scenario::RegionDrain => vec![quorum_check(region, status)],
+        Scenario::Partition | Scenario::RegionDown => {
+            let (name, sole_replicas) = (&region.name, region.sole_copies);
+            let local_region = api.metadata.identity().region().to_string();
+            vec![
+                quorum_check(region, status),
+                check(
+                    "every blob has a replica in another region",
+                    sole_replicas == 0 || request.accept_single_copies,
+                    format!(
+                        "blobs stored only in this region: {sole_replicas}; see `roadstead risk --lose {name}`"
+                    ),
+                ),
+                check(
+                    "the drill is run through another region",
+                    local_region != *name,
+                    format!("connected to {local_region}; list another region first in `--server`"),
+                ),
+            ]
+        }
+        Scenario::BrokenLink => vec![check(
+            "a third region can relay the traffic",
+            status.regions.len() > 2,
+            "the cluster has only two regions; add a region or a witness",
+        )],
+        Scenario::SlowLink => {
+            let ends = [region].into_iter().chain(peer);
+            vec![blobs_check("both regions store blobs", ends)]
+        }
+        Scenario::StalledDisk => vec![
+            blobs_check("the region stores blobs", [region].into_iter()),
+            ack_check(api, region, status)?,
+        ],
+    })
+}
+
+fn quorum_check(region: &Region, status: &Status) -> DrillCheck {
+    let regions = status.regions.iter();
+    let voters = regions.filter(|entry| entry.role.votes()).count();
+    let remaining = voters - usize::from(region.role.votes());
+    let quorum = voters / 2 + 1;
+    check(
+        "the other regions have a quorum",
+        remaining >= quorum,
+        format!("{remaining} of {voters} voters would remain, but a quorum requires {quorum}"),
+    )
+}
+
+fn blobs_check<'a>(description: &str, regions: impl Iterator<Item = &'a Region>) -> DrillCheck {
+    let without_blobs: Vec<String> = regions
+        .filter(|region| !region.role.stores_blobs())
+        .map(|region| format!("{} is a {} and stores no blobs", region.name, region.role))
+        .collect();
+    check(
+        description,
+        without_blobs.is_empty(),
+        without_blobs.join(", "),
+    )
+}
+
+/// Checks that pushes under the cluster-wide policy succeed without the blob volume of `region`.
+fn ack_check(api: &Api, region: &Region, status: &Status) -> io::Result<DrillCheck> {
+    let policy = api.metadata.view().policy(&Prefix::All)?;
+    let regions = status.regions.iter();
+    let data_regions = regions.filter(|entry| entry.role.stores_blobs()).count();
+    let remaining = data_regions - usize::from(region.role.stores_blobs());
+    let required = if policy.accept_unmet.value {
+        1
+    } else {
+        data_regions.min(policy.ack.value as usize)
+    };
+    Ok(check(
+        "the other regions can acknowledge pushes",
+        remaining >= required,
+        format!(
+            "{remaining} of {data_regions} regions could store blobs, but the `ack` policy requires {required}"
         ),
-    ];
-    if request.scenario.partitions_region() {
-        let sole_replicas = region.sole_copies;
+    ))
+}
+
+/// Checks the configuration and the release of the nodes that take part in the drill.
+async fn node_checks(
+    api: &Api,
+    request: &DrillRequest,
+    region: &Region,
+    peer: Option<&Region>,
+) -> io::Result<Vec<DrillCheck>> {
+    let nodes = api.metadata.view().nodes()?;
+    let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    let statuses = node_statuses(api, &ids).await?;
+    let responded = || {
+        let nodes = nodes.iter();
+        nodes.filter_map(|node| Some((node, statuses.get(&node.id)?)))
+    };
+    let is_partial = request.scenario.is_partial();
+    let mut checks = Vec::new();
+    for (subject, region) in [("region", Some(region)), ("peer region", peer)] {
+        let Some(name) = region.map(|region| &region.name) else {
+            continue;
+        };
+        // A partition isolates only the active node. Standbys also simulate a partial failure.
+        let active = active_node(api, name)?.map(|node| node.id);
+        let max_seconds = responded()
+            .filter(|(node, _)| node.region.as_str() == name.as_str())
+            .filter(|(node, _)| is_partial || Some(node.id) == active)
+            .map(|(_, status)| status.drill_seconds)
+            .min();
         checks.push(check(
-            "every blob has a replica in another region",
-            sole_replicas == 0 || request.accept_single_copies,
-            match sole_replicas {
-                0 => String::new(),
-                sole_replicas => format!(
-                    "blobs stored only in this region: {sole_replicas}; see `roadstead risk --lose {}`",
-                    region.name
+            &format!("the {subject} allows a drill of this duration"),
+            max_seconds >= Some(request.seconds),
+            match max_seconds {
+                None => format!("{name} did not respond"),
+                Some(0) => format!("set `[drills] enabled = true` in the configuration of {name}"),
+                Some(max) => format!(
+                    "the limit is {max} s; raise `[drills] max_seconds` in the configuration of {name}"
                 ),
             },
         ));
+    }
+    if is_partial {
+        // A node that reports no health can neither simulate a partial failure nor route around one.
+        let outdated: Vec<String> = responded()
+            .filter(|(_, status)| status.health.is_none())
+            .map(|(node, _)| format!("node {} in {}", node.id, node.region))
+            .collect();
         checks.push(check(
-            "the region allows a drill of this duration",
-            max_seconds >= request.seconds,
-            match max_seconds {
-                0 => "set `[drills] enabled = true` in the region's configuration".to_owned(),
-                _ => format!("the limit is {max_seconds} s; raise `[drills] max_seconds` in the region's configuration"),
-            },
-        ));
-        checks.push(check(
-            "the drill is run through another region",
-            local_region != region.name,
-            format!("connected to {local_region}; list another region first in `--server`"),
+            "every node supports this scenario",
+            outdated.is_empty(),
+            format!("upgrade from an earlier release: {}", outdated.join(", ")),
         ));
     }
-    checks
+    Ok(checks)
 }

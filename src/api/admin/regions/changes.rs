@@ -83,7 +83,7 @@ async fn require_quorum_after(
     region: &str,
     role: Option<Role>,
 ) -> Result<(), ApiError> {
-    let hint = "bring the unreachable regions back online or remove them first";
+    let hint = "recover the failed regions that `roadstead status` lists, or remove them first";
     match quorum_loss_reason(&status(api).await?, nodes, region, role) {
         None => Ok(()),
         Some(reason) => Err(ApiError::conflict(reason, hint)),
@@ -223,7 +223,8 @@ async fn remove(
     caller
         .commit("region-remove", &name, detail, remove)
         .await?;
-    // These steps come last, so that a refused removal leaves the region as it was.
+    // These steps come last, so that a refused removal leaves the region as it was. If they
+    // fail, the `region-cleanup` job completes them.
     revoke_all(&api, &caller, &name).await?;
     for standby in nodes.iter().filter(|other| is_standby(other, &name)) {
         let remove = remove_standby_command(standby.id);

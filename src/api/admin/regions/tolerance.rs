@@ -107,7 +107,8 @@ pub fn push_capacity_warning(
     ))
 }
 
-/// Returns the reason to reject a change after which no quorum of voters would be reachable.
+/// Returns the reason to reject a change after which no quorum of voters would be reachable. A
+/// region with a stalled disk counts as unreachable.
 /// `role` is the new role of region `name`, or `None` for its removal.
 pub fn quorum_loss_reason(
     status: &Status,
@@ -115,10 +116,12 @@ pub fn quorum_loss_reason(
     name: &str,
     role: Option<Role>,
 ) -> Option<String> {
-    let is_reachable = |node: &NodeInfo| {
+    let is_available = |node: &NodeInfo| {
         let mut regions = status.regions.iter();
         let region = regions.find(|region| region.name == node.region.as_str());
-        region.is_some_and(|region| region.active_node_state() != State::Unreachable)
+        region.is_some_and(|region| {
+            region.active_node_state() != State::Unreachable && !region.has_stalled_disk()
+        })
     };
     let will_vote = |node: &&NodeInfo| {
         if node.region.as_str() == name {
@@ -128,13 +131,13 @@ pub fn quorum_loss_reason(
         }
     };
     let voters: Vec<&NodeInfo> = nodes.iter().filter(will_vote).collect();
-    let live = voters.iter().filter(|node| is_reachable(node)).count();
+    let live = voters.iter().filter(|node| is_available(node)).count();
     // The state machine rejects the removal of the last voter.
     if voters.is_empty() || live > voters.len() / 2 {
         return None;
     }
     Some(format!(
-        "pushes would stop: only {live} of {} voters would be reachable after this change, and a quorum requires {}",
+        "pushes would stop: only {live} of {} voters would be reachable and have working disks after this change, and a quorum requires {}",
         voters.len(),
         voters.len() / 2 + 1
     ))
@@ -144,6 +147,7 @@ pub fn quorum_loss_reason(
 mod tests {
     use super::*;
     use crate::api::admin::status::tests;
+    use crate::api::types::{StalledVolume, VolumeKind};
 
     #[test]
     fn warns_about_even_or_excess_voters() {
@@ -196,5 +200,17 @@ mod tests {
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", None).is_some());
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", Some(Role::Learner)).is_some());
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", Some(Role::Voter)).is_none());
+    }
+
+    #[test]
+    fn counts_a_region_with_a_stalled_disk_as_failed() {
+        let (nodes, mut status) = (tests::voters(3), tests::sample());
+        status.regions[0].nodes[0].stalled_volumes = vec![StalledVolume {
+            kind: VolumeKind::Blobs,
+            directory: None,
+        }];
+        assert!(quorum_loss_reason(&status, &nodes, "r1", None).is_none());
+        assert!(quorum_loss_reason(&status, &nodes, "r2", None).is_some());
+        assert!(quorum_loss_reason(&status, &nodes, "r2", Some(Role::Learner)).is_some());
     }
 }

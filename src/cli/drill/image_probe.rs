@@ -1,0 +1,114 @@
+//! Pushes new images and pulls them in every region, and records how long each attempt took.
+//!
+//! Unlike the probes in `probe.rs`, these images have blobs, so they exercise links and disks.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use reqwest::{Method, StatusCode, header};
+use tokio::time::Instant;
+
+use crate::cli::connection::Client;
+use crate::cli::drill::probe::Server;
+use crate::cli::selftest;
+use crate::cli::selftest::Image;
+
+/// How long a pull waits for its region to stop marking responses as stale.
+const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Push,
+    Pull,
+}
+
+/// One push or pull of a new image.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    pub operation: Operation,
+    /// The region that served the request.
+    pub region: String,
+    /// The region to which the image was pushed.
+    pub origin: String,
+    pub started: Instant,
+    pub ended: Instant,
+    pub error: Option<String>,
+}
+
+impl Attempt {
+    /// Runs and times `work`.
+    pub async fn measure(
+        operation: Operation,
+        server: &Server,
+        origin: &Server,
+        work: impl Future<Output = Result<(), String>>,
+    ) -> Attempt {
+        let started = Instant::now();
+        let error = work.await.err();
+        Attempt {
+            operation,
+            region: server.region.clone(),
+            origin: origin.region.clone(),
+            started,
+            ended: Instant::now(),
+            error,
+        }
+    }
+
+    pub fn duration(&self) -> Duration {
+        self.ended - self.started
+    }
+}
+
+/// Returns a unique tag for `image`. The cleanup recognizes it by the drill's ID.
+pub fn tag(drill_id: &str, image: &Image) -> String {
+    let digest = image.manifest.digest.trim_start_matches("sha256:");
+    format!("{drill_id}-{digest:.16}")
+}
+
+/// Pushes `image` to `origin`, then pulls it from all `servers`, and adds the attempts to `log`.
+pub async fn push_and_pull(
+    client: &Client,
+    origin: &Server,
+    servers: &[Server],
+    drill_id: &str,
+    image: &Image,
+    log: &RefCell<Vec<Attempt>>,
+) {
+    let tag = tag(drill_id, image);
+    let push = selftest::push(client, &origin.url, &tag, image);
+    let push = Attempt::measure(Operation::Push, origin, origin, push).await;
+    let is_pushed = push.error.is_none();
+    log.borrow_mut().push(push);
+    if is_pushed {
+        let pulls = servers.iter().map(|server| {
+            let pull = pull_current(client, &server.url, &tag, image);
+            Attempt::measure(Operation::Pull, server, origin, pull)
+        });
+        let pulls = join_all(pulls).await;
+        log.borrow_mut().extend(pulls);
+    }
+}
+
+/// Pulls `image` as soon as the region confirms that its tags are up to date.
+async fn pull_current(
+    client: &Client,
+    server: &str,
+    tag: &str,
+    image: &Image,
+) -> Result<(), String> {
+    let url = format!("{server}/v2/{}/manifests/{tag}", selftest::REPOSITORY);
+    let deadline = Instant::now() + FRESHNESS_TIMEOUT;
+    while Instant::now() < deadline {
+        let get = client.request(Method::GET, &url);
+        let get = get.header(header::ACCEPT, selftest::MANIFEST_MEDIA_TYPE);
+        let response = selftest::expect_status(get, StatusCode::OK).await?;
+        if !response.headers().contains_key("roadstead-staleness-ms") {
+            return selftest::pull(client, server, tag, image).await;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Err("the region marks its responses as stale".to_owned())
+}
