@@ -29,6 +29,7 @@ use crate::net::certs::{
 use crate::net::peers::envelope::Invitation;
 use crate::net::peers::{Identity, PeerError, Peers};
 use crate::util::budget::Budget;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::Tasks;
 
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(35);
@@ -247,7 +248,7 @@ pub fn start_renewal(metadata: &Metadata, store: Store, tls: PeerTls, tasks: &Ta
                 () = tokio::time::sleep(interval) => {}
             }
             if tls.needs_renewal()
-                && let Err(error) = renew(&metadata, &store, &tls)
+                && let Err(error) = may_block(|| renew(&metadata, &store, &tls))
             {
                 let error: &dyn std::error::Error = &error;
                 tracing::warn!(error, "failed to renew this node's certificate; will retry");
@@ -286,7 +287,7 @@ async fn replicate_ca(metadata: &Metadata, store: &Store) -> Result<(), String> 
         key: key.expose_secret().to_owned(),
     };
     match metadata.commit(Body::PutCa(put), Budget::default()).await {
-        Ok(_) => store.remove_ca_key().map_err(to_message),
+        Ok(_) => may_block(|| store.remove_ca_key()).map_err(to_message),
         Err(WriteError::Refused(refused, _)) => {
             Err(format!("{:?}", Some(Outcome::Refused(refused))))
         }

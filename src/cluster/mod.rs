@@ -8,10 +8,15 @@ pub mod latency;
 mod liveness;
 pub mod membership;
 pub mod node_status;
+mod region_cleanup;
 pub mod repair;
 pub(crate) mod replicated;
 pub mod replication;
 pub mod scheduler;
+pub(crate) mod simulated_faults;
+mod stalls;
+#[cfg(test)]
+mod tests;
 pub mod under_replicated;
 
 #[doc(hidden)]

@@ -75,7 +75,8 @@ async fn plan(client: &Client, region: &RegionName) -> Result<Removal, Failure> 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
     let (region, before) = (&args.region, plan(client, &args.region).await?);
     if let Some(reason) = &before.refused {
-        let next_step = "bring the unreachable regions back online, or remove them first";
+        let next_step =
+            "recover the failed regions that `roadstead status` lists, or remove them first";
         return Err(Failure::refused(reason.clone(), next_step));
     }
     // List the tags that a forced removal would lose before changing anything.

@@ -7,10 +7,19 @@
 use std::io;
 
 use crate::model::proto::state::v1 as pb;
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::joining;
+use crate::state::machine::node_info::NodeInfo;
 use crate::state::query::view::View;
+
+/// Returns whether `region` has a node other than standbys. Only its removal ends that, because a
+/// failover swaps the roles of two nodes in one log entry.
+fn has_active_node(nodes: &[NodeInfo], region: &str) -> bool {
+    let is_active = |node: &&NodeInfo| node.target_role() != Role::Standby;
+    let mut active = nodes.iter().filter(is_active);
+    active.any(|node| node.region.as_str() == region)
+}
 
 impl View {
     /// Returns the CA that signs node certificates, or `None` if operators provide their own.
@@ -42,6 +51,24 @@ impl View {
             token.region == region && is_open
         });
         Ok(tokens.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Returns the IDs of the standby tokens of regions that have been removed.
+    pub(crate) fn orphaned_standby_tokens(&self) -> io::Result<Vec<String>> {
+        // Tokens are read first, because a token is created after its region has joined.
+        let (mut tokens, nodes) = (self.join_tokens()?, self.nodes()?);
+        tokens.retain(|(_, token)| {
+            token.role() == pb::Role::Standby && !has_active_node(&nodes, &token.region)
+        });
+        Ok(tokens.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Returns the standbys of removed regions, unless their own removal has started.
+    pub(crate) fn orphaned_standbys(&self) -> io::Result<Vec<NodeInfo>> {
+        let nodes = self.nodes()?;
+        let is_orphaned =
+            |node: &&NodeInfo| node.removing == 0 && !has_active_node(&nodes, node.region.as_str());
+        Ok(nodes.iter().filter(is_orphaned).cloned().collect())
     }
 
     /// Returns the token with which the node joined, if it is still stored.

@@ -8,6 +8,7 @@
 use pb::command::Body;
 use proptest::prelude::{Strategy, prop_oneof, proptest};
 
+use crate::state::machine::tests::joining::put_ca;
 use crate::state::machine::tests::leaving::drain;
 use crate::state::machine::tests::properties::check_invariants;
 use crate::state::machine::tests::replica::*;
@@ -159,4 +160,31 @@ proptest! {
         }
         check_invariants(&replica);
     }
+}
+
+#[test]
+fn standbys_and_their_tokens_are_orphaned_only_by_a_region_removal() {
+    let mut replica = replica();
+    replica.propose_ok(put_ca("key"));
+    for (region, role) in [("r1", pb::Role::Standby), ("r9", pb::Role::Voter)] {
+        replica.propose_ok(Body::CreateJoinToken(pb::CreateJoinToken {
+            id: region.to_owned(),
+            region: region.to_owned(),
+            role: role.into(),
+            secret_hash: vec![1; 32].into(),
+            expires_at_ms: 1,
+            ..pb::CreateJoinToken::default()
+        }));
+    }
+    let orphans = |replica: &Replica| {
+        let standbys = replica.view().orphaned_standbys().unwrap();
+        let standbys: Vec<u64> = standbys.iter().map(|node| node.id.0).collect();
+        (standbys, replica.view().orphaned_standby_tokens().unwrap())
+    };
+    assert_eq!(orphans(&replica), (vec![], vec![]));
+    assert!(is_done(&replica.propose(2, fail_over(4, 1))));
+    assert_eq!(orphans(&replica), (vec![], vec![]));
+    set_roles(&mut replica, Some(Role::Standby), Some(Role::Voter));
+    set_roles(&mut replica, Some(Role::Standby), None);
+    assert_eq!(orphans(&replica), (vec![1], vec!["r1".to_owned()]));
 }
