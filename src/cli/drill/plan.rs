@@ -15,6 +15,8 @@ use crate::model::topology::RegionName;
 pub const DRILLS_PATH: &str = "/api/v1/drills";
 /// Requests the reports of all scenarios, including those that earlier CLI releases cannot read.
 pub const ALL_SCENARIOS: &str = "?scenarios=all";
+/// The error with which releases without link and disk drills reject an unknown scenario.
+const EARLIER_RELEASE_PARSE_ERROR: &str = "the body is not what this call takes";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScenarioArgs {
@@ -61,7 +63,7 @@ pub async fn plan(client: &Client, request: &DrillRequest) -> Result<DrillPlan, 
     planned.map_err(|failure| {
         // The request is valid, so only a server that lacks the scenario fails to parse it.
         let message = failure.body().error.message;
-        if !message.starts_with("invalid request body") {
+        if !message.contains(EARLIER_RELEASE_PARSE_ERROR) {
             return failure;
         }
         let scenario = request.scenario.as_str();

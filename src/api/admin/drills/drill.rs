@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
-use http::header::USER_AGENT;
 use http::request::Parts;
 
 use crate::api::admin::call::{
@@ -25,19 +24,20 @@ use crate::api::admin::drills::running::{HINT, describe, end, running};
 use crate::api::types::{
     DrillReport, DrillRequest, DrillStarted, Drills, GoOn, Maintenance, Scenario,
 };
-use crate::model::policy::admission::CLI_PRODUCT;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 
 const DRILLS_PATH: &str = "/api/v1/drills";
 const DRILL_PATH: &str = "/api/v1/drills/{id}";
 const ID_DESCRIPTION: &str = "Drill ID";
+const SCENARIOS_DESCRIPTION: &str = "Set to `all` to include the reports of link and disk drills";
 
 pub fn routes() -> Vec<Route> {
     vec![
         Route::get(DRILLS_PATH, list, Access::Authenticated)
             .summary("List the running drill and the reports of earlier drills")
-            .response::<Drills>(),
+            .response::<Drills>()
+            .query_param("scenarios", SCENARIOS_DESCRIPTION),
         Route::post(DRILLS_PATH, start, Access::GlobalAdmin)
             .summary("Start a drill")
             .response::<DrillStarted>()
@@ -53,11 +53,13 @@ pub fn routes() -> Vec<Route> {
             .summary("Abort a drill")
             .response::<Drills>()
             .path_param("id", ID_DESCRIPTION, "d1")
+            .query_param("scenarios", SCENARIOS_DESCRIPTION)
             .errors(&[404]),
         Route::post("/api/v1/drills/{id}/report", report, Access::GlobalAdmin)
             .summary("Finish a drill and save its report")
             .response::<Drills>()
             .path_param("id", ID_DESCRIPTION, "d1")
+            .query_param("scenarios", SCENARIOS_DESCRIPTION)
             .body::<DrillReport>()
             .errors(&[404]),
     ]
@@ -70,7 +72,7 @@ const RECOVERY_TIME: Duration = Duration::from_secs(600);
 
 /// The reports that a client can read.
 ///
-/// The CLI of an earlier release fails on a list with a scenario that it does not know, so the CLI
+/// The CLI of an earlier release fails on a list with a scenario that it does not know, so a client
 /// receives reports of partial failures only if it sends `?scenarios=all`.
 #[derive(Clone, Copy)]
 struct Readable {
@@ -81,11 +83,9 @@ impl FromRequestParts<Api> for Readable {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _api: &Api) -> Result<Readable, Infallible> {
-        let agent = parts.headers.get(USER_AGENT);
-        let is_cli =
-            agent.is_some_and(|agent| agent.as_bytes().starts_with(CLI_PRODUCT.as_bytes()));
+        let mut parameters = parts.uri.query().unwrap_or_default().split('&');
         Ok(Readable {
-            includes_partial: !is_cli || parts.uri.query() == Some("scenarios=all"),
+            includes_partial: parameters.any(|parameter| parameter == "scenarios=all"),
         })
     }
 }

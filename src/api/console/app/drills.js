@@ -82,7 +82,7 @@ function Report({ report }) {
 }
 
 export default function DrillsPage({ status, events, isAdmin }) {
-  const live = useLive('/drills', 2000);
+  const live = useLive('/drills?scenarios=all', 2000);
   return html`<h1>Drills</h1>
     <p>A drill temporarily takes a region, link or disk out of service and measures the impact on clients. The fault always ends by itself.</p>
     <${Answer} of=${live} what="drills">${({ running, reports }) => html`
