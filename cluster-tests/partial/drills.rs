@@ -7,6 +7,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::harness::admin::{call, expect_ok};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, expect_success, output_text, run_async};
 use crate::harness::wait::eventually;
@@ -113,12 +114,11 @@ async fn each_drill_checks_its_guarantees_and_cleans_up() {
         assert!(history.contains(text), "{history}");
     }
     let client = cluster.client(0);
-    let stored = client.json("/api/v1/drills").await.unwrap();
+    let stored = client.json("/api/v1/drills?scenarios=all").await.unwrap();
     assert_eq!(stored["reports"][1], broken);
-    // The CLI of an earlier release cannot parse reports of these scenarios.
-    let earlier_cli = client.request(Method::GET, "/api/v1/drills");
-    let earlier_cli = earlier_cli.header("user-agent", "roadstead-cli/0.1.0");
-    let listed: Value = earlier_cli.send().await.unwrap().json().await.unwrap();
+    // The CLI of an earlier release cannot parse reports of these scenarios. Like this client, it
+    // sends no `User-Agent`.
+    let listed = client.json("/api/v1/drills").await.unwrap();
     assert_eq!(listed["reports"], json!([]));
 
     let catalog = client.json("/v2/_catalog").await.unwrap();
@@ -194,7 +194,7 @@ async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
     ] {
         assert_refused(&servers, args, "r3 is a witness and stores no blobs").await;
     }
-    let drills = client.json("/api/v1/drills").await.unwrap();
+    let drills = client.json("/api/v1/drills?scenarios=all").await.unwrap();
     assert_eq!(drills, json!({"running": null, "reports": []}));
 
     // Only the ends of the link serve clients, so the drill is controlled through the witness's relay.
@@ -213,4 +213,19 @@ async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
     assert_refused(&servers, &second, "no other region is out of service").await;
     let aborted = expect_success(&drill(&servers, "abort -o json").await);
     assert_eq!(aborted["running"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_end_of_a_broken_link_ends_the_fault_without_a_relay() {
+    let mut cluster = Cluster::start_with(3, &[DRILLS_ENABLED]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let client = cluster.client(0);
+    let request =
+        json!({"scenario": "broken-link", "region": "r1", "peer_region": "r2", "seconds": 60});
+    let started = expect_ok(call(&client, Method::POST, "/api/v1/drills", &request).await);
+    let path = format!("/api/v1/drills/{}", started["id"].as_str().unwrap());
+    cluster.kill(2);
+    for away in [true, false] {
+        expect_ok(call(&client, Method::PUT, &path, &json!({"away": away})).await);
+    }
 }

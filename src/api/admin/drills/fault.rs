@@ -95,7 +95,8 @@ fn node_faults(
     Ok(faults)
 }
 
-/// Sends each node its fault. This node comes last, because its fault can block its own calls.
+/// Sends each node its fault. This node's fault can block its own calls, so it starts last and ends
+/// first.
 async fn apply(
     api: &Api,
     drill: &str,
@@ -125,10 +126,19 @@ async fn apply(
             sent.map_err(|reason| failure(node, reason))
         });
     }
-    let mut results = join_all(calls).await;
-    if let Some((node, fault)) = faults.iter().find(|(node, _)| node.id == local_id) {
+    let apply_locally = || {
+        let (node, fault) = faults.iter().find(|(node, _)| node.id == local_id)?;
         let applied = simulate_fault(&api.peers, api.registry.as_ref(), &request(fault));
-        results.push(applied.map_err(|reason| failure(node, reason)));
+        Some(applied.map_err(|reason| failure(node, reason)))
+    };
+    let mut results: Vec<Result<(), String>> = Vec::new();
+    if duration.is_zero() {
+        results.extend(apply_locally());
+    }
+    let sent = join_all(calls).await;
+    results.extend(sent);
+    if !duration.is_zero() {
+        results.extend(apply_locally());
     }
     results.into_iter().collect()
 }
