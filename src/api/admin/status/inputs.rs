@@ -309,9 +309,11 @@ impl StatusInputs {
             name: name.to_owned(),
             role: infos[0].role,
             state,
+            // The options of a link drill follow the name of its scenario.
             out_of_service: self
                 .maintenance_of(name)
-                .map(|maintenance| maintenance.what.clone()),
+                .and_then(|maintenance| maintenance.what.split(' ').next())
+                .map(str::to_owned),
             place: region_location(name, infos.iter().find_map(|info| info.place)),
             catching_up: status
                 .and_then(|status| catching_up(state, status, max_applied, cluster_rate)),

@@ -206,6 +206,20 @@ fn reports_region_in_maintenance() {
 }
 
 #[test]
+fn link_drill_is_reported_by_scenario_name() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.maintenance = Some(MaintenanceRecord {
+        region: "r3".to_owned(),
+        what: "slow-link to r1 at 65536 B/s".to_owned(),
+        ..MaintenanceRecord::default()
+    });
+    let status = inputs.evaluate();
+    let reported = status.regions[2].out_of_service.as_deref();
+    assert_eq!(reported, Some("slow-link"));
+    assert!(status.warnings[0].contains("is in a drill (slow-link to r1"));
+}
+
+#[test]
 fn new_voter_is_joining_until_it_votes() {
     let mut inputs = three_regions(&[1, 2, 3]);
     inputs.raft.voters.pop();
