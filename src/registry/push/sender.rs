@@ -15,7 +15,9 @@ use crate::model::topology::NodeId;
 use crate::registry::push::outgoing::StreamedUpload;
 use crate::registry::push::pacer::Flow;
 use crate::registry::push::replicator::Replicator;
-use crate::registry::push::transfer::{LinkedBlob, Transfer, follow, paced, wait_until_all_sent};
+use crate::registry::push::transfer::{
+    LinkedBlob, Transfer, follow, paced, wait_for_drain_timeout, wait_until_all_sent,
+};
 use crate::util::budget::Budget;
 use crate::util::telemetry::CopyResult;
 
@@ -185,13 +187,20 @@ impl Replicator {
             Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
             None => bytes,
         });
-        let sent = if receiver_confirms {
-            let confirm = |offset| flow.confirm(offset);
-            peers.send_copy_with_progress(to, id, body, confirm).await
-        } else {
-            peers.send_copy(to, id, 0, body).await
+        let send = async {
+            if receiver_confirms {
+                let confirm = |offset| flow.confirm(offset);
+                peers.send_copy_with_progress(to, id, body, confirm).await
+            } else {
+                peers.send_copy(to, id, 0, body).await
+            }
         };
-        sent.map_err(|error| error.to_string())
+        tokio::select! {
+            sent = send => sent.map_err(|error| error.to_string()),
+            () = wait_for_drain_timeout(transfer.subscribe()) => {
+                Err("the receiver did not acknowledge the end of the data".to_owned())
+            }
+        }
     }
 
     /// Has the receiver verify and store the transfer `id`, and returns its receipt.

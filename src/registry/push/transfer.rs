@@ -23,6 +23,10 @@ const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CHUNK_BYTES: usize = 256 << 10;
 /// A transfer is advancing if the receiver has confirmed bytes within this time.
 const ADVANCING_WITHIN: Duration = Duration::from_secs(2);
+/// How long a data request may stay open after its last byte counts as confirmed. For a receiver
+/// that confirms nothing, this includes the time that buffered bytes take to cross the link.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The blob that a receiver is to verify, and to link: to make readable for the repository.
 #[derive(Clone)]
@@ -145,6 +149,18 @@ pub(super) async fn wait_until_all_sent(mut transfer: TransferWatch) {
     let _ = transfer.wait_for(all_sent).await;
 }
 
+/// Waits until every byte has counted as confirmed for `DRAIN_TIMEOUT`.
+pub(super) async fn wait_for_drain_timeout(transfer: TransferWatch) {
+    let is_overdue =
+        |transfer: &Transfer| transfer.is_storing() && transfer.waited() >= DRAIN_TIMEOUT;
+    loop {
+        tokio::time::sleep(DRAIN_CHECK_INTERVAL).await;
+        if is_overdue(&transfer.borrow()) {
+            return;
+        }
+    }
+}
+
 /// Streams an upload while it is written, until the completed blob's size is announced.
 pub(super) fn follow(
     growing: UploadReader,
@@ -242,6 +258,29 @@ mod tests {
             tokio::time::sleep(pause).await;
             assert!(transfer.borrow().is_storing() && !transfer.borrow().is_advancing());
             assert_eq!(transfer.borrow().waited(), pause);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn drain_timeout_starts_when_every_byte_counts_as_confirmed() {
+        for receiver_confirms in [true, false] {
+            let transfer = watch::Sender::new(Transfer::default());
+            let open = Pacer::default().open(Duration::ZERO, None);
+            let flow = open.0.clone();
+            transfer.send_modify(|transfer| transfer.start(NodeId(2), flow.clone()));
+            let expires_within =
+                |time| tokio::time::timeout(time, wait_for_drain_timeout(transfer.subscribe()));
+            let bytes = Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))]));
+            let mut chunks = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
+            assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
+            assert!(expires_within(DRAIN_TIMEOUT * 2).await.is_err());
+            assert!(chunks.next().await.is_none());
+            if receiver_confirms {
+                assert!(expires_within(DRAIN_TIMEOUT * 2).await.is_err());
+                flow.confirm(3);
+            }
+            assert!(expires_within(DRAIN_TIMEOUT / 2).await.is_err());
+            assert!(expires_within(DRAIN_TIMEOUT).await.is_ok());
         }
     }
 }
