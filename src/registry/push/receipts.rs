@@ -220,7 +220,7 @@ impl Replicator {
             let mut in_flight = Vec::new();
             for blob in &missing {
                 let covered = receipts.regions(&blob.digest, &regions);
-                if shortfall.send_where_needed(blob, &covered, &regions, needed) {
+                if shortfall.send_where_needed(blob, &covered, &regions, needed, is_store_up) {
                     in_flight.push(blob.digest.clone());
                 }
             }

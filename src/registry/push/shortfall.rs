@@ -49,12 +49,15 @@ impl<'a> Shortfall<'a> {
 
     /// Starts transfers until the blob has `needed` regions, counting the `covered` ones and the
     /// transfers that are running and not late. Returns whether any transfer is running.
+    ///
+    /// This node is a receiver only if `is_store_up`: its bucket, if any, has just responded.
     pub fn send_where_needed(
         &mut self,
         blob: &Descriptor,
         covered: &BTreeSet<&RegionName>,
         eligible: &BTreeMap<NodeId, RegionName>,
         needed: usize,
+        is_store_up: bool,
     ) -> bool {
         let replicator = self.replicator;
         let in_flight = replicator.transfers.in_flight(&blob.digest);
@@ -72,6 +75,7 @@ impl<'a> Shortfall<'a> {
         let own_id = replicator.node.id();
         if let Some(region) = eligible.get(&own_id)
             && !covered.is_empty()
+            && is_store_up
             && replicator.can_receive(own_id)
         {
             receivers.insert(0, (own_id, region));
