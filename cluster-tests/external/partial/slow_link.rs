@@ -113,6 +113,11 @@ async fn clients_push_over_slow_links_without_retries() {
         let elapsed = tokio::task::block_in_place(|| push(case.client, &image, &reference(0)));
         let link_seconds = (case.layers * case.size) as f64 / case.rate as f64;
         println!("slow_link: {case:?}: {elapsed:.1?}; one link needs {link_seconds:.1}s");
+        // A push can use both links, so it needs at least half of that time.
+        assert!(
+            elapsed.as_secs_f64() > link_seconds / 3.0,
+            "the links are too fast"
+        );
         cluster.heal();
         cluster.set_round_trip(Duration::ZERO);
         if case.client == "skopeo" {
