@@ -239,7 +239,7 @@ recovery:
   backupClaim: ""
 
 drills:
-  # -- Allow `roadstead drill` to partition this region temporarily. The region reconnects automatically.
+  # -- Allow `roadstead drill` to simulate outages, link faults and stalled disks in this region. Each fault expires automatically.
   enabled: false
   # -- Maximum duration of a drill, in seconds.
   maxSeconds: 600

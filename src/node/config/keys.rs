@@ -349,7 +349,7 @@ pub(super) const KEYS: &[Key] = &[
         "drills",
         "enabled",
         default("false"),
-        "Allow `roadstead drill` to take this region offline temporarily to test failover.",
+        "Allow `roadstead drill` to simulate outages, link faults and stalled disks in this region.",
         |d, v| put(&mut d.drills_enabled, boolean(v)),
     ),
     key(
