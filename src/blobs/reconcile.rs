@@ -228,11 +228,12 @@ impl BlobStore {
                 .repair(bucket, digest, file.ino(), Failure::Missing)
                 .await;
         }
-        let _lock = self.lock(digest).await;
+        let lock = self.lock(digest).await;
         if bucket.size(digest).await?.is_some() {
             return Ok(ObjectState::Intact);
         }
-        self.volume().write(move || files::delete(&path)).await?;
+        self.write_locked(lock, move || files::delete(&path))
+            .await?;
         Ok(ObjectState::Lost(Failure::Missing))
     }
 

@@ -48,7 +48,7 @@ impl BlobStore {
         let Some(size) = size else {
             return Ok(false);
         };
-        let _lock = self.lock(digest).await;
+        let lock = self.lock(digest).await;
         // A deletion may have finished, or a migration begun, since the first request.
         if bucket.size(digest).await? != Some(size)
             || lookup::exists(&path).await
@@ -56,16 +56,15 @@ impl BlobStore {
         {
             return Ok(false);
         }
-        self.volume()
-            .write(move || {
-                files::set_len(&path, size)?;
-                if let Some(checksums) = checksums {
-                    fs::write(files::checksums_path(&path), checksums)?;
-                    if_exists(fs::remove_file(entry))?;
-                }
-                Ok(())
-            })
-            .await?;
+        self.write_locked(lock, move || {
+            files::set_len(&path, size)?;
+            if let Some(checksums) = checksums {
+                fs::write(files::checksums_path(&path), checksums)?;
+                if_exists(fs::remove_file(entry))?;
+            }
+            Ok(())
+        })
+        .await?;
         tracing::info!(%digest, "recovered a missing or quarantined blob from the bucket");
         Ok(true)
     }
@@ -83,7 +82,7 @@ impl BlobStore {
         digest: &Digest,
         size: Option<u64>,
     ) -> io::Result<bool> {
-        let _lock = self.lock(digest).await;
+        let lock = self.lock(digest).await;
         let (path, entry) = (self.path(digest), quarantine::path(self.root(), digest));
         if lookup::exists(&path).await {
             return Ok(false);
@@ -93,12 +92,11 @@ impl BlobStore {
             return Ok(false);
         };
         file.upload(bucket, digest).await?;
-        self.volume()
-            .write(move || {
-                path.parent().map_or(Ok(()), files::create_dir)?;
-                fs::rename(entry, path)
-            })
-            .await?;
+        self.write_locked(lock, move || {
+            path.parent().map_or(Ok(()), files::create_dir)?;
+            fs::rename(entry, path)
+        })
+        .await?;
         tracing::info!(%digest, "restored an object from an intact file in the quarantine");
         Ok(true)
     }

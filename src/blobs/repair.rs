@@ -230,23 +230,22 @@ impl BlobStore {
         size: u64,
         sums: Vec<u8>,
     ) -> io::Result<ObjectState> {
-        let _lock = self.lock_unless_stalled(digest).await?;
+        let lock = self.lock_unless_stalled(digest).await?;
         let (path, volume) = (self.path(digest), self.volume().clone());
-        self.volume()
-            .write(move || {
-                if !files::has_inode(&path, inode)? {
-                    return Ok(ObjectState::Gone);
-                }
-                let stored_checksums = if_exists(fs::read(files::checksums_path(&path)))?;
-                if stored_checksums.as_ref() != Some(&sums)
-                    || Blob::open_cache_file(&path, &volume)?.is_none()
-                {
-                    files::set_len(&path, size)?;
-                    fs::write(files::checksums_path(&path), sums)?;
-                }
-                Ok(ObjectState::Intact)
-            })
-            .await
+        self.write_locked(lock, move || {
+            if !files::has_inode(&path, inode)? {
+                return Ok(ObjectState::Gone);
+            }
+            let stored_checksums = if_exists(fs::read(files::checksums_path(&path)))?;
+            if stored_checksums.as_ref() != Some(&sums)
+                || Blob::open_cache_file(&path, &volume)?.is_none()
+            {
+                files::set_len(&path, size)?;
+                fs::write(files::checksums_path(&path), sums)?;
+            }
+            Ok(ObjectState::Intact)
+        })
+        .await
     }
 
     /// Replaces a corrupt or unlisted object with the cache file `inode`. If that file is
@@ -258,7 +257,7 @@ impl BlobStore {
         inode: u64,
         failure: Failure,
     ) -> io::Result<ObjectState> {
-        let _lock = self.lock_unless_stalled(digest).await?;
+        let lock = self.lock_unless_stalled(digest).await?;
         let path = self.path(digest);
         if !lookup::has_inode(&path, inode).await? {
             return Ok(ObjectState::Gone);
@@ -281,7 +280,8 @@ impl BlobStore {
                 }
             }
             None => {
-                self.volume().write(move || files::delete(&path)).await?;
+                self.write_locked(lock, move || files::delete(&path))
+                    .await?;
             }
         }
         Ok(ObjectState::Lost(failure))

@@ -1,11 +1,12 @@
 //! Tests of a blob store whose volume stalls.
 
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::pin::pin;
 use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
@@ -63,6 +64,41 @@ async fn abandoned_store_keeps_its_lock_until_the_write_ends() {
     assert_eq!(store.stat(&digest).await.unwrap(), Some(1));
     timeout(TIMEOUT, store.inventory_requested()).await.unwrap();
     tasks.stop_and_wait().await;
+}
+
+#[tokio::test]
+async fn canceled_write_keeps_its_lock_until_it_ends() {
+    let (_dir, store) = store_on_disk().await;
+    let digest = Digest::of(Algorithm::Sha256, b"a");
+    let lock = store.lock(&digest).await;
+    let volume = store.volume();
+    volume.simulate_stall(Some(Instant::now() + TIMEOUT));
+    let write = store.write_locked(lock, || Ok(()));
+    assert!(write.now_or_never().is_none());
+    assert!(store.lock(&digest).now_or_never().is_none());
+
+    volume.simulate_stall(None);
+    drop(timeout(TIMEOUT, store.lock(&digest)).await.unwrap());
+}
+
+#[tokio::test]
+async fn delayed_quarantine_keeps_a_file_that_is_stored_meanwhile() {
+    let (_dir, store) = store_on_disk().await;
+    let digest = put_blob(&store, Bytes::from_static(b"a")).await;
+    fs::write(store.path(&digest), b"x").unwrap();
+    let corrupt = fs::metadata(store.path(&digest)).unwrap().ino();
+    let mut upload = store.staging().create(Algorithm::Sha256).await.unwrap();
+    upload.append(Bytes::from_static(b"a")).await.unwrap();
+    let staged = upload.finish(&digest).await.unwrap();
+    let volume = store.volume();
+    volume.simulate_stall(Some(Instant::now() + TIMEOUT));
+    assert!(store.adopt(staged).now_or_never().is_none());
+    let mut quarantine = pin!(store.quarantine_file(&digest, Some(corrupt)));
+    assert!(quarantine.as_mut().now_or_never().is_none());
+
+    volume.simulate_stall(None);
+    assert!(!quarantine.await);
+    assert_eq!(read(&store, &digest, 1).await.unwrap(), b"a");
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -85,6 +86,9 @@ pub(super) struct Inner {
     staging: Staging,
     pins: Pins,
     locks: DigestLocks,
+    /// Orders the renames that store and quarantine a blob. A quarantine cannot use `locks`,
+    /// because only some of its callers hold that lock already.
+    rename_locks: DigestLocks,
     metrics: Metrics,
     bad_copies: mpsc::Sender<BadCopy>,
 }
@@ -179,6 +183,7 @@ impl BlobStore {
             pins: Pins::default(),
             suspects: Suspects::new(),
             locks: DigestLocks::default(),
+            rename_locks: DigestLocks::default(),
             metrics,
             bad_copies,
         };
@@ -220,6 +225,19 @@ impl BlobStore {
             lock = tokio::task::unconstrained(self.lock(digest)) => Ok(lock),
             () = self.volume().wait_until_stalled() => Err(Stalled.into()),
         }
+    }
+
+    /// Runs a [`Volume::write`] that holds `lock` until it ends, even if the caller is canceled.
+    pub(super) async fn write_locked<T: Send + 'static>(
+        &self,
+        lock: OwnedMutexGuard<()>,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let write = move || {
+            let _lock = lock;
+            work()
+        };
+        self.volume().write(write).await
     }
 
     /// Waits until every digest lock that is held now has been released.
@@ -415,8 +433,14 @@ impl BlobStore {
         tracing::warn!(%digest, "replica is corrupt and will not be served; moving it to quarantine");
         let path = self.path(digest);
         let to = quarantine::path(&self.inner.root, digest);
+        // The move can be delayed, and must not take an intact file that is stored meanwhile.
+        let inode = match (opened, lookup::metadata(&path).await) {
+            (_, Ok(None)) => return false,
+            (None, Ok(Some(file))) => Some(file.ino()),
+            _ => opened,
+        };
         let moved = self
-            .write_blob_files(move || files::move_blob(&path, &to, opened))
+            .write_blob_files(digest, move || files::move_blob(&path, &to, inode))
             .await;
         if let Err(error) = &moved
             && error.kind() != io::ErrorKind::NotFound
@@ -426,13 +450,19 @@ impl BlobStore {
         moved.is_ok()
     }
 
-    /// Runs a [`Volume::guarded_write`] that adds or removes a blob. After a stall, an inventory
-    /// finds out whether it took effect.
+    /// Runs a write that adds or removes a blob, after any other such write for `digest`. Fails if
+    /// the volume stalls, and an inventory then finds out whether the write took effect.
     async fn write_blob_files<T: Send + 'static>(
         &self,
+        digest: &Digest,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let written = self.volume().guarded_write(work).await;
+        let write = async move {
+            let lock = self.inner.rename_locks.lock(digest).await;
+            self.write_locked(lock, work).await
+        };
+        let written = self.volume().guard(Box::pin(write)).await;
+        let written = written.map_err(io::Error::from).flatten();
         if written.as_ref().is_err_and(Stalled::is) {
             self.request_inventory();
         }
@@ -517,12 +547,13 @@ impl BlobStore {
         mode: Durability,
         lock: OwnedMutexGuard<()>,
     ) -> io::Result<u64> {
-        let path = self.path(staged.digest());
+        let digest = staged.digest().clone();
+        let path = self.path(&digest);
         let write = move || {
             let _lock = lock;
             blob::adopt(staged, &path, mode)
         };
-        self.write_blob_files(write).await
+        self.write_blob_files(&digest, write).await
     }
 
     /// Returns why this node cannot delete blobs now: its volume is stalled, or it manages a bucket

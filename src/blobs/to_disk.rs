@@ -163,11 +163,12 @@ impl BlobStore {
                 ));
             }
             // A push may have replaced the file with an intact one.
-            let _lock = self.lock(digest).await;
+            let lock = self.lock(digest).await;
             if self.has_intact_file(digest).await? {
                 return Ok(true);
             }
-            self.volume().write(move || files::delete(&path)).await?;
+            self.write_locked(lock, move || files::delete(&path))
+                .await?;
             return Ok(false);
         };
         let mut upload = self.staging().create(digest.algorithm()).await?;
