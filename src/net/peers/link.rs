@@ -141,7 +141,10 @@ impl Link {
         let now = Instant::now();
         let returns_to_direct = route.is_direct() && !self.route.is_direct();
         if self.has_route_failed() {
-            self.route.close();
+            // Transfers on a congested route still make progress, so let them finish.
+            if !self.route.received_within(RESPONSIVE_TIMEOUT) {
+                self.route.close();
+            }
         } else if !(returns_to_direct && self.hold_down.record_probe(true, now)) {
             return false;
         }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::model::proto::peer::v1::AppliedRequest;
 use crate::model::topology::{NodeId, Role};
 use crate::net::peers::relay::MAX_TUNNELS;
+use crate::net::peers::route::Route;
 use crate::net::peers::*;
 use crate::util::tasks::Tasks;
 
@@ -117,6 +118,44 @@ async fn blob_requests_time_out() {
     let error = peers.check_blob(PEER, &digest).await.unwrap_err();
     assert!(matches!(error, PeerError::Unclear(PEER, _)), "{error}");
     assert_eq!(start.elapsed().as_secs(), 130);
+    tasks.stop_and_wait().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn download_survives_replacement_of_its_congested_route() {
+    let tasks = Tasks::new();
+    let server_tasks = tasks.clone();
+    // The peer sends one byte per second and never responds to pings.
+    let connector = Connector(Arc::new(move |_| {
+        let (near, mut far) = tokio::io::duplex(1 << 16);
+        server_tasks.spawn_until_stop(async move {
+            if far.read_u8().await.is_ok_and(|first| first == b'G') {
+                let head =
+                    "HTTP/1.1 200 OK\r\nroadstead-blob-size: 20\r\ncontent-length: 20\r\n\r\n";
+                far.write_all(head.as_bytes()).await.unwrap();
+                for byte in 0..20 {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    far.write_u8(byte).await.unwrap();
+                }
+            }
+            let _ = tokio::io::copy(&mut far, &mut tokio::io::sink()).await;
+        });
+        Box::pin(async { Ok(Box::new(near) as Box<dyn Io>) })
+    }));
+    let peers = peers_with(connector, &tasks);
+    peers.set_address(PEER, &"r2".parse().unwrap(), "peer:1");
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let (_, response) = peers.read_blob(PEER, &digest, 0).await.unwrap();
+    let reroute = async {
+        for is_replaced in [false, true] {
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            let relayed = Route::through(vec![NodeId(3)]);
+            let offered = peers.update_link(PEER, |link| link.offer_route(relayed, None));
+            assert_eq!(offered, Some(is_replaced));
+        }
+    };
+    let (body, ()) = tokio::join!(response.bytes(), reroute);
+    assert_eq!(body.unwrap().len(), 20);
     tasks.stop_and_wait().await;
 }
 
