@@ -19,6 +19,7 @@ use crate::consensus::leader::leadership::{Leader, not_leader};
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::lease::grantor::PendingWrite;
 use crate::consensus::node::{RaftNode, progress};
+use crate::consensus::raft::types::Membership;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::propose_response::Result as Proposal;
@@ -216,7 +217,7 @@ impl Proposer {
     fn is_logged(&self, index: u64, regions: usize) -> bool {
         let metrics = self.node.raft_metrics();
         let membership = &metrics.membership_config;
-        if membership.voter_ids().count() / 2 + 1 >= regions {
+        if min_majority_regions(membership.membership()) >= regions {
             return true;
         }
         // This includes the leader, which can commit an entry that it has not synced itself.
@@ -271,6 +272,15 @@ impl Proposer {
     }
 }
 
+/// Returns a lower bound for the number of regions in a majority of the voters. A region has two
+/// voters during a failover.
+fn min_majority_regions(members: &Membership) -> usize {
+    let voters = members.voter_ids().count();
+    let nodes = members.voter_ids().filter_map(|id| members.get_node(&id));
+    let regions: BTreeSet<_> = nodes.map(|node| &node.region).collect();
+    (voters / 2 + 1).saturating_sub(voters - regions.len())
+}
+
 /// Builds the outcome of a command that is refused before it reaches the log.
 fn refusal(reason: pb::Reason, message: String) -> pb::Outcome {
     let reason = reason.into();
@@ -281,4 +291,28 @@ fn refusal(reason: pb::Reason, message: String) -> pb::Outcome {
 /// Returns whether the command's request ID belongs to node `from`.
 fn is_from(command: &pb::Command, from: NodeId) -> bool {
     matches!(&command.request, Some(request) if request.node == from.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::model::topology::Node;
+
+    #[test]
+    fn two_voters_of_one_region_count_as_one_region() {
+        let count = |regions: &[&str]| {
+            let node = |region: &&str| Node {
+                region: region.parse().unwrap(),
+                ..Node::default()
+            };
+            let nodes: BTreeMap<u64, Node> = (1..).zip(regions.iter().map(node)).collect();
+            let voters: BTreeSet<u64> = nodes.keys().copied().collect();
+            min_majority_regions(&Membership::new(vec![voters], nodes).unwrap())
+        };
+        assert_eq!(count(&["r1", "r2", "r3"]), 2);
+        assert_eq!(count(&["r1", "r2", "r2"]), 1);
+        assert_eq!(count(&["r1", "r2", "r2", "r3"]), 2);
+    }
 }

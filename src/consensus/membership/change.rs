@@ -61,11 +61,18 @@ fn next_step(
         return Some(Step::ChangeAddress(id, address));
     }
     let is_member = |node: &&NodeInfo| members.get_node(&node.id.0).is_some();
+    let awaits_vote = |node: &&NodeInfo| {
+        node.wanted_role.is_some_and(|role| role.votes())
+            && node.removing == 0
+            && !members.voter_ids().any(|voter| voter == node.id.0)
+    };
+    let promoted: Vec<&NodeInfo> = nodes.iter().filter(is_member).filter(awaits_vote).collect();
     let mut nodes = nodes.iter().filter(is_member);
     nodes.find_map(|node| match node.wanted_role {
         _ if node.removing > 0 => Some(Step::Remove(node.id)),
-        // In a failover, the only voter keeps its vote until its successor has one.
-        Some(role) if !role.votes() && members.voter_ids().eq([node.id.0]) => None,
+        // In a failover, a node keeps its vote until its successor has one. It may be the only
+        // voter, or still be needed for a quorum if only its blob volume is stalled.
+        Some(Role::Standby) if promoted.iter().any(|new| new.region == node.region) => None,
         Some(role) => Some(Step::ChangeRole(node.id, role)),
         None => None,
     })
@@ -296,12 +303,20 @@ mod tests {
     }
 
     #[test]
-    fn promotes_a_standby_before_demoting_the_only_voter() {
-        let mut nodes = [node(1), node(2)];
+    fn promotes_a_standby_before_demoting_the_node_that_it_replaces() {
+        let mut nodes = [node(1), node(2), node(3)];
         nodes[0].wanted_role = Some(Role::Standby);
         nodes[1].wanted_role = Some(Role::Voter);
-        let step = next_step(&members(vec![BTreeSet::from([1])]), &nodes, BTreeMap::new());
-        assert_eq!(step, Some(Step::ChangeRole(NodeId(2), Role::Voter)));
+        nodes[1].region = nodes[0].region.clone();
+        let step = |voters: &[u64]| {
+            let membership = members(vec![voters.iter().copied().collect()]);
+            next_step(&membership, &nodes, BTreeMap::new())
+        };
+        let promotion = Some(Step::ChangeRole(NodeId(2), Role::Voter));
+        assert_eq!(step(&[1]), promotion);
+        assert_eq!(step(&[1, 3]), promotion);
+        let demotion = Some(Step::ChangeRole(NodeId(1), Role::Standby));
+        assert_eq!(step(&[1, 2, 3]), demotion);
     }
 
     #[test]
