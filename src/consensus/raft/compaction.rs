@@ -16,6 +16,7 @@ use crate::consensus::raft::types::TypeConfig;
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::progress::RecentRate;
 use crate::consensus::snapshot::send::SnapshotSender;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
 use crate::util::test_overrides;
 
@@ -199,7 +200,8 @@ impl Compactor {
         LogStats {
             applied: index(&metrics.last_applied),
             snapshot: metrics.snapshot.map(|at| at.index),
-            snapshot_bytes: file::newest_bytes(&self.node.snapshot_dir),
+            // A hung file creation holds the directory's lock, which a listing needs.
+            snapshot_bytes: may_block(|| file::newest_bytes(&self.node.snapshot_dir)),
             purged: index(&metrics.purged),
             retained_bytes,
             is_sending: self.snapshot_sender.is_active(),

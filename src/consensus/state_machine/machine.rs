@@ -240,7 +240,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Postpones the snapshot while the volume has too little free space, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        let space_error = free_space::check_free_space(&self.snapshots)
+        let space_error = may_block(|| free_space::check_free_space(&self.snapshots))
             .err()
             .filter(|_| !force);
         let was_postponed =
@@ -300,7 +300,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
-        for file in file::list(&self.snapshots)? {
+        for file in may_block(|| file::list(&self.snapshots))? {
             match Reader::open(&file) {
                 Ok(reader) => {
                     let applied = reader.header.applied.unwrap_or_default();

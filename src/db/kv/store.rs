@@ -147,8 +147,8 @@ impl Kv {
         }
     }
 
-    /// Writes the index's buffer to its file, without syncing it. Until then, a read may have to
-    /// wait for that write. Calls must not overlap.
+    /// Writes the index's buffer to its file. Until then, a read may have to wait for that write.
+    /// Calls must not overlap.
     pub(crate) async fn flush_index(&self) -> io::Result<()> {
         match self {
             Kv::Disk(disk) => disk.index.flush().await,

@@ -76,8 +76,7 @@ impl Store {
         let io_error = |source| OpenError::io(dir, source);
         std::fs::create_dir_all(dir).map_err(io_error)?;
         let was_closed_cleanly = take_clean_shutdown_marker(dir).map_err(io_error)?;
-        // sled's own periodic flush also syncs, which is unnecessary because the files are only
-        // trusted after a clean shutdown.
+        // The node calls `flush` itself, so that it notices when a flush hangs.
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(cache_mib << 20)
