@@ -107,15 +107,33 @@ pub async fn check_no_existing_cluster(
 async fn other_addresses(config: &Config, listen: SocketAddr) -> BTreeSet<String> {
     let mut others = BTreeSet::new();
     for address in &config.others {
-        let is_own = config.peer_advertise.as_ref() == Some(address)
-            || timeout(PROBE_TIMEOUT, lookup_host(address.as_str()))
-                .await
-                .is_ok_and(|found| found.is_ok_and(|mut found| found.any(|one| one == listen)));
+        let is_own =
+            config.peer_advertise.as_ref() == Some(address) || resolves_to(address, listen).await;
         if !is_own {
             others.insert(address.clone());
         }
     }
     others
+}
+
+async fn resolves_to(address: &str, target: SocketAddr) -> bool {
+    let found = timeout(PROBE_TIMEOUT, lookup_host(address)).await;
+    found.is_ok_and(|found| found.is_ok_and(|mut found| found.any(|one| one == target)))
+}
+
+/// Removes the addresses that lead to the node at `advertised`, which `cluster.join` may list under
+/// a host name.
+async fn remove_addresses_of(advertised: &str, unknown: &Unknown) {
+    unknown.send_if_modified(|unknown| unknown.remove(advertised));
+    let Ok(target) = advertised.parse::<SocketAddr>() else {
+        return;
+    };
+    let addresses = unknown.borrow().clone();
+    for address in addresses {
+        if resolves_to(&address, target).await {
+            unknown.send_if_modified(|unknown| unknown.remove(&address));
+        }
+    }
 }
 
 /// Returns an identity that no other node knows, with no address and no cluster.
@@ -150,7 +168,7 @@ async fn wait_for_member_call(
                 return format!("a peer at {} {evidence}", from.ip());
             }
             (Ok(Some(Caller::Joining(address))), Some(unknown)) => {
-                unknown.send_if_modified(|unknown| unknown.remove(&address));
+                remove_addresses_of(&address, unknown).await;
             }
             _ => {}
         }
@@ -235,4 +253,18 @@ async fn probe(address: &str, connector: &Connector, peers: &Peers) -> Option<St
     }
     let cluster = hello.ok()?.cluster_id;
     (!cluster.is_empty()).then(|| format!("the node at {address} belongs to cluster {cluster:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn recognizes_a_joining_node_that_is_listed_by_name() {
+        let listed = ["localhost:1", "127.0.0.1:1", "localhost:2"];
+        let unknown = Unknown::new(listed.map(str::to_owned).into());
+        remove_addresses_of("127.0.0.1:1", &unknown).await;
+        let remaining = unknown.borrow().clone();
+        assert_eq!(remaining, BTreeSet::from(["localhost:2".to_owned()]));
+    }
 }
