@@ -245,7 +245,7 @@ impl Replicator {
                 continue;
             }
             let is_reachable = to == self.node.id() || peers.is_reachable(to);
-            if is_reachable && peers.relays(to) != route {
+            if is_reachable && peers.relays(to) != route && !transfer.is_storing() {
                 return "the route to the receiver has changed";
             }
             if !is_reachable
