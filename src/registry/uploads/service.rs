@@ -192,7 +192,9 @@ impl Uploads {
             (_, Step::Append(chunk, body)) => {
                 self.append(name, &session, &mut state, chunk, body).await?;
                 let open = self.open(name, &session, &mut state).await?;
-                Ok(open.upload.sync().await?)
+                let length = open.upload.sync().await?;
+                open.interrupted_at = None;
+                Ok(length)
             }
             (_, Step::Finish(chunk, body, digest)) => {
                 self.append(name, &session, &mut state, chunk, body).await?;
@@ -289,7 +291,7 @@ impl Uploads {
         }
         session.length.store(start, Ordering::Relaxed);
         session.is_offset_known.store(false, Ordering::Relaxed);
-        // Set in advance, so that it survives any failure: a disconnect or a full disk.
+        // Set in advance, so that it survives any failure: a disconnect, or a full or stalled disk.
         open.interrupted_at = chunk.at.is_none().then_some(start);
         let mut is_streaming = false;
         loop {
@@ -316,7 +318,6 @@ impl Uploads {
             }
         }
         let received = open.upload.flush().await? - start;
-        open.interrupted_at = None;
         let Some(length) = chunk.length.filter(|length| received != *length) else {
             return Ok(());
         };
