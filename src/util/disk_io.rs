@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use crate::util::volume::Stalled;
 
 /// The number of threads that may wait for one resource. The blocking pool has 512.
-const MAX_WAITERS: usize = 64;
+pub(crate) const MAX_WAITERS: usize = 64;
 /// The number of writes that a [`WriterThread`] queues.
 const MAX_QUEUED_WRITES: usize = 4096;
 /// Most writes finish within this time, which saves handing the worker's tasks to another thread.

@@ -6,27 +6,86 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 use crate::util::disk_io::Waiters;
+
+/// A flush that is overdue by this long fails the reads that find no free slot to wait in.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Decides how the reads of one database run.
 #[derive(Default)]
 pub struct ReadGate {
+    /// Whether `deadline` is set. Spares most reads the lock.
     is_flush_overdue: AtomicBool,
+    /// The time until which a read may wait for the overdue flush on an async worker.
+    deadline: Mutex<Option<Instant>>,
+    flushed: Condvar,
     waiters: Waiters,
 }
 
 impl ReadGate {
     pub fn set_flush_overdue(&self, is_overdue: bool) {
+        let mut deadline = self.deadline.lock().expect("no panic while held");
+        *deadline = is_overdue.then(|| Instant::now() + CROWDED_TIMEOUT);
         self.is_flush_overdue.store(is_overdue, Ordering::Relaxed);
+        self.flushed.notify_all();
     }
 
-    /// Runs `read`. While a flush is overdue, fails if too many reads are waiting for the disk.
+    /// Runs `read`. Fails if too many reads are waiting for a flush that is long overdue.
     pub fn run<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        if self.is_flush_overdue.load(Ordering::Relaxed) {
-            self.waiters.run(read)?
-        } else {
-            read()
+        if !self.is_flush_overdue.load(Ordering::Relaxed) {
+            return read();
         }
+        let mut read = Some(read);
+        let mut read = || read.take().expect("a rejected read has not run")();
+        match self.waiters.run(&mut read) {
+            Err(_) if self.wait_for_flush() => read(),
+            result => result?,
+        }
+    }
+
+    /// Blocks until the overdue flush ends or its deadline passes, and returns whether it ended.
+    fn wait_for_flush(&self) -> bool {
+        let deadline = self.deadline.lock().expect("no panic while held");
+        let Some(until) = *deadline else {
+            return true;
+        };
+        let timeout = until.saturating_duration_since(Instant::now());
+        let is_running = |deadline: &mut Option<Instant>| *deadline == Some(until);
+        let waited = self
+            .flushed
+            .wait_timeout_while(deadline, timeout, is_running);
+        !waited.expect("no panic while held").1.timed_out()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+    use crate::util::disk_io::MAX_WAITERS;
+    use crate::util::volume::Stalled;
+
+    #[test]
+    fn crowded_read_fails_only_after_the_flush_deadline() {
+        let (gate, barrier) = (ReadGate::default(), Barrier::new(MAX_WAITERS + 1));
+        gate.set_flush_overdue(true);
+        std::thread::scope(|scope| {
+            for _ in 0..MAX_WAITERS {
+                scope.spawn(|| gate.run(|| Ok((barrier.wait(), barrier.wait()))));
+            }
+            barrier.wait();
+            let rejected = gate.run(|| Ok(()));
+            let rejected_at = Instant::now();
+            let deadline = gate.deadline.lock().unwrap().unwrap();
+            barrier.wait();
+            assert!(Stalled::is(&rejected.unwrap_err()));
+            assert!(rejected_at >= deadline);
+        });
+        gate.set_flush_overdue(false);
+        assert!(gate.wait_for_flush());
     }
 }
