@@ -63,6 +63,8 @@ struct Link {
     saturated_at: Option<Instant>,
     /// The bytes that all flows have had confirmed since the link was last idle.
     confirmed: u64,
+    /// When the most recently sent of the confirmed chunks was sent.
+    delivered_until: Option<Instant>,
     flows: HashMap<u64, FlowState>,
     next_flow_id: u64,
 }
@@ -119,6 +121,7 @@ impl Default for Link {
             period_start: None,
             saturated_at: None,
             confirmed: 0,
+            delivered_until: None,
             flows: HashMap::new(),
             next_flow_id: 0,
         }
@@ -131,12 +134,20 @@ impl Link {
         others.map(|(_, flow)| flow)
     }
 
+    /// Returns whether bytes that were sent much later than a flow's have been confirmed. The flow
+    /// then waits for its receiver, and its bytes no longer occupy the link.
+    fn is_overtaken(&self, flow: &FlowState) -> bool {
+        let since = flow.activity.waiting_since;
+        since.is_some_and(|since| Some(since + MAX_QUEUE_DELAY) < self.delivered_until)
+    }
+
     /// Returns how many bytes a flow may send now: up to the part of the window that other flows
     /// leave unused. A flow below its equal share may overdraw the window by a quarter, which makes
     /// the others back off. Returns `None` if the flow is closed.
     fn allowance(&self, id: u64) -> Option<u64> {
         let own = self.flows.get(&id)?.in_flight();
-        let others = self.other_flows(id).map(FlowState::in_flight);
+        let others = self.other_flows(id).filter(|flow| !self.is_overtaken(flow));
+        let others = others.map(FlowState::in_flight);
         let (busy, used) = others.fold((1, 0), |(busy, used), bytes| {
             (busy + u64::from(bytes > 0), used + bytes)
         });
@@ -177,6 +188,7 @@ impl Link {
             .partition_point(|chunk| chunk.end <= offset);
         let latest = flow.unconfirmed.drain(..complete).next_back();
         if let Some(chunk) = latest {
+            self.delivered_until = self.delivered_until.max(Some(chunk.sent_at));
             self.resize_window(self.confirmed - chunk.link_confirmed, now - chunk.sent_at);
         }
     }
