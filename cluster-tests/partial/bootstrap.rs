@@ -66,6 +66,7 @@ impl Founder {
         assert!(!self.process.wait().unwrap().success());
         let log = std::fs::read_to_string(&self.log).unwrap();
         assert!(log.contains(evidence), "{log}");
+        assert!(log.contains("drop `--bootstrap`"), "{log}");
     }
 }
 
@@ -95,7 +96,7 @@ async fn detects_a_plaintext_cluster_but_not_nodes_that_wait_to_join() {
     std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
     cluster.run_with(0, &["--join", &free_address().to_string()]);
     assert!(!cluster.wait_for_exit(0, TIMEOUT).await.success());
-    wait_for_log(&cluster.log_file(0), "a cluster: a peer at", 1).await;
+    wait_for_log(&cluster.log_file(0), "already exists: a peer at", 1).await;
 
     // A first installation, in which all nodes have the same join list.
     cluster.kill(1);

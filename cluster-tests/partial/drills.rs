@@ -174,6 +174,10 @@ async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
     assert_refused(&servers, &slow, "add `--confirm r1`").await;
     let only_r1 = format!("http://{}", cluster.registry(0));
     assert_refused(&only_r1, &format!("{slow} --confirm r1"), "must measure r2").await;
+    let planned = drill(&only_r1, &format!("plan {slow}")).await;
+    let text = output_text(&planned);
+    assert_eq!(planned.status.code(), Some(2), "{text}");
+    assert!(text.contains("must measure r2"), "{text}");
     let client = cluster.client(0);
     let no_rate =
         json!({"scenario": "slow-link", "region": "r1", "peer_region": "r2", "seconds": 5});
@@ -219,6 +223,14 @@ async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
 async fn an_end_of_a_broken_link_ends_the_fault_without_a_relay() {
     let mut cluster = Cluster::start_with(3, &[DRILLS_ENABLED]).await;
     cluster.wait_healthy(TIMEOUT).await;
+    let servers = cluster.servers();
+    let set = run_async(&["policy", "set", "eu", "regions=r1,r3", "--server", &servers]).await;
+    assert!(set.status.success(), "{}", output_text(&set));
+    let stall = "stalled-disk --region r3 --confirm r3";
+    assert_refused(&servers, stall, "prefix eu: 1 of 2 allowed regions").await;
+    let unaffected = drill(&servers, "plan stalled-disk --region r2").await;
+    assert!(unaffected.status.success(), "{}", output_text(&unaffected));
+
     let client = cluster.client(0);
     let request =
         json!({"scenario": "broken-link", "region": "r1", "peer_region": "r2", "seconds": 60});

@@ -47,7 +47,7 @@ async fn broken_link_is_reported_with_relay_and_direction() {
     .await;
     assert_eq!(status["failure_tolerance"], 0, "{status}");
     let text = status_text(&cluster);
-    let warning = "warning: the link from r2 to r3 is broken; traffic is relayed through r1";
+    let warning = "warning: the link from r2 to r3 is broken or has only recently recovered; traffic is relayed through r1";
     assert!(text.contains(warning), "{text}");
     wait_for_metric(&cluster, 1, RELAYED, 1.0).await;
     assert_eq!(cluster.metric(0, RELAYED).await, 0.0);

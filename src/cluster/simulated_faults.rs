@@ -24,6 +24,11 @@ pub fn simulate_fault(
     if request.for_ms == 0 {
         if is_active {
             peers.link_faults().clear();
+            if let Some(Fault::BrokenLink(link)) = &request.fault {
+                for peer in &link.peers {
+                    peers.skip_hold_down(NodeId(*peer));
+                }
+            }
             if let Some(registry) = registry {
                 registry.blob_volume().simulate_stall(None);
             }

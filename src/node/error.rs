@@ -88,8 +88,8 @@ pub enum NodeError {
     #[error("this node is not in a cluster, and neither cluster.bootstrap nor cluster.join is set")]
     Outside,
     #[error(
-        "cannot bootstrap a new cluster on this empty node because region {region} already belongs \
-         to a cluster: {who}"
+        "cannot bootstrap a new cluster on this empty node because a cluster already exists: \
+         {who}"
     )]
     /// `who` describes the peer that revealed the existing cluster.
     ClusterExists { region: RegionName, who: String },
@@ -158,10 +158,10 @@ impl NodeError {
                  `--join HOST:PORT`"
             }
             NodeError::ClusterExists { .. } => {
-                "to add the region again, run `roadstead region remove REGION --force` and \
-                 `roadstead region add REGION` in another region, then start this node with \
-                 `--join HOST:PORT` and the printed token; to create a new cluster anyway, pass \
-                 `--force-new-cluster`"
+                "to join that cluster, drop `--bootstrap` and start this node with `--join HOST:PORT` \
+                 and the token that `roadstead region add REGION` prints in another region; only if \
+                 this node was a member and has lost its data, first run `roadstead region remove \
+                 REGION --force` there; to create a new cluster anyway, pass `--force-new-cluster`"
             }
             NodeError::Certificate(_) | NodeError::OtherCertificate { .. } => {
                 "inspect certificates with `roadstead certs check`, or issue one with `roadstead \

@@ -322,20 +322,11 @@ async fn emptied_first_region_does_not_bootstrap_again() {
         &machines,
         0,
         &first,
-        &[
-            "region r1 already belongs to a cluster",
-            "expects node",
-            advice,
-        ],
+        &["a cluster already exists", "expects node", advice],
     );
     // The node also queries the `--join` addresses, in case no member contacts it.
     first.extend(["--join".to_owned(), machines.peer(1)]);
-    assert_refused(
-        &machines,
-        0,
-        &first,
-        &["region r1 already belongs to a cluster", advice],
-    );
+    assert_refused(&machines, 0, &first, &["a cluster already exists", advice]);
     first.push("--force-new-cluster".to_owned());
     machines.start(0, &first);
     machines.wait_voters(0, 1).await;

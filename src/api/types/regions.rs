@@ -48,7 +48,8 @@ pub struct Removal {
     pub member: RegionMember,
     #[serde(flatten)]
     pub tolerance: Tolerance,
-    /// Set if removal is refused, even when forced, because too few reachable voters would remain. Contains the reason.
+    /// The reason that the removal is refused: too few reachable voters would remain or, unless the removal is forced,
+    /// the region is the only relay of a broken link.
     pub refused: Option<String>,
     /// Conditions that block the removal. Wait for them to clear, or force the removal.
     pub waits_for: Vec<String>,

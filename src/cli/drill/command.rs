@@ -11,6 +11,7 @@ use reqwest::Method;
 use crate::api::types::{DrillReport, Drills, Scenario};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::execute::RunArgs;
+use crate::cli::drill::partial::servers_check;
 use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::report::ReportFormat;
 use crate::cli::drill::{execute, report};
@@ -61,7 +62,13 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::List => list_scenarios(format),
         Command::Run(run) => execute::run(&run, connection, format).await,
         Command::Plan(scenario) => {
-            let plan = plan(&connection.open()?, &scenario.request()).await?;
+            let client = connection.open()?;
+            let mut plan = plan(&client, &scenario.request()).await?;
+            if plan.scenario.is_partial() {
+                let servers = execute::find_regions(&client).await.unwrap_or_default();
+                let check = servers_check(&client, &servers, &plan).await?;
+                plan.checks.push(check);
+            }
             format.show(&plan, report::plan)?;
             check_preflight(&plan)
         }

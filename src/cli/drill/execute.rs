@@ -170,7 +170,7 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
 /// Returns the servers that respond, with the region of each.
 ///
 /// Other servers are not probed. The preflight checks report whether their regions are up.
-async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
+pub async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
     let requests = client.servers().iter().map(|url| async move {
         let request = client.request(Method::GET, &format!("{url}/v2/"));
         let response = request.timeout(Duration::from_secs(10)).send().await.ok()?;

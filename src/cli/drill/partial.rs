@@ -40,6 +40,44 @@ pub fn is_relayed(status: &Status, plan: &DrillPlan) -> bool {
     links.any(|link| is_end(&link.from) && is_end(&link.to))
 }
 
+/// Returns one server in each of the drill's regions, except in a witness region.
+fn find_targets(
+    status: &Status,
+    servers: &[Server],
+    plan: &DrillPlan,
+) -> Result<Vec<Server>, Failure> {
+    let mut targets = Vec::new();
+    for name in [&plan.region].into_iter().chain(&plan.peer_region) {
+        let mut regions = status.regions.iter();
+        if regions.any(|region| region.name == *name && !region.role.serves_registry()) {
+            continue;
+        }
+        let server = servers.iter().find(|server| server.region == *name);
+        targets.push(server.cloned().ok_or_else(|| {
+            Failure::refused(
+                format!("the drill must measure {name}, but no reachable registry in `--server` is in that region"),
+                "add the registries of all regions with `--server URL,URL`; nothing was changed",
+            )
+        })?);
+    }
+    Ok(targets)
+}
+
+/// Checks that `servers` has every region in which the drill must measure.
+pub async fn servers_check(
+    client: &Client,
+    servers: &[Server],
+    plan: &DrillPlan,
+) -> Result<DrillCheck, Failure> {
+    let status: Status = client.get(STATUS_PATH).await?;
+    let failure = find_targets(&status, servers, plan).err();
+    Ok(DrillCheck {
+        what: "`--server` includes the affected regions".to_owned(),
+        ok: failure.is_none(),
+        detail: failure.map_or_else(String::new, |failure| failure.body().error.message),
+    })
+}
+
 /// The probes of one drill, and their results.
 pub struct PartialProbes {
     client: Client,
@@ -66,20 +104,7 @@ impl PartialProbes {
         plan: &DrillPlan,
     ) -> Result<PartialProbes, Failure> {
         let status: Status = client.get(STATUS_PATH).await?;
-        let mut targets = Vec::new();
-        for name in [&plan.region].into_iter().chain(&plan.peer_region) {
-            let mut regions = status.regions.iter();
-            if regions.any(|region| region.name == *name && !region.role.serves_registry()) {
-                continue;
-            }
-            let server = servers.iter().find(|server| server.region == *name);
-            targets.push(server.cloned().ok_or_else(|| {
-                Failure::refused(
-                    format!("the drill must measure {name}, but no reachable registry in `--server` is in that region"),
-                    "add the registries of all regions with `--server URL,URL`; nothing was changed",
-                )
-            })?);
-        }
+        let targets = find_targets(&status, servers, plan)?;
         let large_images = plan.bytes_per_second.map_or_else(Vec::new, |rate| {
             // Up to three transfers share each direction, and both pushes must fit into the drill.
             let size = rate.saturating_mul((plan.seconds / 8).clamp(1, 10));

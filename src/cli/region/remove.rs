@@ -65,18 +65,17 @@ pub async fn drain(
     client.send(Method::POST, &path, &request).await
 }
 
-async fn plan(client: &Client, region: &RegionName) -> Result<Removal, Failure> {
+async fn plan(client: &Client, region: &RegionName, force: bool) -> Result<Removal, Failure> {
     client
-        .get(&format!("/api/v1/regions/{region}/removal"))
+        .get(&format!("/api/v1/regions/{region}/removal?force={force}"))
         .await
 }
 
 /// Drains the region, removes it, and waits until it has left the cluster.
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let (region, before) = (&args.region, plan(client, &args.region).await?);
+    let (region, before) = (&args.region, plan(client, &args.region, args.force).await?);
     if let Some(reason) = &before.refused {
-        let next_step =
-            "recover the failed regions that `roadstead status` lists, or remove them first";
+        let next_step = "repair any broken links and recover the failed regions that `roadstead status` lists, or remove them first";
         return Err(Failure::refused(reason.clone(), next_step));
     }
     // List the tags that a forced removal would lose before changing anything.
@@ -189,7 +188,7 @@ async fn wait_for_drain(
     let mut progress = Progress::new(&format!("draining {region}"));
     let mut seen_draining = Instant::now();
     loop {
-        let plan = retry_transient(deadline, || plan(client, region)).await?;
+        let plan = retry_transient(deadline, || plan(client, region, false)).await?;
         if plan.waits_for.is_empty() {
             progress.finish();
             return Ok(());

@@ -38,7 +38,7 @@ pub struct Link {
     candidate: Option<AdvertisedAddress>,
     /// The route that new calls use.
     pub(super) route: Arc<Route>,
-    hold_down: HoldDown,
+    pub(super) hold_down: HoldDown,
     /// Exponentially weighted moving average of the round-trip time.
     pub round_trip: Option<Duration>,
     baseline: Option<MinRoundTrip>,

@@ -54,6 +54,11 @@ impl Peers {
         }
     }
 
+    /// Returns to the direct link to `node` as soon as it responds, because its fault was simulated.
+    pub(crate) fn skip_hold_down(&self, node: NodeId) {
+        self.update_link(node, |link| link.hold_down.skip());
+    }
+
     /// Returns the routes to probe, each with the delay that reflects its rank.
     fn due_probes(&self) -> Vec<(Probe, Duration)> {
         let links = self.inner.links.read().expect("no panic while held");

@@ -57,6 +57,8 @@ pub struct HoldDown {
     healthy_since: Option<Instant>,
     recovered_at: Option<Instant>,
     flaps: u32,
+    /// Whether the current failure was simulated, and therefore needs no delay.
+    is_skipped: bool,
 }
 
 impl HoldDown {
@@ -65,11 +67,19 @@ impl HoldDown {
         let is_flap = self.recovered_at.is_some_and(|at| now - at < FLAP_WINDOW);
         self.flaps = if is_flap { self.flaps + 1 } else { 0 };
         self.healthy_since = None;
+        self.is_skipped = false;
+    }
+
+    /// Lets traffic return after the next successful probe, without counting toward a flap.
+    pub fn skip(&mut self) {
+        self.is_skipped = true;
     }
 
     /// Records that traffic has returned to the direct link.
     pub fn record_recovery(&mut self, now: Instant) {
-        self.recovered_at = Some(now);
+        if !self.is_skipped {
+            self.recovered_at = Some(now);
+        }
     }
 
     /// Records a probe of the direct link, and returns whether traffic should return to it.
@@ -77,7 +87,7 @@ impl HoldDown {
         self.healthy_since = succeeded.then(|| self.healthy_since.unwrap_or(now));
         let required = MIN_HOLD_DOWN.saturating_mul(2u32.saturating_pow(self.flaps));
         self.healthy_since
-            .is_some_and(|since| now - since >= required.min(MAX_HOLD_DOWN))
+            .is_some_and(|since| self.is_skipped || now - since >= required.min(MAX_HOLD_DOWN))
     }
 
     /// Returns whether the last probe of the direct link succeeded.
@@ -153,6 +163,19 @@ mod tests {
         let flapping = [second; 7].map(&mut seconds_to_recover);
         assert_eq!(flapping, [10, 20, 40, 80, 160, 160, 160]);
         assert_eq!(seconds_to_recover(FLAP_WINDOW), 10);
+    }
+
+    #[test]
+    fn skipped_hold_down_applies_to_one_failure_and_is_no_flap() {
+        let (mut hold_down, now) = (HoldDown::default(), Instant::now());
+        hold_down.record_failure(now);
+        hold_down.skip();
+        assert!(!hold_down.record_probe(false, now));
+        assert!(hold_down.record_probe(true, now));
+        hold_down.record_recovery(now);
+        hold_down.record_failure(now);
+        assert!(!hold_down.record_probe(true, now));
+        assert!(hold_down.record_probe(true, now + MIN_HOLD_DOWN));
     }
 
     type Links = BTreeSet<(u64, u64)>;

@@ -33,6 +33,17 @@ impl From<MetadataError> for ApiError {
                     connect to another region";
                 ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "DISK_FULL", error, hint)
             }
+            error @ MetadataError::OutcomeUnknown => {
+                let hint = "check whether the change took effect before you try again; if \
+                    `roadstead status` shows that this region has no quorum, use `--server` to \
+                    connect to another region";
+                retry_later(&error.to_string(), hint)
+            }
+            MetadataError::Unavailable(reason) => {
+                let hint = "try again; if `roadstead status` shows that this region has no quorum, \
+                    use `--server` to connect to another region";
+                retry_later(&reason, hint)
+            }
             error => unavailable(&error.to_string()),
         }
     }
@@ -160,4 +171,21 @@ pub fn internal_error(operation: &str, error: &io::Error) -> ApiError {
         format!("failed to {operation}"),
         "check this node's log for the cause",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn write_without_quorum_suggests_another_region() {
+        let no_leader = MetadataError::Unavailable("no leader".to_owned());
+        for error in [MetadataError::OutcomeUnknown, no_leader] {
+            let response = ApiError::from(error).into_response();
+            assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+            let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+            let body: ErrorBody = serde_json::from_slice(&body.unwrap()).unwrap();
+            assert!(body.error.next.contains("another region"));
+        }
+    }
 }

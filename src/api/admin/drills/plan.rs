@@ -160,7 +160,7 @@ fn scenario_checks(
         }
         Scenario::StalledDisk => vec![
             blobs_check("the region stores blobs", [region].into_iter()),
-            ack_check(api, region, status)?,
+            ack_check(api, region)?,
         ],
     })
 }
@@ -189,23 +189,36 @@ fn blobs_check<'a>(description: &str, regions: impl Iterator<Item = &'a Region>)
     )
 }
 
-/// Checks that pushes under the cluster-wide policy succeed without the blob volume of `region`.
-fn ack_check(api: &Api, region: &Region, status: &Status) -> io::Result<DrillCheck> {
-    let policy = api.metadata.view().policy(&Prefix::All)?;
-    let regions = status.regions.iter();
-    let data_regions = regions.filter(|entry| entry.role.stores_blobs()).count();
-    let remaining = data_regions - usize::from(region.role.stores_blobs());
-    let required = if policy.accept_unmet.value {
-        1
-    } else {
-        data_regions.min(policy.ack.value as usize)
-    };
+/// Checks that pushes under every prefix succeed without the blob volume of `region`.
+fn ack_check(api: &Api, region: &Region) -> io::Result<DrillCheck> {
+    let view = api.metadata.view();
+    let data_regions = view.copy_rules()?.data_regions;
+    let policies = view.policies()?.into_iter();
+    let prefixes = policies.filter_map(|(prefix, _)| prefix.parse::<Prefix>().ok());
+    let prefixes = prefixes.filter(|prefix| *prefix != Prefix::All);
+    let mut problems = Vec::new();
+    for prefix in [Prefix::All].into_iter().chain(prefixes) {
+        let policy = view.policy(&prefix)?;
+        let mut allowed = data_regions.clone();
+        allowed.retain(|name| policy.regions.value.has(name));
+        let total = allowed.len();
+        allowed.retain(|name| name.as_str() != region.name);
+        let remaining = allowed.len();
+        let required = if policy.accept_unmet.value {
+            1
+        } else {
+            view.needed_under(&prefix)?
+        };
+        if remaining < total && remaining < required {
+            problems.push(format!(
+                "prefix {prefix}: {remaining} of {total} allowed regions could store blobs, but the `ack` policy requires {required}"
+            ));
+        }
+    }
     Ok(check(
         "the other regions can acknowledge pushes",
-        remaining >= required,
-        format!(
-            "{remaining} of {data_regions} regions could store blobs, but the `ack` policy requires {required}"
-        ),
+        problems.is_empty(),
+        problems.join("; "),
     ))
 }
 

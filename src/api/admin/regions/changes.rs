@@ -13,9 +13,11 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
-use crate::api::admin::regions::tolerance::{push_capacity_warning, quorum_loss_reason, tolerance};
+use crate::api::admin::regions::tolerance::{
+    push_capacity_warning, quorum_loss_reason, relay_loss_reason, tolerance,
+};
 use crate::api::admin::status::status;
-use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest};
+use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest, Status};
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -43,7 +45,7 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, "r1")
             .query_param(
                 "force",
-                "If `true`, remove the region even if data stored only there is lost",
+                "If `true`, remove the region even if data stored only there is lost, or it is the only relay of a broken link",
             )
             .errors(&[404, 409]),
         Route::post(DRAIN_PATH, drain, Access::GlobalAdmin)
@@ -77,14 +79,14 @@ fn change_response(
 }
 
 /// Fails if no quorum would be reachable once `region` has `role`, or is removed if it is `None`.
-async fn require_quorum_after(
-    api: &Api,
+fn require_quorum_after(
+    status: &Status,
     nodes: &[NodeInfo],
     region: &str,
     role: Option<Role>,
 ) -> Result<(), ApiError> {
     let hint = "recover the failed regions that `roadstead status` lists, or remove them first";
-    match quorum_loss_reason(&status(api).await?, nodes, region, role) {
+    match quorum_loss_reason(status, nodes, region, role) {
         None => Ok(()),
         Some(reason) => Err(ApiError::conflict(reason, hint)),
     }
@@ -143,7 +145,7 @@ async fn set_role(
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
     if node.target_role() != role {
-        require_quorum_after(&api, &nodes, &name, Some(role)).await?;
+        require_quorum_after(&status(&api).await?, &nodes, &name, Some(role))?;
     }
     let set = Command::SetRole(pb::SetRole {
         node: node.id.0,
@@ -210,7 +212,11 @@ async fn remove(
     let nodes = api.metadata.view().nodes()?;
     // `removing` is 0 until the removal has started.
     if node.removing == 0 {
-        require_quorum_after(&api, &nodes, &name, None).await?;
+        let status = status(&api).await?;
+        require_quorum_after(&status, &nodes, &name, None)?;
+        if let Some(reason) = relay_loss_reason(&status, &name).filter(|_| !force) {
+            return Err(ApiError::conflict(reason, "repair the link first"));
+        }
     }
     let unfinished = unfinished_pushes(&api, &node).await;
     let remove = Command::Remove(pb::Remove {

@@ -7,13 +7,15 @@
 use std::io;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
-use crate::api::admin::regions::tolerance::{quorum_loss_reason, tolerance};
+use crate::api::admin::regions::tolerance::{
+    quorum_loss_reason, relay_loss_reason, removal_tolerance,
+};
 use crate::api::admin::status::{redacted_status, status};
-use crate::api::types::{Drain, Region, RegionMember, Regions, Removal, Status};
+use crate::api::types::{Drain, Force, Region, RegionMember, Regions, Removal, Status};
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::NodeInfo;
 
@@ -35,6 +37,7 @@ pub fn routes() -> Vec<Route> {
             .summary("Preview the removal of a region")
             .response::<Removal>()
             .path_param("name", NAME_DESCRIPTION, "r1")
+            .query_param("force", "If `true`, preview a forced removal")
             .errors(&[404]),
     ]
 }
@@ -64,16 +67,18 @@ async fn preview_removal(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
+    Query(Force { force }): Query<Force>,
 ) -> ApiResult<Removal> {
     let status = status_for(&api, &caller).await?;
     let nodes = api.metadata.view().nodes()?;
     let region = find(&status, &name)?;
     let member = member(&api, &status, region, &nodes).await?;
     let (lost_blobs, lost_bytes) = lost_by_removal(&api, &name, &nodes)?;
+    let relay_loss = relay_loss_reason(&status, &name).filter(|_| !force);
     Ok(Json(Removal {
-        refused: quorum_loss_reason(&status, &nodes, &name, None),
+        refused: quorum_loss_reason(&status, &nodes, &name, None).or(relay_loss),
         waits_for: removal_blockers(&member),
-        tolerance: tolerance(&nodes, &name, None),
+        tolerance: removal_tolerance(&status, &nodes, &name),
         member,
         lost_blobs,
         lost_bytes,

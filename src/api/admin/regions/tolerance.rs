@@ -3,7 +3,9 @@
 //! A node's `target_role` is its role after any pending change, and `removing` is nonzero once its
 //! removal has started. Data regions are those that store blobs.
 
-use crate::api::types::{FromTo, State, Status, Tolerance};
+use std::collections::BTreeSet;
+
+use crate::api::types::{BrokenLink, FromTo, State, Status, Tolerance};
 use crate::model::policy::Effective;
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
@@ -143,6 +145,55 @@ pub fn quorum_loss_reason(
     ))
 }
 
+/// Returns the reason to reject the removal of region `name` if it is the only relay of a broken
+/// link. A region that is drained or changes its role keeps relaying.
+pub fn relay_loss_reason(status: &Status, name: &str) -> Option<String> {
+    let link = status.broken_links.iter().find(|link| {
+        link.from != name
+            && link.to != name
+            && link.relays.iter().any(|relay| relay == name)
+            && !has_path_without(status, link, name)
+    })?;
+    Some(format!(
+        "region {name} relays the broken link from {} to {}, and no other region can; pushes would \
+         stop in one or both of those regions",
+        link.from, link.to
+    ))
+}
+
+/// Returns whether working links connect the ends of `link` without region `removed`.
+fn has_path_without(status: &Status, link: &BrokenLink, removed: &str) -> bool {
+    let mut reached = BTreeSet::from([link.from.as_str()]);
+    let mut pending = vec![link.from.as_str()];
+    while let Some(from) = pending.pop() {
+        for region in &status.regions {
+            let to = region.name.as_str();
+            let mut broken = status.broken_links.iter();
+            let is_usable = to != removed
+                && region.active_node_state() != State::Unreachable
+                && !broken.any(|other| other.from == from && other.to == to);
+            if is_usable && reached.insert(to) {
+                pending.push(to);
+            }
+        }
+    }
+    reached.contains(link.to.as_str())
+}
+
+/// Like [`tolerance`] for the removal of region `name`, and also considers broken links.
+pub fn removal_tolerance(status: &Status, nodes: &[NodeInfo], name: &str) -> Tolerance {
+    let mut effect = tolerance(nodes, name, None);
+    let failures = &mut effect.failure_tolerance;
+    if !status.broken_links.is_empty() {
+        failures.before = failures.before.min(status.failure_tolerance as u64);
+    }
+    if let Some(reason) = relay_loss_reason(status, name) {
+        failures.after = 0;
+        effect.warnings.push(reason);
+    }
+    effect
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,6 +251,28 @@ mod tests {
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", None).is_some());
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", Some(Role::Learner)).is_some());
         assert!(quorum_loss_reason(&leader_down, &nodes, "r2", Some(Role::Voter)).is_none());
+    }
+
+    #[test]
+    fn rejects_removal_of_the_only_relay() {
+        let (nodes, mut status) = (tests::voters(3), tests::sample());
+        status.failure_tolerance = 0;
+        status.broken_links = vec![BrokenLink {
+            from: "r1".to_owned(),
+            to: "r3".to_owned(),
+            relays: vec!["r2".to_owned()],
+        }];
+        let reason = relay_loss_reason(&status, "r2").unwrap();
+        assert!(reason.contains("relays the broken link from r1 to r3"));
+        let effect = removal_tolerance(&status, &nodes, "r2");
+        assert_eq!(effect.failure_tolerance.before, 0);
+        assert!(effect.warnings.contains(&reason));
+        assert!(relay_loss_reason(&status, "r3").is_none());
+
+        let mut other_relay = status.regions[1].clone();
+        other_relay.name = "r4".to_owned();
+        status.regions.push(other_relay);
+        assert!(relay_loss_reason(&status, "r2").is_none());
     }
 
     #[test]

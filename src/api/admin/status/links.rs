@@ -35,7 +35,7 @@ pub(super) fn broken_pairs(statuses: &NodeStatuses) -> BTreeSet<(NodeId, NodeId)
 pub(super) fn warning(link: &BrokenLink) -> String {
     let (from, to, relays) = (&link.from, &link.to, link.relays.join(", "));
     format!(
-        "the link from {from} to {to} is broken; traffic is relayed through {relays}; check the \
-         network and firewalls between {from} and {to}"
+        "the link from {from} to {to} is broken or has only recently recovered; traffic is relayed \
+         through {relays}; if this persists, check the network and firewalls between {from} and {to}"
     )
 }

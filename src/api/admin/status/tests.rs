@@ -400,6 +400,18 @@ fn stalled_disk_is_named_and_fails_its_region() {
 }
 
 #[test]
+fn stall_during_a_drill_is_reported_as_simulated() {
+    let mut inputs = with_stalled_blobs(3);
+    assert!(inputs.evaluate().reasons[0].ends_with("replace the node"));
+    inputs.maintenance = Some(MaintenanceRecord {
+        region: "r3".to_owned(),
+        what: "stalled-disk".to_owned(),
+        ..MaintenanceRecord::default()
+    });
+    assert!(inputs.evaluate().reasons[0].ends_with("a drill simulates the stall"));
+}
+
+#[test]
 fn redacted_status_names_no_directory() {
     let mut inputs = with_stalled_blobs(3);
     inputs.shows_paths = false;
@@ -449,6 +461,6 @@ fn broken_link_is_listed_with_relay_and_direction() {
         serde_json::to_value(&status).unwrap()["broken_links"],
         json!([{"from": "r3", "to": "r1", "relays": ["r2"]}])
     );
-    let expected = "the link from r3 to r1 is broken; traffic is relayed through r2";
+    let expected = "the link from r3 to r1 is broken or has only recently recovered; traffic is relayed through r2";
     assert!(status.warnings[0].starts_with(expected), "{status:?}");
 }

@@ -1,6 +1,6 @@
 //! Stalled volumes in the cluster status. A volume is stalled while writes to it hang.
 
-use crate::api::types::{Node, Region, StalledVolume, VolumeKind};
+use crate::api::types::{Node, Region, Scenario, StalledVolume, VolumeKind};
 use crate::model::proto::peer::v1::NodeStatusResponse;
 
 /// Returns the volumes that a node reports as stalled.
@@ -30,9 +30,14 @@ fn describe(region: &Region, node: &Node) -> Vec<String> {
         };
         let directory = volume.directory.as_ref();
         let directory = directory.map_or(String::new(), |path| format!(", directory {path}"));
+        let is_drill = region.out_of_service.as_deref() == Some(Scenario::StalledDisk.as_str());
+        let advice = match volume.kind {
+            VolumeKind::Blobs if is_drill => "a drill simulates the stall",
+            _ => "check the disk, or replace the node",
+        };
         format!(
             "the {kind} volume of region {} is stalled (node {}{directory}): writes to it hang, \
-             so the node accepts no pushes; check the disk, or replace the node",
+             so the node accepts no pushes; {advice}",
             region.name, node.id
         )
     };
