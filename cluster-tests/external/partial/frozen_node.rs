@@ -95,6 +95,16 @@ async fn assert_rejects_writes(cluster: &Cluster, i: usize, image: &Image) {
         [pushed.unwrap(), tagged, deleted, missed],
         [StatusCode::SERVICE_UNAVAILABLE; 4]
     );
+    for (method, path, expected) in [
+        (Method::GET, "/api/v1/backup/metadata", "is stalled"),
+        (Method::POST, "/api/v1/probe", "NODE_STALLED"),
+    ] {
+        let response = promptly(path, client.request(method, path).send()).await;
+        let response = response.unwrap();
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE, "{path}");
+        let body = response.text().await.unwrap();
+        assert!(body.contains(expected), "{path}: {body}");
+    }
 }
 
 /// Waits until region `i` serves `latest` and accepts a push.

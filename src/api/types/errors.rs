@@ -3,6 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The error code for a request that a node with a stalled volume rejected before it had any effect.
+pub(crate) const NODE_STALLED: &str = "NODE_STALLED";
+
 /// The body of every error response. With `-o json`, the CLI prints errors to stderr in the same format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::error::Error;
-use crate::consensus::node::RaftNode;
+use crate::consensus::node::{RaftNode, STALLED};
 use crate::consensus::read::ReadPath;
 use crate::consensus::snapshot::{file, free_space};
 use crate::state::query::view::View;
@@ -34,7 +34,19 @@ pub struct OpenSnapshot {
 
 /// Returns a snapshot of the current state for a backup, and builds one if necessary. It is
 /// marked as stale if the leader cannot confirm that the state is up to date.
+/// Fails as soon as the metadata volume is stalled.
 pub(crate) async fn take_snapshot(
+    node: &RaftNode,
+    reads: &ReadPath,
+    timeout: Duration,
+) -> Result<OpenSnapshot, Error> {
+    let snapshot = node.volume.guard(wait_for_snapshot(node, reads, timeout));
+    snapshot
+        .await
+        .map_err(|_| Error::Unavailable(STALLED.to_owned()))?
+}
+
+async fn wait_for_snapshot(
     node: &RaftNode,
     reads: &ReadPath,
     timeout: Duration,

@@ -15,7 +15,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
-use crate::api::admin::call::error::{ApiError, login_unavailable, unavailable};
+use crate::api::admin::call::error::{ApiError, login_unavailable, node_stalled, unavailable};
 use crate::auth::{Credentials, Denied};
 use crate::consensus::WriteError;
 use crate::model::access::{AccountName, Grant, Pattern, Principal, Who};
@@ -54,6 +54,10 @@ impl FromRequestParts<Api> for Caller {
     type Rejection = ApiError;
 
     async fn from_request_parts(request: &mut Parts, api: &Api) -> Result<Caller, ApiError> {
+        // No handler has run yet, so the client can safely send the request to another region.
+        if !request.method.is_safe() && api.metadata.metadata_volume().is_stalled() {
+            return Err(node_stalled());
+        }
         let login = &api.login;
         let client_ip = login.request_origin(request).client;
         let principal = match request.extensions.get::<AdminSocket>() {

@@ -6,9 +6,10 @@ use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::api::types::{ErrorBody, ErrorDetail};
+use crate::api::types::{ErrorBody, ErrorDetail, NODE_STALLED};
 use crate::consensus::Error as MetadataError;
 use crate::model::proto::state::v1 as pb;
+use crate::util::volume::Stalled;
 
 /// An error response with an [`ErrorBody`].
 pub struct ApiError(Box<Response>);
@@ -157,13 +158,25 @@ pub(crate) fn login_unavailable(message: &str) -> ApiError {
     retry_later(message, hint)
 }
 
+/// 503: this node's metadata volume is stalled. Clients send the request to another region, so
+/// return it only if the request has had no effect.
+pub(super) fn node_stalled() -> ApiError {
+    let message = "the metadata volume of this node is stalled, so nothing was changed";
+    let hint = "use `--server` to connect to another region";
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, NODE_STALLED, message, hint)
+        .with(header::RETRY_AFTER, HeaderValue::from_static("10"))
+}
+
 fn retry_later(message: &str, hint: &str) -> ApiError {
     ApiError::service_unavailable(message, hint)
         .with(header::RETRY_AFTER, HeaderValue::from_static("10"))
 }
 
-/// 500: logs `error`, and tells the client only which operation failed.
+/// 500: logs `error`, and tells the client only which operation failed. A stall is a 503.
 pub fn internal_error(operation: &str, error: &io::Error) -> ApiError {
+    if Stalled::is(error) {
+        return unavailable(&error.to_string());
+    }
     tracing::error!(%error, "failed to {operation}");
     ApiError::new(
         StatusCode::INTERNAL_SERVER_ERROR,
@@ -187,5 +200,16 @@ mod tests {
             let body: ErrorBody = serde_json::from_slice(&body.unwrap()).unwrap();
             assert!(body.error.next.contains("another region"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stall_is_not_an_internal_error() {
+        let error = ApiError::from(io::Error::from(Stalled));
+        assert_eq!(error.status(), StatusCode::SERVICE_UNAVAILABLE);
     }
 }

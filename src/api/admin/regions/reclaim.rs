@@ -41,10 +41,14 @@ async fn run(
         return Err(ApiError::conflict(reason, HINT));
     }
     let result = match api.local_registry(node.id) {
-        Some(registry) => match registry.storage().reclaim_bucket().await {
-            Ok(result) => result.map_err(|reason| ApiError::conflict(reason, HINT)),
-            Err(error) => Err(unavailable(&error.to_string())),
-        },
+        Some(registry) => {
+            let reclaimed = registry.storage().reclaim_bucket();
+            match registry.blob_volume().guard(reclaimed).await {
+                Ok(Ok(result)) => result.map_err(|reason| ApiError::conflict(reason, HINT)),
+                Ok(Err(error)) => Err(unavailable(&error.to_string())),
+                Err(stalled) => Err(unavailable(&stalled.to_string())),
+            }
+        }
         None => {
             let request = ReclaimBucketRequest {};
             let response = api.peers.reclaim_bucket(node.id, request, PEER_TIMEOUT);

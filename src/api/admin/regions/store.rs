@@ -56,8 +56,11 @@ async fn set(
     }
     let result = match api.local_registry(node.id) {
         Some(registry) => {
-            let result = registry.storage().request_move(&request.to, force).await;
-            result.map_err(|reason| ApiError::conflict(reason, HINT))
+            let started = registry.storage().request_move(&request.to, force);
+            match registry.blob_volume().guard(started).await {
+                Ok(result) => result.map_err(|reason| ApiError::conflict(reason, HINT)),
+                Err(stalled) => Err(unavailable(&stalled.to_string())),
+            }
         }
         None => {
             let to = request.to.clone();
