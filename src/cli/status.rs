@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::{ObjectStorage, Region, Repair, State, Status};
+use crate::api::types::{CANNOT_FOLLOW_LEADER, ObjectStorage, Region, Repair, State, Status};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -188,6 +188,11 @@ fn summary_line(status: &Status) -> String {
     let preferred = status.preferred_leader.as_ref();
     let preferred = preferred.filter(|region| Some(*region) != status.leader.as_ref());
     let preferred = preferred.map_or(String::new(), |region| format!("  preferred {region}"));
+    let is_leader_unknown = status
+        .reasons
+        .iter()
+        .any(|reason| reason == CANNOT_FOLLOW_LEADER);
+    let no_leader = if is_leader_unknown { "unknown" } else { "none" };
     format!(
         "{}  pushes {}  pulls {}  survives the loss of {tolerance}  leader {}{preferred}",
         if status.healthy {
@@ -197,7 +202,7 @@ fn summary_line(status: &Status) -> String {
         },
         yes_or_no(status.writable),
         yes_or_no(pulls),
-        status.leader.as_deref().unwrap_or("none"),
+        status.leader.as_deref().unwrap_or(no_leader),
     )
 }
 
@@ -307,6 +312,9 @@ mod tests {
             summary_line(&status(false)),
             "NOT HEALTHY  pushes no  pulls yes  survives the loss of 0 regions  leader none"
         );
+        let mut stalled = status(false);
+        stalled.reasons.push(CANNOT_FOLLOW_LEADER.to_owned());
+        assert!(summary_line(&stalled).ends_with("leader unknown"));
         let mut elsewhere = status(true);
         elsewhere.preferred_leader = Some("r2".to_owned());
         assert!(summary_line(&elsewhere).ends_with("leader r1  preferred r2"));

@@ -140,11 +140,24 @@ fn check_metadata(verification: &MetadataVerification) -> Result<(), Failure> {
         .filter(|node| node.hash.is_none())
         .map(|node| node.region.as_str())
         .collect();
+    let stalled: Vec<String> = verification
+        .nodes
+        .iter()
+        .filter(|node| node.stalled)
+        .map(|node| format!("{} (node {})", node.region, node.node))
+        .collect();
     match verification.verdict {
         Verdict::Equal => Ok(()),
         Verdict::Different => Err(Failure::other(
             "the metadata differs between nodes",
             "rejoin the node that differs from the majority with an empty data directory; keep its old data directory and report the problem",
+        )),
+        Verdict::Unknown if !stalled.is_empty() => Err(Failure::other(
+            format!(
+                "failed to compare the nodes: the metadata volume is stalled in {}",
+                stalled.join(", ")
+            ),
+            "repair the disk (see `roadstead status`), then run `roadstead verify --metadata` again",
         )),
         Verdict::Unknown if unverified.is_empty() => Err(Failure::other(
             "failed to compare the nodes: they were never at the same log index",
@@ -185,6 +198,7 @@ mod tests {
             region: region.to_owned(),
             index: hash.map(|_| 42),
             hash: hash.map(str::to_owned),
+            stalled: false,
         }
     }
 
@@ -201,6 +215,10 @@ mod tests {
         assert!(check_metadata(&verification(Verdict::Different, Some("bb"))).is_err());
         let unverified = check_metadata(&verification(Verdict::Unknown, None)).unwrap_err();
         assert!(unverified.message().contains("r2"), "{unverified:?}");
+        let mut behind = verification(Verdict::Unknown, Some("bb"));
+        behind.nodes[1].stalled = true;
+        let failure = check_metadata(&behind).unwrap_err();
+        assert!(failure.message().contains("stalled in r2"), "{failure:?}");
     }
 
     #[test]

@@ -181,6 +181,8 @@ async fn compare_hashes(api: &Api) -> io::Result<MetadataVerification> {
 #[derive(Default)]
 struct ReportedHashes {
     by_index: BTreeMap<u64, BTreeMap<NodeId, Bytes>>,
+    /// Whether each node's latest report names a stalled metadata volume.
+    is_stalled: BTreeMap<NodeId, bool>,
 }
 
 impl ReportedHashes {
@@ -188,6 +190,11 @@ impl ReportedHashes {
         for (node, status) in statuses {
             let hashes = self.by_index.entry(status.state_hash_index).or_default();
             hashes.insert(*node, status.state_hash.clone());
+            let health = status.health.as_ref();
+            let storage = health.and_then(|health| health.storage.as_ref());
+            let is_stalled =
+                storage.is_some_and(|storage| !storage.stalled_metadata_volume.is_empty());
+            self.is_stalled.insert(*node, is_stalled);
         }
     }
 
@@ -227,6 +234,7 @@ impl ReportedHashes {
                 region: node.region.to_string(),
                 index,
                 hash,
+                stalled: self.is_stalled.get(&node.id) == Some(&true),
             }
         };
         nodes.iter().map(describe).collect()

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::topology::Role;
 
+/// The entry of [`Status::reasons`] that explains why `leader` is null although one may exist.
+pub(crate) const CANNOT_FOLLOW_LEADER: &str = "this node cannot follow the leader because its \
+    metadata volume is stalled; use another region for pushes and for the current status";
+
 /// The cluster status. Response of `GET /api/v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
@@ -17,7 +21,7 @@ pub struct Status {
     /// True if the cluster accepts writes, every region is up, no disk is full or stalled, every bucket is usable and
     /// nothing is under-replicated.
     pub healthy: bool,
-    /// Whether manifests can be pushed through the responding node.
+    /// Whether manifests can be pushed through the responding node, under the cluster-wide `ack` policy.
     pub writable: bool,
     /// Human-readable reasons why the cluster is not healthy.
     pub reasons: Vec<String>,

@@ -31,6 +31,9 @@ pub struct NodeHash {
     /// The log index of the hash; null if the node did not respond.
     pub index: Option<u64>,
     pub hash: Option<String>,
+    /// Whether the node's metadata volume is stalled, so that it cannot apply the log.
+    #[serde(default)]
+    pub stalled: bool,
 }
 
 /// A comparison of each region's blob files with the metadata. Response of `GET /api/v1/verify/blobs`.

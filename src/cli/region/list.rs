@@ -152,7 +152,11 @@ fn render_details(member: &RegionMember) -> String {
             state,
             ..
         } = node;
-        rows.push(("node", format!("{id} at {peer}, {role}, {state}")));
+        let mut text = format!("{id} at {peer}, {role}, {state}");
+        if !node.stalled_volumes.is_empty() {
+            text.push_str(", disk stalled");
+        }
+        rows.push(("node", text));
     }
     let line = |(label, value): &(&str, String)| format!("{label:<15} {value}\n");
     rows.iter().map(line).collect()
@@ -161,6 +165,7 @@ fn render_details(member: &RegionMember) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::types::{StalledVolume, VolumeKind};
 
     fn member() -> RegionMember {
         let region = crate::api::types::Region {
@@ -196,5 +201,16 @@ mod tests {
         assert!(render_details(&member).contains("sole replicas   1\n"));
         member.removing = true;
         assert_eq!(row(&member)[7], "being removed");
+    }
+
+    #[test]
+    fn marks_a_node_with_a_stalled_disk() {
+        let mut member = member();
+        assert!(render_details(&member).ends_with("voter, up\n"));
+        member.region.nodes[0].stalled_volumes = vec![StalledVolume {
+            kind: VolumeKind::Metadata,
+            directory: None,
+        }];
+        assert!(render_details(&member).ends_with("voter, up, disk stalled\n"));
     }
 }

@@ -9,6 +9,7 @@ use crate::api::admin::status::object_storage;
 use crate::api::admin::status::round_trips::RoundTrips;
 use crate::api::types::{StateHash, Status};
 use crate::consensus::RaftStatus;
+use crate::model::policy::Prefix;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 
@@ -46,6 +47,11 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
     let (statuses, _) = tokio::join!(node_statuses(api, &ids), leader_contact);
     let (statuses, raft) = (statuses?, api.metadata.status());
     let (index, hash) = view.state_hash()?;
+    let required_ack_regions = if view.policy(&Prefix::All)?.accept_unmet.value {
+        1
+    } else {
+        view.needed_under(&Prefix::All)?
+    };
     Ok(StatusInputs {
         local_id: api.peers.identity().node(),
         cluster: view.cluster()?,
@@ -59,6 +65,7 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
         under_replicated_pushes: view
             .under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?
             .len() as u64,
+        required_ack_regions,
         round_trips: RoundTrips::from_statuses(&statuses),
         profile: api.profile,
         preferred_leader: view.preferred_region()?.map(|region| region.to_string()),

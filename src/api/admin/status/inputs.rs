@@ -14,7 +14,9 @@ use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
     clocks, jobs, links, object_storage, replicas, tolerance, volumes,
 };
-use crate::api::types::{Node, Region, State, StateHash, Status, Traffic};
+use crate::api::types::{
+    CANNOT_FOLLOW_LEADER, Node, Region, State, StateHash, Status, Traffic, VolumeKind,
+};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::state::v1::MaintenanceRecord;
@@ -39,6 +41,8 @@ pub struct StatusInputs {
     pub placement_rules: CopyRules,
     /// The number of pushes that are stored in fewer regions than required.
     pub under_replicated_pushes: u64,
+    /// The number of regions that must store a push under the cluster-wide policy.
+    pub required_ack_regions: usize,
     pub round_trips: RoundTrips,
     pub profile: Profile,
     pub preferred_leader: Option<String>,
@@ -71,7 +75,10 @@ impl StatusInputs {
         let is_live = |id: &NodeId| self.statuses.contains_key(id);
         let leader = self.raft.leader.filter(is_live);
         let writable = leader.is_some() && self.raft.writable;
-        let reasons = self.reasons(&regions, leader, writable);
+        let mut reasons = self.reasons(&regions, leader, writable);
+        let unmet_ack = self.unmet_ack_reason(&regions).filter(|_| writable);
+        let writable = writable && unmet_ack.is_none();
+        reasons.extend(unmet_ack);
         let local = self.nodes.iter().find(|node| node.id == self.local_id);
         let writable = writable
             && !self.is_stalled(self.local_id)
@@ -113,6 +120,28 @@ impl StatusInputs {
     fn is_stalled(&self, id: NodeId) -> bool {
         let status = self.statuses.get(&id);
         status.is_some_and(|status| !volumes::stalled(status).is_empty())
+    }
+
+    /// Returns the reason if too few regions can store blobs for a push to be acknowledged.
+    fn unmet_ack_reason(&self, regions: &[Region]) -> Option<String> {
+        let can_store = |node: &&NodeInfo| {
+            node.keeps_blobs()
+                && !node.draining
+                && self.placement_rules.regions.has(&node.region)
+                && self.statuses.contains_key(&node.id)
+                && !self.is_stalled(node.id)
+                && !object_storage::blocks_pushes(regions, node)
+        };
+        let available = self.nodes.iter().filter(can_store).count();
+        let required = self.required_ack_regions;
+        // If one region suffices, a push depends only on the region that receives it.
+        (required > 1 && available < required).then(|| {
+            format!(
+                "pushes are blocked: the cluster-wide `ack` policy requires {required} regions, but \
+                 only {available} can store blobs; restore a region, or accept fewer replicas with \
+                 `roadstead policy set '*' on-unmet=accept`"
+            )
+        })
     }
 
     fn failure_tolerance(&self, regions: &[Region]) -> usize {
@@ -226,7 +255,14 @@ impl StatusInputs {
         let voters = &self.raft.voters;
         let reachable = voters.iter().filter(|id| self.statuses.contains_key(id));
         let (reachable, needed) = (reachable.count(), voters.len() / 2 + 1);
-        if voters.is_empty() {
+        let local = self.statuses.get(&self.local_id);
+        let stalled = local.map(volumes::stalled).unwrap_or_default();
+        if stalled
+            .iter()
+            .any(|volume| volume.kind == VolumeKind::Metadata)
+        {
+            CANNOT_FOLLOW_LEADER.to_owned()
+        } else if voters.is_empty() {
             format!(
                 "this node has not joined a cluster yet and is waiting to be contacted at {} (`peer.advertise`)",
                 self.peer_address

@@ -81,6 +81,7 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         under_replicated: 0,
         placement_rules: CopyRules::default(),
         under_replicated_pushes: 0,
+        required_ack_regions: 2,
         profile: Profile::Local,
         preferred_leader: None,
         gc_pause: None,
@@ -409,6 +410,34 @@ fn stall_during_a_drill_is_reported_as_simulated() {
         ..MaintenanceRecord::default()
     });
     assert!(inputs.evaluate().reasons[0].ends_with("a drill simulates the stall"));
+}
+
+#[test]
+fn pushes_are_blocked_if_too_few_regions_can_acknowledge() {
+    let mut inputs = with_stalled_blobs(1);
+    inputs.statuses.remove(&NodeId(3));
+    let status = inputs.evaluate();
+    assert!(!status.writable && status.leader.is_some());
+    let reason = status.reasons.last().unwrap();
+    assert!(
+        reason.contains("requires 2 regions, but only 1 can"),
+        "{reason}"
+    );
+    inputs.required_ack_regions = 1;
+    assert!(inputs.evaluate().writable);
+}
+
+#[test]
+fn stalled_node_does_not_claim_that_there_is_no_leader() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.raft.leader = None;
+    assert!(inputs.evaluate().reasons[0].starts_with("no leader"));
+    health_of(&mut inputs, 2).storage = Some(StorageHealth {
+        stalled_metadata_volume: "/data/meta".to_owned(),
+        ..StorageHealth::default()
+    });
+    let reason = &inputs.evaluate().reasons[0];
+    assert!(reason.contains("cannot follow the leader"), "{reason}");
 }
 
 #[test]
