@@ -3,7 +3,7 @@
 //! It requires no authentication. Responses use only local state and never wait for another node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use crate::util::telemetry::Metrics;
+use crate::util::volume::Volume;
 
 /// The node's startup and readiness state. The ops listener starts first, so that a node that is
 /// waiting to join can be distinguished from one that hangs.
@@ -23,6 +24,8 @@ pub struct Health {
 struct Inner {
     /// Set once the node has joined its cluster.
     readiness: OnceLock<Box<ReadinessCheck>>,
+    /// The volumes that startup waits for, each with the reason to report while it is stalled.
+    startup_volumes: Mutex<Vec<(Volume, &'static str)>>,
     stopping: AtomicBool,
 }
 
@@ -55,6 +58,25 @@ impl Health {
         self.inner.stopping.store(true, Ordering::SeqCst);
     }
 
+    /// Sets the volumes that startup waits for, each with the reason to report while it is stalled.
+    pub(crate) fn set_startup_volumes(&self, volumes: Vec<(Volume, &'static str)>) {
+        *self
+            .inner
+            .startup_volumes
+            .lock()
+            .expect("no panic while held") = volumes;
+    }
+
+    fn not_started_reason(&self) -> &'static str {
+        let volumes = self
+            .inner
+            .startup_volumes
+            .lock()
+            .expect("no panic while held");
+        let stalled = volumes.iter().find(|(volume, _)| volume.is_stalled());
+        stalled.map_or(NOT_STARTED, |(_, reason)| *reason)
+    }
+
     fn is_started(&self) -> bool {
         self.inner.readiness.get().is_some()
     }
@@ -63,7 +85,8 @@ impl Health {
         if self.inner.stopping.load(Ordering::SeqCst) {
             return Err("this node is stopping");
         }
-        self.inner.readiness.get().ok_or(NOT_STARTED)?(purpose)
+        let readiness = self.inner.readiness.get();
+        readiness.ok_or_else(|| self.not_started_reason())?(purpose)
     }
 }
 
@@ -79,7 +102,10 @@ pub fn router(health: Health, metrics: Metrics) -> axum::Router {
     let live = get(|| async { probe_response(Ok(()), "alive") });
     let started = |State(health): State<Health>| async move {
         let started = health.is_started().then_some(());
-        probe_response(started.ok_or(NOT_STARTED), "started")
+        probe_response(
+            started.ok_or_else(|| health.not_started_reason()),
+            "started",
+        )
     };
     axum::Router::new()
         .route("/livez", live)

@@ -71,10 +71,23 @@ struct Servers {
 impl Node {
     /// Starts all components and listeners. The node may not be a cluster member yet.
     pub async fn start(config: Config, tasks: Tasks) -> Result<Node, NodeError> {
+        // Opening a store writes to its volume before the store's own monitor runs.
+        let (health, startup) = (Health::default(), Tasks::new());
+        let _stop_monitors = startup.stop_token().drop_guard();
+        let monitor = |dir: &str| Volume::monitor(&config.data_dir.join(dir), &startup);
+        health.set_startup_volumes(vec![
+            (
+                monitor("meta"),
+                "the metadata volume is stalled, so this node cannot start",
+            ),
+            (
+                monitor("blobs"),
+                "the blob volume is stalled, so this node cannot start",
+            ),
+        ]);
         let lock = lock_data_dir(&config.data_dir)?;
         let listeners = Listeners::bind(&config).await?;
         let metrics = Metrics::new();
-        let health = Health::default();
         let ops = Server::http(
             "ops",
             listeners.ops,
@@ -183,6 +196,7 @@ impl Node {
                 return Err(error);
             }
         };
+        health.set_startup_volumes(Vec::new());
         Ok(Node {
             member,
             registry,

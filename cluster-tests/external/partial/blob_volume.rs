@@ -80,7 +80,7 @@ async fn add_upstream(cluster: &Cluster, image: &Image) -> (Cluster, MockUpstrea
 
 #[tokio::test(flavor = "multi_thread")]
 async fn region_with_a_frozen_blob_volume_serves_pulls_and_is_avoided() {
-    let cluster = Cluster::start_on_volumes(3, &[]).await;
+    let mut cluster = Cluster::start_on_volumes(3, &[]).await;
     cluster.wait_healthy(TIMEOUT).await;
     put_policy(&cluster.client(0), "lazy", json!({"copies": 2})).await;
     let remote = Image::new("remote", vec![random_bytes(1, 24 * MIB)]);
@@ -181,4 +181,19 @@ async fn region_with_a_frozen_blob_volume_serves_pulls_and_is_avoided() {
     assert_eq!(count_log_lines(&cluster, stalled, RECOVERY_MESSAGE), 1);
     assert_eq!(count_log_lines(&cluster, stalled, "are missing"), 0);
     assert_eq!(count_log_lines(&origin, 0, STALL_MESSAGE), 0);
+
+    // A node that starts on a frozen volume reports the stall, and continues after the thaw.
+    cluster.stop(stalled);
+    let frozen = cluster.freeze_blobs(stalled);
+    cluster.run(stalled);
+    let ops = Client::new(&cluster.ops(stalled));
+    eventually("startup reports the stall", TIMEOUT, || async {
+        let response = ops.get("/readyz?for=writes").await.ok()?;
+        let text = response.text().await.ok()?;
+        let is_logged = count_log_lines(&cluster, stalled, STALL_MESSAGE) > 1;
+        (is_logged && text.contains("the blob volume is stalled")).then_some(())
+    })
+    .await;
+    drop(frozen);
+    cluster.wait_ready(TIMEOUT).await;
 }
