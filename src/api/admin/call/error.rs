@@ -201,11 +201,6 @@ mod tests {
             assert!(body.error.next.contains("another region"));
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn stall_is_not_an_internal_error() {
