@@ -50,12 +50,19 @@ fn body_stream(response: Response) -> Chunks<'static> {
     chunks.boxed()
 }
 
-/// Downloads a snapshot from the first server that responds.
+/// Downloads a snapshot from the first server that is available.
 pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Failure> {
+    let mut unavailable = None;
     for server in client.servers() {
         let request = client.get_stream(server, "/api/v1/backup/metadata", SNAPSHOT_TIMEOUT);
-        let Some(response) = request.await? else {
-            continue;
+        let response = match request.await {
+            Ok(Some(response)) => response,
+            Ok(None) => continue,
+            Err(failure) if failure.is_transient() => {
+                unavailable = unavailable.or(Some(failure));
+                continue;
+            }
+            Err(failure) => return Err(failure),
         };
         let staleness = response.headers().get(STALENESS);
         let staleness_ms = staleness.and_then(|age| age.to_str().ok()?.parse().ok());
@@ -67,7 +74,7 @@ pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Fai
         draft.manifest.staleness_ms = staleness_ms;
         return Ok(draft);
     }
-    Err(no_response(&client.servers().join(", ")))
+    Err(unavailable.unwrap_or_else(|| no_response(&client.servers().join(", "))))
 }
 
 /// Copies a blob into the backup. Returns false if servers respond, but none provides the blob.

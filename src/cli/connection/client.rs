@@ -1,7 +1,8 @@
 //! The CLI's HTTP client for the admin API.
 //!
-//! Tries the `--server` addresses in order until one responds. Any response, including an error
-//! status, is final: only a connection failure or a timeout moves on to the next server.
+//! Tries the `--server` addresses in order until one responds. A connection failure, a timeout, or
+//! a 503 for a request that certainly had no effect moves on to the next server. Any other response
+//! is final.
 //!
 //! Invariant: a credential is sent only to the server that it was given or stored for.
 
@@ -15,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::api::types::{ErrorBody, STILL_FETCHING};
+use crate::api::types::{ErrorBody, NODE_STALLED, STILL_FETCHING};
 use crate::cli::connection::credential::Credential;
 use crate::cli::output::{Failure, error_chain, with_elapsed_time};
 use crate::net::remote::Remote;
@@ -215,7 +216,8 @@ impl Client {
         response.parse()
     }
 
-    /// Sends the request to each server in turn and returns the first response.
+    /// Sends the request to each server in turn and returns the first final response, or else the
+    /// first 503.
     ///
     /// The request must be safe to repeat, because a server that timed out may have executed it.
     async fn send_with_failover(
@@ -224,7 +226,7 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<BufferedResponse, Failure> {
-        let mut errors = Vec::new();
+        let (mut errors, mut unavailable) = (Vec::new(), None);
         for server in &self.servers {
             let mut request = self
                 .request(method.clone(), &format!("{server}{path}"))
@@ -240,16 +242,20 @@ impl Client {
             };
             match response {
                 Ok(response) => {
-                    return Ok(BufferedResponse {
+                    let response = BufferedResponse {
                         server: server.clone(),
                         status: response.status(),
                         body: read_body(server, response).await?,
-                    });
+                    };
+                    if !response.allows_failover(&method) {
+                        return Ok(response);
+                    }
+                    unavailable = unavailable.or(Some(response));
                 }
                 Err(error) => errors.push(format!("{server}: {}", root_cause(&error))),
             }
         }
-        Err(no_response(&errors.join("; ")))
+        unavailable.ok_or_else(|| no_response(&errors.join("; ")))
     }
 }
 
@@ -297,6 +303,16 @@ struct BufferedResponse {
 }
 
 impl BufferedResponse {
+    /// Returns whether the server is unavailable and the request certainly had no effect. After
+    /// any other 503, a write may still be applied.
+    fn allows_failover(&self, method: &Method) -> bool {
+        let is_stalled = || {
+            let body = serde_json::from_slice::<ErrorBody>(&self.body);
+            body.is_ok_and(|body| body.error.code == NODE_STALLED)
+        };
+        self.status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_stalled())
+    }
+
     /// Decodes the JSON body, or converts an error status into a failure.
     fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         if !self.status.is_success() {
@@ -390,6 +406,28 @@ mod tests {
                 result
                     .err()
                     .is_none_or(|failure| failure.message().contains(status.as_str()))
+            );
+        }
+    }
+
+    #[test]
+    fn fails_over_only_if_the_request_had_no_effect() {
+        for (method, status, code, expected) in [
+            (Method::GET, 503, "UNAVAILABLE", true),
+            (Method::POST, 503, NODE_STALLED, true),
+            (Method::POST, 503, "UNAVAILABLE", false),
+            (Method::GET, 404, "NAME_UNKNOWN", false),
+        ] {
+            let body = serde_json::json!({"error": {"code": code, "message": "", "next": ""}});
+            let response = BufferedResponse {
+                server: String::new(),
+                status: StatusCode::from_u16(status).unwrap(),
+                body: Bytes::from(body.to_string()),
+            };
+            assert_eq!(
+                response.allows_failover(&method),
+                expected,
+                "{method} {code}"
             );
         }
     }
