@@ -96,7 +96,7 @@ pub fn log_on_completion(response: Response, mut entry: AccessLogEntry) -> Respo
     let declared = declared.and_then(|length| length.to_str().ok()?.parse().ok());
     response.map(|body| {
         // A streamed blob has its length only in the header. A HEAD response has no body.
-        entry.unsent = if body.is_end_stream() {
+        entry.unsent = if entry.method == Method::HEAD || body.is_end_stream() {
             0
         } else {
             declared.unwrap_or(body.size_hint().lower())
@@ -251,6 +251,12 @@ mod tests {
         let mut head = Response::new(Body::empty());
         head.headers_mut().insert(CONTENT_LENGTH, 5.into());
         let output = log_unsent(head, "get-blob");
+        assert!(output.contains("sent=0 is_cut=false"), "{output}");
+        let output = Log::capture(|| {
+            let mut entry = entry("get-manifest");
+            entry.method = Method::HEAD;
+            drop(log_on_completion(Response::new(Body::from("12345")), entry));
+        });
         assert!(output.contains("sent=0 is_cut=false"), "{output}");
         let no_response = Log::capture(|| {
             let mut entry = entry("put-manifest");
