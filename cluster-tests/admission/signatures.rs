@@ -12,6 +12,7 @@ use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, roadstead};
 use crate::harness::mock_upstream::{Behavior, MockUpstream};
+use crate::harness::replicas::blob_file;
 use crate::harness::scanner::Adapter;
 use crate::harness::signer::{SIGNATURE, Signer};
 use crate::harness::wait::eventually;
@@ -174,10 +175,16 @@ async fn regions_verify_signatures_during_outages() {
     cluster.kill(0);
     assert_eq!(status(&second, APP, &remote).await, 503);
     cluster.wait_ready(TIMEOUT).await;
-    signer.sign_by_bundle(&second, &remote, SIGNATURE).await;
+    let bundle = signer.sign_by_bundle(&second, &remote, SIGNATURE).await;
     for client in [&second, &third] {
         wait_until_pullable(client, APP, &remote).await;
     }
+    // A fetched blob is served before it is stored.
+    let file = blob_file(&cluster, 2, bundle.blobs[1].0.hex());
+    eventually("r3 has stored the bundle", TIMEOUT, || async {
+        file.exists().then_some(())
+    })
+    .await;
 
     cluster.kill(1);
     cluster.kill(2);
