@@ -12,7 +12,7 @@
 //! once its index has been applied on this node.
 //!
 //! A read that needs the leader waits while an election may be in progress (P5). It fails
-//! immediately on a node that is cut off from a majority, or that cannot apply log entries.
+//! immediately on a node that is isolated from a majority, or that cannot apply log entries.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -160,14 +160,16 @@ impl ReadPath {
         !has_succeeded || self.has_outlasted_failover()
     }
 
-    /// Returns whether the voters that this node reaches could elect a leader.
-    fn reaches_majority(&self) -> bool {
+    /// Returns whether the voters that this node reaches could elect a leader, or soon may.
+    fn may_reach_majority(&self) -> bool {
         let (metrics, peers) = (self.node.raft_metrics(), &self.node.peers);
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         let can_vote = |id: &NodeId| {
             (*id == self.node.id() || peers.is_reachable(*id)) && !peers.has_stalled_metadata(*id)
         };
-        voters().filter(can_vote).count() > voters().count() / 2
+        // Other regions see the end of a partition before this node's pings do.
+        voters().any(|id| peers.is_returning(id))
+            || voters().filter(can_vote).count() > voters().count() / 2
     }
 
     /// Returns the reason why waiting for a confirmation is pointless, if it is. Lease renewals
@@ -175,7 +177,7 @@ impl ReadPath {
     fn unconfirmable_reason(&self) -> Option<&'static str> {
         if self.node.volume.is_stalled() {
             Some("its metadata volume is stalled")
-        } else if self.has_outlasted_failover() && !self.reaches_majority() {
+        } else if self.has_outlasted_failover() && !self.may_reach_majority() {
             Some("it has no contact with a quorum")
         } else {
             None

@@ -120,6 +120,7 @@ impl Gate {
         if let Some(address) = envelope::advertised_address(request.headers()) {
             self.peers.record_advertised_address(node, address);
         }
+        self.peers.record_call(node);
         Ok(node)
     }
 

@@ -59,6 +59,18 @@ impl Peers {
         self.link(node, Link::may_be_reachable).unwrap_or(false)
     }
 
+    /// Records that the node has called this one.
+    pub(crate) fn record_call(&self, node: NodeId) {
+        if !self.is_reachable(node) {
+            self.update_link(node, Link::record_call);
+        }
+    }
+
+    /// Returns whether the node has just resumed calling this one after an outage.
+    pub(crate) fn is_returning(&self, node: NodeId) -> bool {
+        self.link(node, Link::is_returning).unwrap_or(false)
+    }
+
     /// Returns the time since the node last responded or, if it never has, since it was added.
     /// Returns `Duration::MAX` for an unknown node.
     pub fn silent_for(&self, node: NodeId) -> Duration {

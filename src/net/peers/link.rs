@@ -43,6 +43,8 @@ pub struct Link {
     pub round_trip: Option<Duration>,
     baseline: Option<MinRoundTrip>,
     last_response_at: Option<Instant>,
+    /// When the peer first called this node after it became unreachable.
+    called_at: Option<Instant>,
     added_at: Instant,
     /// The peer's wall clock minus the local monotonic clock, in milliseconds.
     pub clock_offset_ms: Option<i64>,
@@ -70,6 +72,7 @@ impl Link {
             round_trip: None,
             baseline: None,
             last_response_at: None,
+            called_at: None,
             added_at: Instant::now(),
             clock_offset_ms: None,
             health: None,
@@ -203,6 +206,20 @@ impl Link {
         self.is_reachable() || is_new
     }
 
+    /// Records a call from the peer while it is unreachable.
+    pub fn record_call(&mut self) {
+        if self.called_at.is_none() || self.called_at < self.last_response_at {
+            self.called_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether the peer has just resumed calling, so that the next ping may succeed. Calls
+    /// over a link that works in only one direction soon stop counting.
+    pub fn is_returning(&self) -> bool {
+        self.called_at
+            .is_some_and(|at| at.elapsed() < REACHABLE_TIMEOUT)
+    }
+
     pub fn silent_for(&self) -> Duration {
         self.last_response_at.unwrap_or(self.added_at).elapsed()
     }
@@ -277,6 +294,21 @@ mod tests {
         assert_eq!((link.address(), link.moved()), ("new:1", None));
         link.set_recorded_address(&r1, "next:1");
         assert_eq!(link.address(), "next:1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_first_call_of_an_outage_announces_a_return() {
+        let mut link = Link::new("r1".parse().unwrap(), "peer:1".to_owned());
+        for _outage in 0..2 {
+            link.record_response(Duration::ZERO);
+            tokio::time::advance(REACHABLE_TIMEOUT).await;
+            assert!(!link.is_returning());
+            link.record_call();
+            assert!(link.is_returning() && !link.is_reachable());
+            tokio::time::advance(REACHABLE_TIMEOUT).await;
+            link.record_call();
+            assert!(!link.is_returning());
+        }
     }
 
     #[tokio::test(start_paused = true)]
