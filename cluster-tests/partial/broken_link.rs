@@ -194,3 +194,18 @@ async fn five_regions_survive_one_way_loss_and_loss_of_a_relay() {
         assert_eq!(stored, [true, false, false]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_nobody_can_call_is_replaced() {
+    let cluster = Cluster::start(3).await;
+    wait_until_serving(&cluster, &[0, 1, 2], "healthy").await;
+    let leader = cluster.leader().await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    // The leader's own connections keep carrying heartbeats.
+    for other in others {
+        cluster.break_link_one_way(other, leader);
+    }
+    wait_until_serving(&cluster, &others, "unreachable").await;
+    cluster.heal();
+    wait_until_serving(&cluster, &[0, 1, 2], "healed").await;
+}

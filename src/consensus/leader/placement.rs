@@ -5,7 +5,8 @@
 //! disk is too full, since a full leader would reject the pushes of all regions. It never moves to
 //! a voter whose metadata volume is stalled, and moves to one that depends on relays to reach other
 //! voters only if this leader must step down. A relayed link alone never moves it, so a flapping
-//! link causes no transfers.
+//! link causes no transfers. A leader that a majority cannot call steps down, because its heartbeats
+//! would prevent an election although it receives no writes.
 //!
 //! A failed transfer costs an election. The target must therefore have responded recently and be
 //! nearly caught up, and failed transfers are retried with exponential backoff.
@@ -37,6 +38,8 @@ const PREFER_AFTER_OVERRIDE: &str = "ROADSTEAD_TEST__PREFER_AFTER";
 const TRANSFER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 /// The minimum time between transfers caused by a full disk. The other voters may be full too.
 const FULL_DISK_TRANSFER_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a majority must report no route to this leader, so that they can find a relay first.
+const UNREACHABLE_DELAY: Duration = Duration::from_secs(4);
 
 /// Another voter that could become the leader.
 #[derive(Clone, Debug)]
@@ -52,6 +55,8 @@ struct Candidate {
     is_full: bool,
     /// Whether the voter reaches another voter only through a relay.
     is_relayed: bool,
+    /// Whether the voter reports that it has no route to this leader.
+    lacks_route: bool,
     is_preferred: bool,
 }
 
@@ -87,9 +92,27 @@ struct TransferPlanner {
     /// The end of the backoff after a failed transfer.
     not_before: Option<Instant>,
     failures: u32,
+    /// The time since which a majority has had no route to this leader.
+    unreachable_since: Option<Instant>,
 }
 
 impl TransferPlanner {
+    /// Updates the state and, if a majority cannot call this leader, returns the best of them.
+    fn replacement_if_unreachable(
+        &mut self,
+        candidates: &[Candidate],
+        now: Instant,
+    ) -> Option<NodeId> {
+        let voters = candidates.len() + 1;
+        let mut unserved = candidates.to_vec();
+        unserved.retain(|candidate| candidate.lacks_route);
+        let since = self.unreachable_since.unwrap_or(now);
+        self.unreachable_since = (unserved.len() > voters / 2).then_some(since);
+        let is_due = |_: &mut Instant| now >= since + UNREACHABLE_DELAY;
+        self.unreachable_since.take_if(is_due)?;
+        best_candidate(&unserved).map(|candidate| candidate.node)
+    }
+
     /// Updates the state and returns the voter to transfer leadership to now, if any. With
     /// `must_transfer`, any healthy voter qualifies.
     fn next_target(
@@ -158,6 +181,7 @@ fn candidates(
         let progress = followers.iter().find(|(id, ..)| *id == node);
         let info = nodes.iter().find(|info| info.id == node);
         let member = members.get_node(&node.0);
+        let health = peers.health(node);
         Candidate {
             node,
             lag: last_log.saturating_sub(progress.map_or(0, |(_, matching, _)| *matching)),
@@ -166,9 +190,11 @@ fn candidates(
             }) && !peers.has_stalled_metadata(node),
             is_draining: info.is_some_and(|info| should_not_lead(info, maintenance_region)),
             is_full: is_full(node),
-            is_relayed: peers
-                .health(node)
-                .is_some_and(|health| needs_relay(&health, members.voter_ids())),
+            is_relayed: health
+                .as_ref()
+                .is_some_and(|health| needs_relay(health, members.voter_ids())),
+            lacks_route: health
+                .is_some_and(|health| health.routes.iter().all(|route| route.node != raft.id)),
             is_preferred: member.is_some_and(|member| Some(&member.region) == preferred),
         }
     };
@@ -279,6 +305,12 @@ impl LeaderPlacement {
                     continue;
                 }
             };
+            if let Some(to) = planner.replacement_if_unreachable(&candidates, Instant::now()) {
+                // This node will not hear from its successor, so a timeout must not start an election.
+                self.transfer_to(to, "a majority of the voters cannot connect to this node")
+                    .await;
+                continue;
+            }
             let leaves_full_disk = is_full && self.will_transfer_when_full();
             let must_transfer = is_draining || leaves_full_disk;
             let to = planner.next_target(must_transfer, &candidates, prefer_after, Instant::now());
@@ -358,6 +390,7 @@ mod tests {
             is_draining: false,
             is_full: false,
             is_relayed: false,
+            lacks_route: false,
             is_preferred: false,
         }
     }
@@ -441,6 +474,24 @@ mod tests {
         }
         assert_eq!(at(600, &preferred(3)), None);
         assert_eq!(at(660, &preferred(3)), Some(NodeId(3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_without_routes_from_a_majority_transfers_to_one_of_them() {
+        let (mut planner, start) = (TransferPlanner::default(), Instant::now());
+        let mut at = |seconds: u64, without_route: u64| {
+            let candidates = [2, 3, 4, 5].map(|node| Candidate {
+                lacks_route: node < 2 + without_route,
+                ..voter(node).behind(10 - node)
+            });
+            let now = start + Duration::from_secs(seconds);
+            let to = planner.replacement_if_unreachable(&candidates, now);
+            to.map(|node| node.0)
+        };
+        assert_eq!((at(0, 2), at(60, 2)), (None, None), "a minority");
+        assert_eq!((at(61, 3), at(64, 2), at(65, 3)), (None, None, None));
+        assert_eq!((at(68, 3), at(69, 3)), (None, Some(4)));
+        assert_eq!(at(70, 3), None, "the delay starts again");
     }
 
     #[test]
