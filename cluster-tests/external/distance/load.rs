@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::client::{Client, Image};
 
-/// The interval between the starts of two pushes to a region.
-const PUSH_INTERVAL: Duration = Duration::from_millis(150);
+/// The interval between the starts of two pushes to a region. Three unoptimized nodes must keep up
+/// on two cores, or the gaps measure their backlog.
+const PUSH_INTERVAL: Duration = Duration::from_millis(200);
 /// The per-region limit, large enough for all pushes that start during the longest election.
 const MAX_IN_FLIGHT: usize = 64;
 
