@@ -160,7 +160,7 @@ fn scenario_checks(
         }
         Scenario::StalledDisk => vec![
             blobs_check("the region stores blobs", [region].into_iter()),
-            ack_check(api, region)?,
+            ack_check(api, region, status)?,
         ],
     })
 }
@@ -189,8 +189,21 @@ fn blobs_check<'a>(description: &str, regions: impl Iterator<Item = &'a Region>)
     )
 }
 
+/// Returns the regions other than `target` that are reachable and have working storage.
+fn other_working_regions<'a>(status: &'a Status, target: &str) -> Vec<&'a str> {
+    let working = status.regions.iter().filter(|region| {
+        let bucket = region.object_storage.as_ref();
+        region.name != target
+            && region.active_node_state() != types::State::Unreachable
+            && !region.has_stalled_disk()
+            && !bucket.is_some_and(types::ObjectStorage::blocks_pushes)
+    });
+    working.map(|region| region.name.as_str()).collect()
+}
+
 /// Checks that pushes under every prefix succeed without the blob volume of `region`.
-fn ack_check(api: &Api, region: &Region) -> io::Result<DrillCheck> {
+fn ack_check(api: &Api, region: &Region, status: &Status) -> io::Result<DrillCheck> {
+    let working = other_working_regions(status, &region.name);
     let view = api.metadata.view();
     let data_regions = view.copy_rules()?.data_regions;
     let policies = view.policies()?.into_iter();
@@ -202,7 +215,7 @@ fn ack_check(api: &Api, region: &Region) -> io::Result<DrillCheck> {
         let mut allowed = data_regions.clone();
         allowed.retain(|name| policy.regions.value.has(name));
         let total = allowed.len();
-        allowed.retain(|name| name.as_str() != region.name);
+        allowed.retain(|name| working.contains(&name.as_str()));
         let remaining = allowed.len();
         let required = if policy.accept_unmet.value {
             1
@@ -274,4 +287,23 @@ async fn node_checks(
         ));
     }
     Ok(checks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::admin::status::tests;
+    use crate::api::types::{StalledVolume, VolumeKind};
+
+    #[test]
+    fn failed_regions_do_not_count_toward_ack() {
+        assert_eq!(other_working_regions(&tests::sample(), "r3"), ["r1", "r2"]);
+        let mut status = tests::sample_without_the_leader();
+        assert_eq!(other_working_regions(&status, "r3"), ["r2"]);
+        status.regions[1].nodes[0].stalled_volumes = vec![StalledVolume {
+            kind: VolumeKind::Blobs,
+            directory: None,
+        }];
+        assert!(other_working_regions(&status, "r3").is_empty());
+    }
 }
