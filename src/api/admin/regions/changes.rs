@@ -14,7 +14,8 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Ro
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
 use crate::api::admin::regions::tolerance::{
-    push_capacity_warning, quorum_loss_reason, relay_loss_reason, tolerance,
+    push_capacity_warning, quorum_loss_reason, relay_loss_reason, standby_relay_loss_reason,
+    tolerance,
 };
 use crate::api::admin::status::status;
 use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest, Status};
@@ -191,6 +192,11 @@ async fn remove_node(
         let reason =
             format!("node {node} is not a standby: it stores blobs or votes for region {name}");
         let hint = "stop the node, wait for failover to a standby, then remove it";
+        return Err(ApiError::conflict(reason, hint));
+    }
+    if let Some(reason) = standby_relay_loss_reason(&status(&api).await?, &name, &node) {
+        let hint = "repair the link first; if another node in the region can relay the traffic, \
+            stop this standby and try again";
         return Err(ApiError::conflict(reason, hint));
     }
     let remove = remove_standby_command(leaving.id);

@@ -148,11 +148,27 @@ pub fn quorum_loss_reason(
 /// Returns the reason to reject the removal of region `name` if it is the only relay of a broken
 /// link. A region that is drained or changes its role keeps relaying.
 pub fn relay_loss_reason(status: &Status, name: &str) -> Option<String> {
-    let link = status.broken_links.iter().find(|link| {
-        link.from != name
-            && link.to != name
-            && link.relays.iter().any(|relay| relay == name)
-            && !has_path_without(status, link, name)
+    let links = status.broken_links.iter();
+    let remaining = links.filter(|link| link.from != name && link.to != name);
+    only_relay_reason(status, name, remaining)
+}
+
+/// Like [`relay_loss_reason`] for standby `id` of region `name`, which can also relay the links of
+/// its own region. The status names relays by region, so any reachable standby may be the relay.
+pub fn standby_relay_loss_reason(status: &Status, name: &str, id: &str) -> Option<String> {
+    let mut nodes = status.regions.iter().flat_map(|region| &region.nodes);
+    let is_reachable = nodes.any(|node| node.id == id && node.state != State::Unreachable);
+    only_relay_reason(status, name, status.broken_links.iter()).filter(|_| is_reachable)
+}
+
+/// Describes the first of `links` that only region `name` can relay.
+fn only_relay_reason<'a>(
+    status: &Status,
+    name: &str,
+    mut links: impl Iterator<Item = &'a BrokenLink>,
+) -> Option<String> {
+    let link = links.find(|link| {
+        link.relays.iter().any(|relay| relay == name) && !has_path_without(status, link, name)
     })?;
     Some(format!(
         "region {name} relays the broken link from {} to {}, and no other region can; pushes would \
@@ -161,7 +177,7 @@ pub fn relay_loss_reason(status: &Status, name: &str) -> Option<String> {
     ))
 }
 
-/// Returns whether working links connect the ends of `link` without region `removed`.
+/// Returns whether working links connect the ends of `link` without a relay in region `removed`.
 fn has_path_without(status: &Status, link: &BrokenLink, removed: &str) -> bool {
     let mut reached = BTreeSet::from([link.from.as_str()]);
     let mut pending = vec![link.from.as_str()];
@@ -169,7 +185,7 @@ fn has_path_without(status: &Status, link: &BrokenLink, removed: &str) -> bool {
         for region in &status.regions {
             let to = region.name.as_str();
             let mut broken = status.broken_links.iter();
-            let is_usable = to != removed
+            let is_usable = (to != removed || to == link.to)
                 && region.active_node_state() != State::Unreachable
                 && !broken.any(|other| other.from == from && other.to == to);
             if is_usable && reached.insert(to) {
@@ -273,6 +289,33 @@ mod tests {
         other_relay.name = "r4".to_owned();
         status.regions.push(other_relay);
         assert!(relay_loss_reason(&status, "r2").is_none());
+    }
+
+    #[test]
+    fn rejects_removal_of_a_standby_that_is_the_only_relay() {
+        let mut status = tests::sample();
+        let mut standby = status.regions[1].nodes[0].clone();
+        (standby.id, standby.role) = ("4".to_owned(), Role::Standby);
+        status.regions[1].nodes.push(standby);
+        let is_rejected = |status: &mut Status, from: &str, to: &str| {
+            status.broken_links = vec![BrokenLink {
+                from: from.to_owned(),
+                to: to.to_owned(),
+                relays: vec!["r2".to_owned()],
+            }];
+            standby_relay_loss_reason(status, "r2", "4").is_some()
+        };
+        assert!(is_rejected(&mut status, "r1", "r3"));
+
+        // A link of the standby's own region depends on the standby only without a third region.
+        assert!(!is_rejected(&mut status, "r1", "r2"));
+        status.regions.pop();
+        assert!(is_rejected(&mut status, "r1", "r2"));
+        assert!(is_rejected(&mut status, "r2", "r1"));
+        assert!(relay_loss_reason(&status, "r2").is_none());
+
+        status.regions[1].nodes[1].state = State::Unreachable;
+        assert!(!is_rejected(&mut status, "r2", "r1"));
     }
 
     #[test]
