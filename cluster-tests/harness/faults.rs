@@ -77,6 +77,8 @@ struct SlowLink {
 struct Shape {
     round_trip: Duration,
     slow: HashMap<Pair, SlowLink>,
+    /// Bytes per second for each connection in a direction; 0 is unlimited.
+    connection_rates: HashMap<Pair, u64>,
 }
 
 /// Queues `bytes` on a link that is busy until `free_at`, and returns when they have been sent.
@@ -145,6 +147,20 @@ impl Links {
                 },
             );
         }
+    }
+
+    /// Limits the bandwidth of each connection from `from` to `to`. A rate of 0 removes the limit.
+    pub fn limit_connections(&self, from: IpAddr, to: IpAddr, bytes_per_second: u64) {
+        let rates = &mut self.shape().connection_rates;
+        rates.insert((from, to), bytes_per_second);
+    }
+
+    /// Returns the lowest limit that applies to a connection in `direction`, or 0 if none does.
+    fn connection_rate(&self, direction: Pair) -> u64 {
+        let everywhere = *self.rate.lock().expect("no panic while held");
+        let on_link = self.shape().connection_rates.get(&direction).copied();
+        let limits = on_link.into_iter().chain([everywhere]);
+        limits.filter(|rate| *rate > 0).min().unwrap_or(0)
     }
 
     pub fn set_round_trip(&self, round_trip: Duration) {
@@ -284,7 +300,7 @@ impl Links {
         let throttle = async {
             let (send, mut free_at) = (send, Instant::now());
             while let Some((mut chunk, permit)) = queued.recv().await {
-                let rate = *self.rate.lock().expect("no panic while held");
+                let rate = self.connection_rate(flow.direction);
                 wait_until(reserve(&mut free_at, chunk.len(), rate)).await;
                 wait_until(self.reserve_ingress(flow.direction.1, chunk.len())).await;
                 let permit = Arc::new(permit);

@@ -42,6 +42,14 @@ impl Cluster {
         self.links.slow_down(b, a, bytes_per_second);
     }
 
+    /// Limits each direction of every connection between `i` and `j`, as packet loss does on a long
+    /// path. The shared limit of `slow_link` also applies. A rate of 0 removes the limit.
+    pub fn limit_connections(&self, i: usize, j: usize, bytes_per_second: u64) {
+        let (a, b) = (self.peer_ip(i), self.peer_ip(j));
+        self.links.limit_connections(a, b, bytes_per_second);
+        self.links.limit_connections(b, a, bytes_per_second);
+    }
+
     /// Sets the round-trip time of all links.
     pub fn set_round_trip(&self, round_trip: Duration) {
         self.links.set_round_trip(round_trip);
