@@ -64,15 +64,16 @@ async fn request_id_appears_in_logs_of_every_involved_region() {
     // The node that owns the upload logs the same request ID.
     lines(&cluster, 0, &patch, "/uploads/").await;
 
-    // So does a region that stores a replica for a push.
+    // So does a region that issues receipts for a push. The region that received the blobs may have
+    // receipts left from streaming them, so another one pushes the manifest again.
     let image = Image::small("log");
     assert_eq!(first.push("log/app", "v1", &image).await.unwrap(), 201);
-    let again = first.put_manifest("log/app", "v1", image.manifest.clone());
+    let again = second.put_manifest("log/app", "v1", image.manifest.clone());
     let put = id(&again.await.unwrap());
-    lines(&cluster, 0, &put, "status=201").await;
+    lines(&cluster, 1, &put, "status=201").await;
     let receipts = async {
         tokio::select! {
-            logged = lines(&cluster, 1, &put, "Receipts") => logged,
+            logged = lines(&cluster, 0, &put, "Receipts") => logged,
             logged = lines(&cluster, 2, &put, "Receipts") => logged,
         }
     };

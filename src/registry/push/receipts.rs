@@ -204,8 +204,16 @@ impl Replicator {
             };
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
-                self.add_peer_receipts(&missing, &regions, needed, &mut receipts)
-                    .await;
+                // Transfers that are about to finish deliver their receipts sooner than a peer can
+                // respond.
+                let is_complete = |receipts: &PushReceipts| lacking_receipts(receipts).is_empty();
+                let from_peers = tokio::select! {
+                    found = self.peer_receipts(&missing, &regions, needed) => found,
+                    true = self.add_transfer_receipts(&missing, is_complete, &mut receipts) => Vec::new(),
+                };
+                for receipt in from_peers {
+                    receipts.add(receipt);
+                }
                 missing = lacking_receipts(&receipts);
             }
             if missing.is_empty() {
@@ -293,15 +301,41 @@ impl Replicator {
         Ok(Some(UnderReplicated { regions, needed }))
     }
 
+    /// Adds the receipts of the running transfers of `blobs` as they finish. Returns `true` once
+    /// `is_complete` holds, or `false` if the transfers end without achieving that.
+    async fn add_transfer_receipts(
+        &self,
+        blobs: &[Descriptor],
+        is_complete: impl Fn(&PushReceipts) -> bool,
+        receipts: &mut PushReceipts,
+    ) -> bool {
+        let digests: Vec<Digest> = blobs.iter().map(|blob| blob.digest.clone()).collect();
+        loop {
+            // Checked first, so that the receipt of a transfer that ends now is not missed.
+            let is_sending = digests.iter().any(|digest| self.is_sending(digest));
+            for digest in &digests {
+                for receipt in self.transfers.take_receipts(digest) {
+                    receipts.add(receipt);
+                }
+            }
+            if is_complete(receipts) {
+                return true;
+            }
+            if !is_sending {
+                return false;
+            }
+            self.transfers.wait_for_any(&digests).await;
+        }
+    }
+
     /// Asks the responsive eligible peers for receipts, with one request per peer. A peer with
     /// failing storage may be slow to respond, so it is asked only if the push cannot do without it.
-    async fn add_peer_receipts(
+    async fn peer_receipts(
         &self,
         blobs: &[Descriptor],
         regions: &BTreeMap<NodeId, RegionName>,
         needed: usize,
-        receipts: &mut PushReceipts,
-    ) {
+    ) -> Vec<Receipt> {
         let digests: Vec<String> = blobs.iter().map(|blob| blob.digest.to_string()).collect();
         let peers = &self.node.peers;
         let mut targets = peers.by_distance();
@@ -319,12 +353,7 @@ impl Replicator {
             peers.receipts(node, peer::ReceiptsRequest { digests }, RECEIPTS_TIMEOUT)
         });
         let responses = futures_util::future::join_all(responses).await;
-        for receipt in responses
-            .into_iter()
-            .flatten()
-            .flat_map(|response| response.receipts)
-        {
-            receipts.add(receipt);
-        }
+        let responses = responses.into_iter().flatten();
+        responses.flat_map(|response| response.receipts).collect()
     }
 }
