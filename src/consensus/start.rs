@@ -93,6 +93,7 @@ impl Metadata {
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
         let network = Network::new(peers.clone(), snapshot_sender.clone(), log.clone());
+        let offers = network.offers();
         let id = identity.node().0;
         let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine)
             .await
@@ -116,7 +117,7 @@ impl Metadata {
             tasks,
             leader: watch::Sender::default(),
         });
-        let leader = Arc::new(Leader::new(node.clone()));
+        let leader = Arc::new(Leader::new(node.clone(), offers));
         let (reads, read_requests) = ReadPath::new(node.clone(), leader.clone());
         let placement = LeaderPlacement::new(node.clone(), leader.clone(), timing.heartbeat);
         let placement = Arc::new(placement);
@@ -293,6 +294,7 @@ fn raft_config(timing: Timing) -> Result<Config, openraft::ConfigError> {
         election_timeout_min: milliseconds(timing.election_min),
         election_timeout_max: milliseconds(timing.election_max),
         enable_pre_vote: Some(true),
+        // A restarted leader would not know which entries it had offered for early commit (A28).
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         // A deposed leader that reaches only one voter must not block elections forever.

@@ -18,9 +18,11 @@ use openraft::{RaftMetrics, ReadPolicy};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
+use crate::consensus::leader::read_round::ReadRounds;
 use crate::consensus::lease::grantor::{GrantId, Grants};
 use crate::consensus::lease::inherited::{InheritedLeases, VOTES_HELD_SINCE};
 use crate::consensus::node::RaftNode;
+use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::types::TypeConfig;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
@@ -40,13 +42,17 @@ pub(crate) struct Leader {
     /// The state of the latest term that this node has led.
     leadership: Mutex<Option<Arc<Leadership>>>,
     inherited: Mutex<InheritedLeases>,
+    offers: Arc<Offers>,
+    read_rounds: ReadRounds,
 }
 
 impl Leader {
-    pub fn new(node: Arc<RaftNode>) -> Leader {
+    pub fn new(node: Arc<RaftNode>, offers: Arc<Offers>) -> Leader {
         Leader {
             leadership: Mutex::new(None),
             inherited: Mutex::new(InheritedLeases::new(node.clock.now())),
+            offers,
+            read_rounds: ReadRounds::new(node.clone()),
             node,
         }
     }
@@ -130,7 +136,7 @@ impl Leader {
             leadership.grants().finish(from, grant, index);
             index
         } else {
-            self.quorum_index(leadership.term).await
+            self.read_index(leadership.term).await
         };
         match index {
             Some(index) => Answer::Index(index),
@@ -146,7 +152,18 @@ impl Leader {
         grants.begin(follower, now)
     }
 
-    /// Confirms leadership with a quorum and returns the read index, or `None` on failure.
+    /// Returns an index that covers every entry that any node has applied, including those that a
+    /// follower committed before this node did (A28). Returns `None` if no quorum confirms it.
+    async fn read_index(&self, term: u64) -> Option<u64> {
+        let offered = self.offers.last_index(term);
+        let committed = tokio::select! {
+            Some(index) = self.read_rounds.confirm(term) => index,
+            index = self.quorum_index(term) => index?,
+        };
+        Some(committed.max(offered))
+    }
+
+    /// Confirms leadership with a quorum and returns the commit index, or `None` on failure.
     ///
     /// The index is never below the first entry of `term`. The round starts only after that entry
     /// is committed, because until then `raft/log_matching.rs` answers some appends locally, and
@@ -184,6 +201,8 @@ impl Leader {
                         pollers.clear();
                         term = leadership.term;
                     }
+                    let membership = updates.borrow_watched().membership_config.clone();
+                    self.offers.set_voter_count(membership.voter_ids().count());
                     let members = self.node.members();
                     pollers.retain(|node, _| members.contains(node));
                     for node in members.into_iter().filter(|node| *node != self.node.id()) {

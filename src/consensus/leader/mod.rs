@@ -4,3 +4,4 @@
 pub(super) mod leadership;
 pub(super) mod placement;
 pub(super) mod propose;
+mod read_round;

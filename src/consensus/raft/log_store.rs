@@ -22,6 +22,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use prost::Message;
+use tokio::sync::watch;
 
 use crate::consensus::error::StartError;
 use crate::consensus::raft::committed::CommittedFile;
@@ -79,6 +80,7 @@ pub struct LogStore {
     /// A separate record of the last synced entry and vote, which reveals a log that lost its tail.
     acknowledged: Arc<AcknowledgedFile>,
     committed: Arc<CommittedFile>,
+    synced: watch::Sender<Option<LogId>>,
 }
 
 /// Returns the index that follows `id`, or 0 for `None`.
@@ -102,6 +104,7 @@ impl LogStore {
             extent: LogExtent::default(),
             acknowledged: Arc::new(AcknowledgedFile::open(kv.directory())?),
             committed: Arc::new(CommittedFile::open(kv.directory())?),
+            synced: watch::Sender::new(None),
         };
         store.update_size()?;
         let last = store.last()?.map_or(0, |id| id.index);
@@ -154,6 +157,11 @@ impl LogStore {
         let epoch = self.acknowledged.epoch();
         let found = self.id_at(self.acknowledged.get().last_index)?;
         Ok(found.filter(|_| self.acknowledged.epoch() == epoch))
+    }
+
+    /// Subscribes to the last entry that this process has appended and synced.
+    pub(crate) fn watch_synced(&self) -> watch::Receiver<Option<LogId>> {
+        self.synced.subscribe()
     }
 
     /// Returns whether the entry with this exact ID is in the log or was the last to be purged.
@@ -334,9 +342,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut first, mut encoded) = (None, Vec::new());
+        let (mut first, mut last_id, mut encoded) = (None, None, Vec::new());
         for entry in entries {
             first.get_or_insert(entry.index());
+            last_id = Some(entry.log_id());
             encoded.push(entry_to_pb(&entry).encode_to_vec());
         }
         if let Some(first) = first {
@@ -346,11 +355,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.extent.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         let last = self.extent.last();
-        let record = self.acknowledged.clone();
+        let (record, synced) = (self.acknowledged.clone(), self.synced.clone());
         let epoch = record.epoch();
         self.log.sync_then(Box::new(move |result| {
             if result.is_ok() {
                 record.raise(epoch, last, 0);
+                synced.send_replace(last_id);
             }
             callback.io_completed(result);
         }));

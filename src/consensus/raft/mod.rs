@@ -3,6 +3,10 @@
 
 pub(super) mod committed;
 pub(super) mod compaction;
+pub(super) mod core_state;
+pub(super) mod early_commit;
+#[cfg(test)]
+mod early_commit_tests;
 pub(super) mod follower;
 pub(super) mod log;
 pub(super) mod log_matching;

@@ -23,6 +23,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use prost::Message;
 
+use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::follower::{DEFAULT_VOTE_WAIT, FollowerState};
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::log_store::LogStore;
@@ -48,6 +49,7 @@ pub struct Network {
     peers: Peers,
     snapshots: Arc<SnapshotSender>,
     log: LogStore,
+    offers: Arc<Offers>,
     followers: BTreeMap<NodeId, FollowerState>,
 }
 
@@ -57,9 +59,15 @@ impl Network {
         Network {
             peers,
             snapshots,
+            offers: Arc::new(Offers::new(log.watch_synced())),
             log,
             followers: BTreeMap::new(),
         }
+    }
+
+    /// Returns the record of the entries that followers may commit before the leader does.
+    pub(crate) fn offers(&self) -> Arc<Offers> {
+        self.offers.clone()
     }
 
     fn link(&mut self, target: u64, node: &Node, channel: Channel) -> Link {
@@ -70,6 +78,7 @@ impl Network {
             peers: self.peers.clone(),
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
+            offers: self.offers.clone(),
             target,
             channel,
             follower,
@@ -82,6 +91,7 @@ pub struct Link {
     peers: Peers,
     snapshots: Arc<SnapshotSender>,
     log: LogStore,
+    offers: Arc<Offers>,
     target: NodeId,
     channel: Channel,
     follower: FollowerState,
@@ -199,12 +209,20 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 "no response to an append request or to any later heartbeat or ping",
             ));
         }
+        let is_synced = match last {
+            Some(last) if Some(last) > request.leader_commit => {
+                let round_trip = self.peers.min_round_trip(self.target).unwrap_or_default();
+                self.offers.offer(last, round_trip).await
+            }
+            _ => false,
+        };
         let message = pb::AppendRequest {
             vote: Some(vote_to_pb(&request.vote)),
             previous: request.prev_log_id.as_ref().map(log_id_to_pb),
             entries: request.entries.iter().map(entry_to_pb).collect(),
             committed: request.leader_commit.as_ref().map(log_id_to_pb),
             acknowledged: self.follower.acknowledged(),
+            is_synced,
         };
         let timeout = if is_heartbeat {
             option.hard_ttl()

@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::consensus::leader::leadership::{APPLIED_POLL_TIMEOUT, Leader};
 use crate::consensus::node::RaftNode;
+use crate::consensus::raft::early_commit::commit_offered;
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::types::{
     TypeConfig, entry_from_pb, log_id_from_pb, log_id_to_pb, required_vote, vote_to_pb,
@@ -55,6 +56,8 @@ impl RaftServer {
             );
             exit_with_lost_log(self.node.id(), &reason);
         }
+        let last_entry = request.entries.last().and_then(|entry| entry.id.as_ref());
+        let offered = last_entry.filter(|_| request.is_synced).map(log_id_from_pb);
         let entries = request.entries.into_iter().map(entry_from_pb);
         let entries = entries
             .collect::<io::Result<_>>()
@@ -73,6 +76,11 @@ impl RaftServer {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             let mut inherited = self.leader.inherited_leases();
             inherited.record_support(self.node.clock.now());
+        }
+        if let Some(entry) = offered
+            && matches!(response, AppendEntriesResponse::Success)
+        {
+            commit_offered(&self.node, vote, entry).await;
         }
         let result = match response {
             AppendEntriesResponse::Success => Answer::Success(Blank {}),
