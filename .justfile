@@ -39,7 +39,7 @@ pictures:
     cargo build --locked --bins
     ROADSTEAD_PICTURES=docs/console node --test --test-name-pattern='every page' cluster-tests/console/console.test.mjs
 
-# Speed beside nginx and other registries; `just bench pull push` runs some rows only
-bench *ROWS:
+# Run the benchmarks, or only the named ones: `just bench pull push`
+bench *NAMES:
     cluster-tests/bench/install
-    cargo bench --locked --quiet --bench speed -- {{ROWS}}
+    cargo bench --locked --quiet --bench speed -- {{NAMES}}

@@ -7,17 +7,18 @@ use bytes::Bytes;
 use roadstead::model::oci::{Algorithm, Digest, Hasher};
 use tempfile::TempDir;
 
-use crate::baselines::{Baseline, format_results};
-use crate::connection::{Body, Connection};
+use crate::baselines::DISTRIBUTION_2;
+use crate::connection::{Body, Connection, blob_path};
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
-use crate::{
-    Measurement, Row, Testbed, mb_per_second, measure_interleaved, median, registry, seconds,
-};
+use crate::harness::replicas::blob_file;
+use crate::lineup::{Lineup, REPOSITORY};
+use crate::report::Row;
+use crate::usage::cpu_seconds;
+use crate::{Testbed, interleave, mb_per_second, measure_interleaved, median, registry, seconds};
 
 pub const BLOB_SIZE: usize = 512 << 20;
 const ROUNDS: usize = 5;
-const REPOSITORY: &str = "bench/layers";
 
 /// A large blob that shares its buffer with other blobs, except for a unique 8-byte prefix.
 pub struct LargeBlob<'a> {
@@ -61,46 +62,37 @@ impl LargeBlob<'_> {
     }
 }
 
-/// Measures pull throughput against other registries and nginx.
-pub fn pull(bed: &Testbed) -> Vec<Row> {
-    let (cluster, nginx, baselines) = (bed.cluster(1), Baseline::nginx(), Baseline::registries());
-    let bytes = random_bytes(1, BLOB_SIZE);
-    let blob = LargeBlob::new(1, &bytes);
-    let mut file = File::create(nginx.dir.path().join("www/blob")).expect("make a file");
-    file.write_all(&blob.head).expect("write");
-    file.write_all(blob.rest).expect("write");
-    let path = format!("/v2/{REPOSITORY}/blobs/{}", blob.digest);
-    let registries = [registry(&cluster, 0)]
-        .into_iter()
-        .chain(baselines.iter().map(|baseline| baseline.address));
-    let mut targets: Vec<_> = registries.map(|address| (address, path.as_str())).collect();
-    for (address, _) in &targets {
-        Connection::new(*address).push_blob(REPOSITORY, &blob.digest, blob.body());
+/// Measures the throughput and server CPU time of a warm pull, against other registries and nginx.
+pub fn pull(bed: &Testbed) {
+    let (mut lineup, bytes) = (Lineup::start(bed), random_bytes(1, BLOB_SIZE));
+    let digest = sha256(&bytes);
+    let path = blob_path(REPOSITORY, &digest);
+    for endpoint in &lineup.endpoints {
+        let mut connection = endpoint.connect();
+        connection.push_blob(REPOSITORY, &digest, bytes[..].into());
     }
-    targets.push((nginx.address, "/blob"));
-    let elapsed = measure_interleaved(ROUNDS, |_, variant| {
-        let (address, path) = targets[variant];
-        let mut connection = Connection::new(address);
-        seconds(|| assert_eq!(connection.get(path).length, BLOB_SIZE as u64))
+    lineup.add_nginx(bed, &path, &bytes);
+    // Otherwise, writeback for the servers that do not sync would disturb the first round.
+    rustix::fs::sync();
+    let mut cpu_per_gb = vec![0.0; lineup.endpoints.len()];
+    let rates = interleave(ROUNDS, lineup.endpoints.len(), |_, server| {
+        let mut connection = lineup.endpoints[server].connect();
+        let before = cpu_seconds(lineup.pid(server));
+        let elapsed = seconds(|| assert_eq!(connection.get(&path).length, BLOB_SIZE));
+        let cpu = cpu_seconds(lineup.pid(server)) - before;
+        cpu_per_gb[server] += cpu * 1e9 / (ROUNDS * BLOB_SIZE) as f64;
+        mb_per_second(BLOB_SIZE, elapsed)
     });
-    let [measured, baseline_rates @ .., nginx]: [f64; 5] =
-        elapsed.map(|elapsed| mb_per_second(BLOB_SIZE, elapsed));
-    vec![Row {
-        label: "pull a 512 MB blob",
-        measured: Measurement(measured, "MB/s"),
-        baselines: format!(
-            "nginx {nginx:.0}, {}",
-            format_results(&baselines, &baseline_rates)
-        ),
-        target: format!("0.9 x nginx; is {:.2}", measured / nginx),
-        meets_target: Some(measured >= 0.9 * nginx),
-    }]
+    let row = lineup.row("Pull of a 512 MB blob", "MB/s", &rates);
+    bed.report(row.target_best().charted());
+    let row = lineup.row("Server CPU time of a pull", "s/GB", &cpu_per_gb);
+    bed.report(row.target_best().charted());
 }
 
 /// Writes `bytes` to a new file, as a baseline for disk throughput.
 fn write_file(dir: &TempDir, number: usize, bytes: &[u8], sync: bool) {
     let path = dir.path().join(number.to_string());
-    let mut file = File::create(path).expect("make a file");
+    let mut file = File::create(path).expect("create a file");
     let parts = bytes.chunks(1 << 20);
     parts.for_each(|part| file.write_all(part).expect("write"));
     if sync {
@@ -109,54 +101,39 @@ fn write_file(dir: &TempDir, number: usize, bytes: &[u8], sync: bool) {
 }
 
 /// Measures push throughput against other registries, SHA-256 hashing and the disk.
-pub fn push(bed: &Testbed) -> Vec<Row> {
-    let (cluster, baselines) = (bed.cluster(1), Baseline::registries());
-    let bytes = random_bytes(2, BLOB_SIZE);
+pub fn push(bed: &Testbed) {
+    let (lineup, bytes) = (Lineup::start(bed), random_bytes(2, BLOB_SIZE));
     let dir = tempfile::tempdir().expect("temp dir");
-    let elapsed = measure_interleaved(ROUNDS, |round, variant| {
-        let blob = LargeBlob::new(round as u64, &bytes);
-        match variant {
-            0 => seconds(|| assert_ne!(sha256(&bytes), blob.digest)),
-            1 => seconds(|| write_file(&dir, round, &bytes, true)),
-            _ => {
-                let baseline = baselines.get(variant - 3).map(|baseline| baseline.address);
-                let mut connection =
-                    Connection::new(baseline.unwrap_or_else(|| registry(&cluster, 0)));
+    let blobs = [0, 1, 2].map(|number| LargeBlob::new(number, &bytes));
+    let servers = lineup.endpoints.len();
+    let rates = interleave(blobs.len(), servers + 2, |round, variant| {
+        let blob = &blobs[round];
+        let elapsed = match lineup.endpoints.get(variant) {
+            Some(endpoint) => {
+                let mut connection = endpoint.connect();
                 seconds(|| connection.push_blob(REPOSITORY, &blob.digest, blob.body()))
             }
-        }
+            None if variant == servers => seconds(|| assert_ne!(sha256(&bytes), blob.digest)),
+            None => seconds(|| write_file(&dir, round, &bytes, true)),
+        };
+        mb_per_second(BLOB_SIZE, elapsed)
     });
-    let [sha, disk, measured, baseline_rates @ ..]: [f64; 6] =
-        elapsed.map(|elapsed| mb_per_second(BLOB_SIZE, elapsed));
-    let slower = sha.min(disk);
-    vec![Row {
-        label: "push a 512 MB blob",
-        measured: Measurement(measured, "MB/s"),
-        baselines: format!(
-            "sha256 {sha:.0}, disk {disk:.0}, {}",
-            format_results(&baselines, &baseline_rates)
-        ),
-        target: format!(
-            "0.8 x the slower of sha256 and disk; is {:.2}; and {:.1} x docker-registry",
-            measured / slower,
-            measured / baseline_rates[0]
-        ),
-        meets_target: Some(measured >= 0.8 * slower && measured > baseline_rates[0]),
-    }]
+    let (hash, disk) = (rates[servers], rates[servers + 1]);
+    let bottleneck = if hash < disk { "SHA-256" } else { "disk" };
+    let row = lineup.row("Push of a 512 MB blob", "MB/s", &rates[..servers]);
+    let row = row.baseline("SHA-256", hash).baseline("disk", disk);
+    let row = row.target_ratio(0.8, bottleneck);
+    bed.report(row.target_ratio(1.0, DISTRIBUTION_2).charted());
 }
 
 /// Returns a region that does not store the blob.
-fn region_without(cluster: &Cluster, digest: &Digest) -> Option<usize> {
-    let hex = digest.hex();
-    let file = |i: &usize| {
-        let blobs = cluster.data_dir(*i).join("blobs/sha256");
-        blobs.join(&hex[..2]).join(hex).exists()
-    };
-    (0..cluster.len()).find(|i| !file(i))
+pub fn region_without(cluster: &Cluster, digest: &Digest) -> usize {
+    let region = (0..cluster.len()).find(|i| !blob_file(cluster, *i, digest.hex()).exists());
+    region.expect("one region lacks the blob")
 }
 
 /// Measures a pull through a region that must fetch the blob from a peer.
-pub fn cold(bed: &Testbed) -> Vec<Row> {
+pub fn cold(bed: &Testbed) {
     let cluster = bed.cluster(3);
     let bytes = random_bytes(3, BLOB_SIZE);
     let dir = tempfile::tempdir().expect("temp dir");
@@ -167,8 +144,8 @@ pub fn cold(bed: &Testbed) -> Vec<Row> {
         connection.push_blob(REPOSITORY, &blob.digest, blob.body());
         let manifest = blob.manifest(&mut connection);
         connection.put_manifest(REPOSITORY, &format!("v{round}"), &manifest);
-        let non_holder = region_without(&cluster, &blob.digest).expect("one region lacks the blob");
-        let path = format!("/v2/{REPOSITORY}/blobs/{}", blob.digest);
+        let non_holder = region_without(&cluster, &blob.digest);
+        let path = blob_path(REPOSITORY, &blob.digest);
         let mut connection = Connection::new(registry(&cluster, non_holder));
         cold.push(seconds(|| {
             first_byte_ms.push(connection.get(&path).first_byte.as_secs_f64() * 1e3);
@@ -180,26 +157,12 @@ pub fn cold(bed: &Testbed) -> Vec<Row> {
     }
     let [cold, local, disk] =
         [cold, local, disk].map(|elapsed| mb_per_second(BLOB_SIZE, median(elapsed)));
-    let first_byte_ms = median(first_byte_ms);
-    vec![
-        Row {
-            label: "cold pull through a peer",
-            measured: Measurement(cold, "MB/s"),
-            baselines: format!(
-                "the same blob local {local:.0} MB/s, a file written {disk:.0} MB/s ({:.2})",
-                cold / disk
-            ),
-            target: format!("0.8 x local; is {:.2}", cold / local),
-            meets_target: Some(cold >= 0.8 * local),
-        },
-        Row {
-            label: "its first byte",
-            measured: Measurement(first_byte_ms, "ms"),
-            baselines: "a round trip here takes 0.1 ms".to_owned(),
-            target: "a round trip + 10 ms".to_owned(),
-            meets_target: Some(first_byte_ms <= 10.1),
-        },
-    ]
+    let row = Row::new("Cold pull through a peer", cold, "MB/s")
+        .baseline("local pull", local)
+        .baseline("file write", disk);
+    bed.report(row.target_ratio(0.8, "local pull"));
+    let row = Row::new("First byte of a cold pull", median(first_byte_ms), "ms");
+    bed.report(row.at_most(10.0));
 }
 
 /// The bandwidth of the client and of each link in bytes per second, far below the machine's limit.
@@ -207,9 +170,9 @@ const LINK_RATE: u64 = 50_000_000;
 const REPLICATED_BLOB_SIZE: usize = 256 << 20;
 
 /// Measures the cost of replicating a push to a second region while it is being uploaded.
-pub fn replicated_push(bed: &Testbed) -> Vec<Row> {
-    let (one, three) = (bed.cluster(1), bed.proxied_cluster(3));
-    three.links.limit(LINK_RATE);
+pub fn replicated_push(bed: &Testbed) {
+    let (one, three) = (bed.cluster(1), bed.proxied_cluster(3, "local"));
+    three.links.limit_ingress(LINK_RATE);
     let bytes = random_bytes(4, REPLICATED_BLOB_SIZE);
     let [one, three] = measure_interleaved(3, |round, variant| {
         let blob = LargeBlob::new(round as u64, &bytes);
@@ -224,11 +187,6 @@ pub fn replicated_push(bed: &Testbed) -> Vec<Row> {
             connection.put_manifest(REPOSITORY, &format!("v{round}"), &manifest);
         })
     });
-    vec![Row {
-        label: "push with ack=2, client and link at 50 MB/s",
-        measured: Measurement(three, "s"),
-        baselines: format!("ack=1 {one:.2} s"),
-        target: format!("1.1 x ack=1; is {:.2}", three / one),
-        meets_target: Some(three <= 1.1 * one),
-    }]
+    let row = Row::new("Push with ack=2, client and link at 50 MB/s", three, "s");
+    bed.report(row.baseline("ack=1", one).target_ratio(1.1, "ack=1"));
 }

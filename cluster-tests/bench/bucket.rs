@@ -5,14 +5,15 @@ use std::net::SocketAddr;
 
 use roadstead::blobs::relative_path;
 
-use crate::baselines::Baseline;
+use crate::baselines::{Baseline, DISTRIBUTION_3};
 use crate::blobs::LargeBlob;
 use crate::connection::Connection;
 use crate::harness::client::random_bytes;
 use crate::harness::cluster::Cluster;
 use crate::harness::faults::Links;
 use crate::harness::object_stores::TestObjectStore;
-use crate::{Measurement, Row, Testbed, mb_per_second, measure_interleaved, registry, seconds};
+use crate::report::Row;
+use crate::{Testbed, mb_per_second, measure_interleaved, registry, seconds};
 
 const SIZE: usize = 256 << 20;
 const ROUNDS: usize = 5;
@@ -37,32 +38,16 @@ fn evict(cluster: &Cluster, blob: &LargeBlob) {
             .join(relative_path(&blob.digest)),
     );
     file.and_then(|file| file.set_len(SIZE as u64))
-        .expect("empty a file");
+        .expect("truncate the blob file");
 }
 
-/// Builds a row whose target is `target_ratio` times the baseline's throughput.
-fn row(label: &'static str, baseline: &str, target_ratio: f64, elapsed: [f64; 2]) -> Row {
+/// Builds a row from the seconds that Roadstead and `baseline` took to transfer a blob.
+fn row(label: &str, baseline: &'static str, elapsed: [f64; 2]) -> Row {
     let [measured, baseline_rate] = elapsed.map(|elapsed| mb_per_second(SIZE, elapsed));
-    Row {
-        label,
-        measured: Measurement(measured, "MB/s"),
-        baselines: format!("{baseline} {baseline_rate:.0}"),
-        target: format!("{target_ratio} x that; is {:.2}", measured / baseline_rate),
-        meets_target: Some(measured >= target_ratio * baseline_rate),
-    }
+    Row::new(label, measured, "MB/s").baseline(baseline, baseline_rate)
 }
 
-/// Builds a row without a target. On loopback, an unthrottled cold pull measures this machine's CPU
-/// and page cache, not the store.
-fn informational(label: &'static str, baseline: &str, elapsed: [f64; 2]) -> Row {
-    Row {
-        target: String::new(),
-        meets_target: None,
-        ..row(label, baseline, 1.0, elapsed)
-    }
-}
-
-pub fn bucket(bed: &Testbed) -> Vec<Row> {
+pub fn bucket(bed: &Testbed) {
     let dir = tempfile::tempdir().expect("temp dir");
     let objects = bed.run(TestObjectStore::seaweedfs(dir.path()));
     let bytes = random_bytes(1, SIZE);
@@ -77,6 +62,7 @@ pub fn bucket(bed: &Testbed) -> Vec<Row> {
     let pushes = measure_interleaved(ROUNDS, |round, variant| {
         push(addresses[variant], &blobs[round])
     });
+    bed.report(row("Push of 256 MB to a bucket", DISTRIBUTION_3, pushes).target_best());
     let cold = |cluster: &Cluster, baseline: &Baseline| {
         blobs.iter().for_each(|blob| evict(cluster, blob));
         rustix::fs::sync();
@@ -85,6 +71,9 @@ pub fn bucket(bed: &Testbed) -> Vec<Row> {
         })
     };
     let unthrottled = cold(&cluster, &baseline);
+    // On loopback, an unthrottled cold pull measures this machine's CPU and page cache instead of
+    // the store, so it has no target.
+    bed.report(row("First pull from a bucket", DISTRIBUTION_3, unthrottled));
     // A virtual machine may return free memory to its host, which makes each new page of the page
     // cache expensive. Evicting just before each pull lets the kernel reuse the freed pages.
     let reused = measure_interleaved(3 * ROUNDS, |round, variant| {
@@ -95,12 +84,16 @@ pub fn bucket(bed: &Testbed) -> Vec<Row> {
         }
         pull(addresses[variant], blob)
     });
+    let label = "First pull from a bucket, reusing freed memory";
+    bed.report(row(label, DISTRIBUTION_3, reused));
 
     let on_disk = bed.cluster(1);
     push(registry(&on_disk, 0), &blobs[0]);
     let warm = measure_interleaved(3 * ROUNDS, |_, variant| {
         pull([addresses[0], registry(&on_disk, 0)][variant], &blobs[0])
     });
+    let cached = row("Cached pull from a bucket", "local disk", warm);
+    bed.report(cached.target_ratio(0.9, "local disk"));
 
     let links = Links::new();
     links.limit(S3_CONNECTION_RATE);
@@ -110,20 +103,6 @@ pub fn bucket(bed: &Testbed) -> Vec<Row> {
     cluster.run(0);
     bed.run(cluster.wait_ready(std::time::Duration::from_secs(60)));
     let throttled = cold(&cluster, &Baseline::on_bucket(throttled_store));
-    vec![
-        row("push 256 MB to a bucket", baseline.name, 1.0, pushes),
-        informational("its first pull", baseline.name, unthrottled),
-        informational(
-            "the same, into memory that was just freed",
-            baseline.name,
-            reused,
-        ),
-        row(
-            "the same, at 90 MB/s a connection",
-            baseline.name,
-            1.0,
-            throttled,
-        ),
-        row("the next pulls", "a region on its disk", 0.9, warm),
-    ]
+    let label = "First pull from a bucket, 90 MB/s per connection";
+    bed.report(row(label, DISTRIBUTION_3, throttled).target_best());
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use roadstead::model::oci::{referrers_tag, signature_tag};
 
-use crate::baselines::Baseline;
+use crate::baselines::{Baseline, DISTRIBUTION_2, Mode};
 use crate::connection::Connection;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
@@ -17,7 +17,8 @@ use crate::harness::images::{run, run_checked};
 use crate::harness::rounds;
 use crate::harness::tools::go_daemon;
 use crate::harness::wait::eventually;
-use crate::{Measurement, Row, Testbed, seconds};
+use crate::report::Row;
+use crate::{Testbed, seconds};
 
 const TAGS: usize = 20;
 const KILLS: usize = 10;
@@ -132,8 +133,9 @@ fn regsync(from: &str, cluster: &Cluster) {
     run_checked(go_daemon("regsync").args(["once", "--config"]).arg(list));
 }
 
-pub fn import(bed: &Testbed) -> Vec<Row> {
-    let (source, repositories) = (Baseline::docker_registry(), rounds(5));
+pub fn import(bed: &Testbed) {
+    let source = Baseline::distribution(DISTRIBUTION_2, Mode::Plain);
+    let repositories = rounds(5);
     let mut connection = Connection::new(source.address);
     (0..repositories).for_each(|n| fill(&mut connection, n));
     let (from, tags) = (source.address.to_string(), repositories * TAGS);
@@ -146,18 +148,13 @@ pub fn import(bed: &Testbed) -> Vec<Row> {
             expect_success(&run(finish.args(["--server", &cluster.servers()])))["same"],
             tags
         );
-        println!(
-            "{label}: {elapsed:.1} s; {tags} tags in {repositories} repositories are proven equal"
-        );
+        println!("{label}: {elapsed:.1} s; verified {tags} tags in {repositories} repositories");
         elapsed
     };
     let variants = [
-        (
-            "move in by its address, killed ten times",
-            vec![from.as_str()],
-        ),
-        ("the same from its directory", vec![&dir]),
-        ("the same with --link", vec![&dir, "--link"]),
+        ("Import from a URL, killed ten times", vec![from.as_str()]),
+        ("Import from a directory, killed ten times", vec![&dir]),
+        ("Import with --link, killed ten times", vec![&dir, "--link"]),
     ];
     let measured = variants.map(|(label, args)| {
         let copy = |cluster: &Cluster| {
@@ -175,12 +172,8 @@ pub fn import(bed: &Testbed) -> Vec<Row> {
         skopeo(&from, cluster, repositories)
     });
     let regsync = measure_and_verify("regsync", &|cluster| regsync(&from, cluster));
-    let row = |(label, measured): (&'static str, f64)| Row {
-        label,
-        measured: Measurement(measured, "s"),
-        baselines: format!("skopeo sync {skopeo:.0} s, regsync {regsync:.0} s"),
-        target: format!("the better one; is {:.2}", skopeo.min(regsync) / measured),
-        meets_target: Some(measured <= skopeo.min(regsync)),
-    };
-    measured.map(row).into()
+    for (label, elapsed) in measured {
+        let row = Row::new(label, elapsed, "s").baseline("skopeo sync", skopeo);
+        bed.report(row.baseline("regsync", regsync).target_best());
+    }
 }

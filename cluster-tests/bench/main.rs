@@ -2,7 +2,8 @@
 //! run, and prints the ratio. They are not tests: a missed target does not fail the run.
 //!
 //! `just bench` runs all benchmarks except `million`, and `just bench NAME...` runs the named ones.
-//! With `ROADSTEAD_OLD_BINARY=PATH`, each result is also compared with that binary's.
+//! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
+//! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
 
 #[allow(dead_code, reason = "the cluster tests use the rest")]
 #[allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
@@ -12,63 +13,36 @@ mod harness;
 mod baselines;
 mod blobs;
 mod bucket;
+mod catalog;
+mod chart;
 mod connection;
+mod identity;
 mod import;
+mod lineup;
+mod load;
 mod manifests;
 mod memory;
-mod million;
 mod mirror;
 mod policies;
+mod regions;
+mod report;
 mod retention;
+mod scale;
+mod usage;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use comfy_table::{Table, presets};
 use harness::cluster::{Cluster, ROADSTEAD};
+use identity::Identity;
+use report::{Measurement, Row};
 
-/// A value and its unit. Higher is better if the unit ends in `/s`, and lower is better otherwise.
-#[derive(Clone, Copy)]
-pub struct Measurement(pub f64, pub &'static str);
+type Bench = fn(&Testbed);
 
-impl fmt::Display for Measurement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Measurement(value, unit) = self;
-        let digits = if *value < 10.0 { 2 } else { 0 };
-        write!(f, "{value:.digits$} {unit}")
-    }
-}
-
-impl Measurement {
-    /// Returns the factor by which this measurement is better than `other`.
-    fn improvement_over(self, other: Measurement) -> f64 {
-        if self.1.ends_with("/s") {
-            self.0 / other.0
-        } else {
-            other.0 / self.0
-        }
-    }
-}
-
-/// One row of the results table.
-pub struct Row {
-    pub label: &'static str,
-    /// Roadstead's result.
-    pub measured: Measurement,
-    /// The results of the baselines, formatted for display.
-    pub baselines: String,
-    /// The design target, formatted for display.
-    pub target: String,
-    /// Whether the target is met, or `None` for an informational row.
-    pub meets_target: Option<bool>,
-}
-
-type Bench = fn(&Testbed) -> Vec<Row>;
-
-const BENCHMARKS: [(&str, Bench); 14] = [
+const BENCHMARKS: [(&str, Bench); 21] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -76,13 +50,20 @@ const BENCHMARKS: [(&str, Bench); 14] = [
     ("policies", policies::tag_reads),
     ("small", manifests::small_blob),
     ("write", manifests::write),
+    ("blobs", manifests::small_uploads),
     ("cold", blobs::cold),
     ("copies", blobs::replicated_push),
+    ("range", regions::range),
+    ("lossy", regions::lossy),
+    ("trips", regions::trips),
+    ("propagation", regions::propagation),
     ("mirror", mirror::mirror),
     ("bucket", bucket::bucket),
     ("import", import::import),
     ("rules", retention::retention_rules),
-    ("million", million::million),
+    ("scale", scale::scale),
+    ("distinct", scale::distinct_blobs),
+    ("million", scale::million),
 ];
 
 /// The environment that all benchmarks share.
@@ -90,6 +71,9 @@ pub struct Testbed {
     runtime: tokio::runtime::Runtime,
     /// The `roadstead` binary to measure.
     binary: PathBuf,
+    identity: Identity,
+    /// The rows that the running benchmark has reported.
+    rows: Mutex<Vec<Row>>,
 }
 
 impl Testbed {
@@ -114,11 +98,29 @@ impl Testbed {
         ))
     }
 
-    /// Starts regions whose links can be throttled.
-    pub fn proxied_cluster(&self, regions: usize) -> Cluster {
-        let env = [("ROADSTEAD_TEST__REPAIR", "off")];
+    /// Starts regions whose links can be throttled and delayed, with the given Raft profile.
+    pub fn proxied_cluster(&self, regions: usize, profile: &str) -> Cluster {
+        let env = [
+            ("ROADSTEAD_TEST__REPAIR", "off"),
+            ("ROADSTEAD_RAFT__PROFILE", profile),
+        ];
         let cluster = Cluster::start_for_bench(regions, &env, true, self.binary.clone());
         self.runtime.block_on(cluster)
+    }
+
+    /// Records a result, and prints it immediately because a long run may be interrupted.
+    pub fn report(&self, row: Row) {
+        eprintln!("  {row}");
+        self.rows.lock().expect("no panic while held").push(row);
+    }
+
+    /// Runs a benchmark against `binary` and returns its rows.
+    fn measure(&mut self, (name, bench): (&str, Bench), binary: &Path) -> Vec<Row> {
+        eprintln!("{name}: measuring {}", binary.display());
+        self.binary = binary.to_owned();
+        let elapsed = seconds(|| bench(self));
+        eprintln!("{name}: finished in {elapsed:.0} s");
+        std::mem::take(self.rows.get_mut().expect("no panic while held"))
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
@@ -141,20 +143,38 @@ pub fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Calls `measure(round, variant)` for each of `N` variants in each round, rotating their order.
-/// Returns the median for each variant.
-pub fn measure_interleaved<const N: usize>(
+/// Calls `measure(round, variant)` for each variant in each round, rotating their order. Returns the
+/// median for each variant.
+pub fn interleave(
     rounds: usize,
+    variants: usize,
     mut measure: impl FnMut(usize, usize) -> f64,
-) -> [f64; N] {
-    let mut samples = [const { Vec::new() }; N];
+) -> Vec<f64> {
+    let mut samples = vec![Vec::new(); variants];
     for round in 0..rounds {
-        for turn in 0..N {
-            let variant = (round + turn) % N;
+        for turn in 0..variants {
+            let variant = (round + turn) % variants;
             samples[variant].push(measure(round, variant));
         }
     }
-    samples.map(median)
+    samples.into_iter().map(median).collect()
+}
+
+/// Like `interleave`, for a fixed number of variants.
+pub fn measure_interleaved<const N: usize>(
+    rounds: usize,
+    measure: impl FnMut(usize, usize) -> f64,
+) -> [f64; N] {
+    let medians = interleave(rounds, N, measure);
+    std::array::from_fn(|variant| medians[variant])
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "benchmarks pace their clients in real time"
+)]
+pub fn pause(duration: Duration) {
+    std::thread::sleep(duration);
 }
 
 pub fn seconds(work: impl FnOnce()) -> f64 {
@@ -167,94 +187,65 @@ pub fn mb_per_second(bytes: usize, seconds: f64) -> f64 {
     bytes as f64 / seconds / 1e6
 }
 
-/// Runs `bench` twice with the old binary and once more with the current one, and formats the
-/// comparison for each row. The order new, old, old, new cancels out drift in the machine's speed.
-fn compare_with_old(testbed: &mut Testbed, old: &Path, bench: Bench, first: &[Row]) -> Vec<String> {
-    let mut run_with = |binary: &Path| {
-        testbed.binary = binary.to_owned();
-        bench(testbed).into_iter().map(|row| row.measured)
+/// Runs a benchmark twice with each binary, and adds the comparison to each row. The order new, old,
+/// old, new cancels out drift in the machine's speed.
+fn compare(testbed: &mut Testbed, benchmark: (&str, Bench), new: &Path, old: &Path) -> Vec<Row> {
+    let runs = [new, old, old, new].map(|binary| testbed.measure(benchmark, binary));
+    let rows = runs[0].iter().enumerate().map(|(i, row)| {
+        let mean = |a: usize, b: usize| {
+            let sum = runs[a][i].measured.0 + runs[b][i].measured.0;
+            Measurement(sum / 2.0, row.measured.1)
+        };
+        let (new, old) = (mean(0, 3), mean(1, 2));
+        let factor = new.improvement_over(old.0);
+        let note = format!("old binary {old}, new binary {new} (improvement {factor:.2} x)");
+        row.clone().note(note)
+    });
+    rows.collect()
+}
+
+/// Returns the benchmarks that the command line names, or the default set.
+fn selected_benchmarks() -> Vec<(&'static str, Bench)> {
+    let all = BENCHMARKS.into_iter();
+    let find = |name: String| {
+        all.clone()
+            .find(|(known, _)| *known == name)
+            .unwrap_or_else(|| {
+                let available = BENCHMARKS.map(|(name, _)| name).join(", ");
+                eprintln!("unknown benchmark {name:?}; choose from: {available}");
+                std::process::exit(2)
+            })
     };
-    let before = run_with(old).zip(run_with(old));
-    let now = first
-        .iter()
-        .map(|row| row.measured)
-        .zip(run_with(Path::new(ROADSTEAD)));
-    let both =
-        |(one, other): (Measurement, Measurement)| Measurement((one.0 + other.0) / 2.0, one.1);
-    let both = now.map(both).zip(before.map(both));
-    both.map(|(now, before)| {
-        format!(
-            "{before}; now {now}, {:.2} x as good",
-            now.improvement_over(before)
-        )
-    })
-    .collect()
+    let names = std::env::args()
+        .skip(1)
+        .filter(|name| !name.starts_with('-'));
+    let named: Vec<_> = names.map(find).collect();
+    if named.is_empty() {
+        all.filter(|(name, _)| *name != "million").collect()
+    } else {
+        named
+    }
 }
 
 fn main() {
-    let mut names: Vec<String> = std::env::args()
-        .skip(1)
-        .filter(|name| !name.starts_with('-'))
-        .collect();
-    if names.is_empty() {
-        let all = BENCHMARKS.iter().map(|(name, _)| (*name).to_owned());
-        names = all.filter(|name| name != "million").collect();
-    }
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let path_from = |variable: &str| std::env::var_os(variable).map(PathBuf::from);
+    let binary = path_from("ROADSTEAD_BINARY").unwrap_or_else(|| ROADSTEAD.into());
+    let benchmarks = selected_benchmarks();
     let mut testbed = Testbed {
-        runtime,
-        binary: PathBuf::from(ROADSTEAD),
+        runtime: tokio::runtime::Runtime::new().expect("start a runtime"),
+        binary: binary.clone(),
+        identity: Identity::generate(),
+        rows: Mutex::default(),
     };
-    let old = std::env::var_os("ROADSTEAD_OLD_BINARY").map(PathBuf::from);
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header([
-        "",
-        "roadstead",
-        "beside it",
-        "must be",
-        "",
-        "the old binary",
-    ]);
-    for name in names {
-        let Some((_, bench)) = BENCHMARKS.iter().find(|(available, _)| *available == name) else {
-            let available: Vec<&str> = BENCHMARKS.iter().map(|(name, _)| *name).collect();
-            eprintln!(
-                "no row is called {name}; there are {}",
-                available.join(", ")
-            );
-            std::process::exit(2);
-        };
-        let started = Instant::now();
-        eprintln!("{name} ...");
-        let rows = bench(&testbed);
-        let comparison = match &old {
-            Some(old) => compare_with_old(&mut testbed, old, *bench, &rows),
-            None => vec![String::new(); rows.len()],
-        };
-        for (row, comparison) in rows.iter().zip(&comparison) {
-            let meets_target = match row.meets_target {
-                None => "",
-                Some(true) => "holds",
-                Some(false) => "DOES NOT HOLD",
-            };
-            let measured = row.measured.to_string();
-            // A run takes long, and may be stopped.
-            eprintln!(
-                "  {}: {measured}; {}; {comparison}",
-                row.label, row.baselines
-            );
-            table.add_row([
-                row.label,
-                &measured,
-                &row.baselines,
-                &row.target,
-                meets_target,
-                comparison,
-            ]);
-        }
-        let elapsed = Duration::from_secs(started.elapsed().as_secs());
-        eprintln!("{name}: {elapsed:?}");
+    let mut rows = Vec::new();
+    for benchmark in benchmarks {
+        rows.extend(match path_from("ROADSTEAD_OLD_BINARY") {
+            Some(old) => compare(&mut testbed, benchmark, &binary, &old),
+            None => testbed.measure(benchmark, &binary),
+        });
     }
-    println!("{table}");
+    println!("{}", report::table(&rows));
+    if let Some(path) = path_from("ROADSTEAD_CHART") {
+        std::fs::write(path, chart::svg(&rows)).expect("write the chart");
+    }
 }

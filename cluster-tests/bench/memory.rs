@@ -5,30 +5,17 @@ use std::time::Duration;
 use crate::blobs::{BLOB_SIZE, LargeBlob};
 use crate::connection::Connection;
 use crate::harness::client::random_bytes;
-use crate::{Measurement, Row, Testbed, registry};
+use crate::report::Row;
+use crate::usage::proc_status_mib;
+use crate::{Testbed, pause, registry};
 
-const MIB: f64 = (1 << 20) as f64;
 const MAX_MIB: f64 = 64.0;
 
-/// Returns a field of `/proc/PID/status`, such as `VmRSS`, in MiB.
-pub fn proc_status_mib(pid: u32, field: &str) -> f64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
-    let kib = text.lines().find_map(|entry| {
-        let value = entry.strip_prefix(field)?.strip_prefix(':')?;
-        value.trim().strip_suffix(" kB")?.parse::<f64>().ok()
-    });
-    kib.expect("the field exists") * 1024.0 / MIB
-}
-
 /// Waits until the process has released its startup memory, and returns its resident size in MiB.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "measuring idle memory takes real time"
-)]
 fn idle_rss_mib(pid: u32) -> f64 {
     let mut before = proc_status_mib(pid, "VmRSS");
     loop {
-        std::thread::sleep(Duration::from_secs(3));
+        pause(Duration::from_secs(3));
         let now = proc_status_mib(pid, "VmRSS");
         if now > before * 0.99 {
             return now;
@@ -37,7 +24,7 @@ fn idle_rss_mib(pid: u32) -> f64 {
     }
 }
 
-pub fn memory(bed: &Testbed) -> Vec<Row> {
+pub fn memory(bed: &Testbed) {
     let cluster = bed.cluster(3);
     let idle_mib: Vec<f64> = (0..3).map(|i| idle_rss_mib(cluster.pid(i))).collect();
     let idle_mib = idle_mib.into_iter().fold(0.0, f64::max);
@@ -59,20 +46,16 @@ pub fn memory(bed: &Testbed) -> Vec<Row> {
         }
     });
     let growth = proc_status_mib(pid, "VmHWM") - before;
-    vec![
-        Row {
-            label: "resident memory, idle, the largest of three",
-            measured: Measurement(idle_mib, "MiB"),
-            baselines: String::new(),
-            target: "64 MB".to_owned(),
-            meets_target: Some(idle_mib <= MAX_MIB),
-        },
-        Row {
-            label: "more while 8 clients push and pull 512 MB each",
-            measured: Measurement(growth, "MiB"),
-            baselines: format!("idle {before:.0} MiB"),
-            target: "64 MB".to_owned(),
-            meets_target: Some(growth <= MAX_MIB),
-        },
-    ]
+    let row = Row::new(
+        "Idle resident memory, largest of three nodes",
+        idle_mib,
+        "MiB",
+    );
+    bed.report(row.at_most(MAX_MIB));
+    let row = Row::new(
+        "Memory growth, 8 clients push and pull 512 MB",
+        growth,
+        "MiB",
+    );
+    bed.report(row.note(format!("idle {before:.0} MiB")).at_most(MAX_MIB));
 }

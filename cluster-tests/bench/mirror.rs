@@ -4,18 +4,19 @@ use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
 
-use crate::baselines::{Baseline, format_results};
+use crate::baselines::{Baseline, DISTRIBUTION_2, Mode};
 use crate::connection::Connection;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::images::run_checked;
-use crate::{Measurement, Row, Testbed, mb_per_second, measure_interleaved};
+use crate::report::Row;
+use crate::{Testbed, mb_per_second, measure_interleaved};
 
 const ROUNDS: usize = 5;
 const LAYERS: usize = 8;
 const LAYER_SIZE: usize = 32 << 20;
 
 /// Pulls an image three layers at a time, like Docker, and returns the elapsed seconds.
-async fn pull(client: &Client, repository: &str, image: &Image) -> f64 {
+pub async fn pull(client: &Client, repository: &str, image: &Image) -> f64 {
     let started = Instant::now();
     let manifest = client.manifest(repository, "v1").await.expect("a response");
     assert_eq!(manifest.status(), 200, "{repository}");
@@ -24,7 +25,7 @@ async fn pull(client: &Client, repository: &str, image: &Image) -> f64 {
         .for_each_concurrent(3, |(digest, bytes)| async move {
             let mut response = client.blob(repository, digest).await.expect("a response");
             let mut read = 0;
-            while let Some(chunk) = response.chunk().await.expect("its bytes") {
+            while let Some(chunk) = response.chunk().await.expect("read the blob") {
                 read += chunk.len();
             }
             assert_eq!(read, bytes.len(), "{repository} {digest}");
@@ -33,9 +34,14 @@ async fn pull(client: &Client, repository: &str, image: &Image) -> f64 {
     started.elapsed().as_secs_f64()
 }
 
-pub fn mirror(bed: &Testbed) -> Vec<Row> {
-    let (cluster, source) = (bed.cluster(1), Baseline::docker_registry());
-    let baselines = [Baseline::mirror_of(&source), Baseline::zot_of(&source)];
+pub fn mirror(bed: &Testbed) {
+    let cluster = bed.cluster(1);
+    let source = Baseline::distribution(DISTRIBUTION_2, Mode::Plain);
+    let mode = Mode::MirrorOf(source.address);
+    let baselines = [
+        Baseline::distribution(DISTRIBUTION_2, mode),
+        Baseline::zot(mode),
+    ];
     let url = format!("http://{}", source.address);
     let server = cluster.servers();
     run_checked(&mut bed.command(&["upstream", "add", "hub", &url, "--server", &server]));
@@ -54,23 +60,15 @@ pub fn mirror(bed: &Testbed) -> Vec<Row> {
         let repository = format!("{prefix}bench/app{round}");
         bed.run(pull(&Client::new(&address), &repository, &images[round]))
     };
-    let row = |label, elapsed: [f64; 3]| {
-        let [measured, baseline_rates @ ..] =
-            elapsed.map(|elapsed| mb_per_second(LAYERS * LAYER_SIZE, elapsed));
-        let best = baseline_rates.into_iter().fold(0.0, f64::max);
-        Row {
-            label,
-            measured: Measurement(measured, "MB/s"),
-            baselines: format_results(&baselines, &baseline_rates),
-            target: format!("the better one; is {:.2}", measured / best),
-            meets_target: Some(measured >= best),
-        }
-    };
-    vec![
-        row(
-            "first pull of another registry's image",
-            measure_interleaved(ROUNDS, pulls),
-        ),
-        row("the next ones", measure_interleaved(ROUNDS, pulls)),
-    ]
+    for label in [
+        "First pull through a mirror",
+        "Cached pull through a mirror",
+    ] {
+        let elapsed: [f64; 3] = measure_interleaved(ROUNDS, pulls);
+        let rates = elapsed.map(|elapsed| mb_per_second(LAYERS * LAYER_SIZE, elapsed));
+        let row = Row::new(label, rates[0], "MB/s")
+            .baseline(baselines[0].name, rates[1])
+            .baseline(baselines[1].name, rates[2]);
+        bed.report(row.target_best());
+    }
 }

@@ -3,14 +3,16 @@
 use reqwest::Method;
 use serde_json::json;
 
-use crate::baselines::wrk_with;
+use crate::connection::Endpoint;
 use crate::harness::admin::{call, expect_ok, fetch_bearer_token, put_policy, token};
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::scanner::{Adapter, SCAN_TIMEOUT, pull};
 use crate::harness::signer::{SIGNATURE, Signer};
 use crate::harness::wait::eventually;
-use crate::{Measurement, Row, Testbed, measure_interleaved, registry};
+use crate::load::wrk;
+use crate::report::Row;
+use crate::{Testbed, measure_interleaved, registry};
 
 /// The first has both policies, and the second has none.
 const REPOSITORIES: [&str; 2] = ["team/app", "free/app"];
@@ -19,7 +21,7 @@ const FINDINGS: usize = 20;
 const TARGET_RATIO: f64 = 0.8;
 
 /// Pushes a signed and scanned image whose critical findings are excepted, and returns a pull-only
-/// `Authorization` header for each repository.
+/// bearer token for each repository.
 async fn prepare(cluster: &Cluster, adapter: &Adapter) -> Vec<String> {
     let (admin, signer) = (cluster.client(0), Signer::new());
     let image = Image::small("policies");
@@ -49,30 +51,31 @@ async fn prepare(cluster: &Cluster, adapter: &Adapter) -> Vec<String> {
         (pull(&deploy, REPOSITORIES[0], "v1").await.0 == 200).then_some(())
     })
     .await;
-    let mut headers = Vec::new();
+    let mut tokens = Vec::new();
     for repository in REPOSITORIES {
         let token = fetch_bearer_token(&deploy, &format!("repository:{repository}:pull")).await;
-        headers.push(format!("authorization: Bearer {token}"));
+        tokens.push(token);
     }
-    headers
+    tokens
 }
 
-pub fn tag_reads(bed: &Testbed) -> Vec<Row> {
+pub fn tag_reads(bed: &Testbed) {
     let cluster = bed.run(Cluster::start_with_accounts_and_binary(
         bed.binary.clone(),
         1,
+        &[],
     ));
     let adapter = bed.run(Adapter::start());
-    let headers = bed.run(prepare(&cluster, &adapter));
+    let tokens = bed.run(prepare(&cluster, &adapter));
     let [with, without]: [f64; 2] = measure_interleaved(5, |_, variant| {
         let path = format!("/v2/{}/manifests/v1", REPOSITORIES[variant]);
-        wrk_with(registry(&cluster, 0), &path, &[&headers[variant]])
+        let endpoint = Endpoint {
+            token: Some(tokens[variant].clone()),
+            ..Endpoint::from(registry(&cluster, 0))
+        };
+        wrk(&endpoint, &path, &[])
     });
-    vec![Row {
-        label: "manifest by tag, both pull policies",
-        measured: Measurement(with, "/s"),
-        baselines: format!("without: {}", Measurement(without, "/s")),
-        target: format!("{TARGET_RATIO} x that; is {:.2}", with / without),
-        meets_target: Some(with >= TARGET_RATIO * without),
-    }]
+    let row = Row::new("Manifest reads by tag, with both pull policies", with, "/s");
+    let row = row.baseline("no policies", without);
+    bed.report(row.target_ratio(TARGET_RATIO, "no policies"));
 }

@@ -1,17 +1,19 @@
 //! Benchmarks tag retention: the time to compute a plan, and the effect of a run on pushes.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::connection::Connection;
 use crate::harness::client::Image;
-use crate::manifests::write_many;
-use crate::{Measurement, Row, Testbed, measure_interleaved, registry, seconds};
+use crate::load::{Until, WRITERS, run_clients};
+use crate::report::Row;
+use crate::{Testbed, measure_interleaved, registry, seconds};
 
-const TAGS: u64 = 100_000;
+const TAGS: usize = 100_000;
 const RULES: u64 = 50;
 const REPOSITORY: &str = "bench/manifests";
 const ROUND_DURATION: Duration = Duration::from_secs(5);
@@ -29,12 +31,20 @@ fn rules() -> String {
     format!("v10*:newest=10,{}", rules.join(","))
 }
 
-pub fn retention_rules(bed: &Testbed) -> Vec<Row> {
+/// Pushes variants of `image` with the tags `v0`, `v1` and so on. Returns the pushes per second.
+fn write_many(address: SocketAddr, image: &Image, until: Until) -> f64 {
+    run_clients(&address.into(), WRITERS, until, |connection, n| {
+        let manifest = image.annotated("number", &n.to_string());
+        connection.put_manifest(REPOSITORY, &format!("v{n}"), &manifest);
+    })
+}
+
+pub fn retention_rules(bed: &Testbed) {
     let cluster = bed.cluster(1);
     let (address, client) = (registry(&cluster, 0), cluster.client(0));
     let image = Image::small("rules");
     Connection::new(address).push(REPOSITORY, "v", &image);
-    write_many(address, &image, |n| n >= TAGS);
+    write_many(address, &image, Until::Count(TAGS));
     let call_api = |method: Method, path: &str, body: Option<Value>| -> Value {
         let request = client.request(method, path);
         let request = match body {
@@ -60,11 +70,14 @@ pub fn retention_rules(bed: &Testbed) -> Vec<Row> {
     let tags = plan["repositories"][0]["tags"].as_array().expect("tags");
     let expired = tags.iter().filter(|tag| tag["rule"].is_null());
     let expired: Vec<Value> = expired.map(to_deletion).collect();
-    println!("{} of {} tags go", expired.len(), tags.len());
+    let (total, expiring) = (tags.len(), expired.len());
+    let note = format!("{RULES} rules, {expiring} of {total} tags expired");
+    let row = Row::new("Retention plan", elapsed, "s").note(note);
+    bed.report(row.at_most(2.0));
     let mut batches = expired.chunks(BATCH_SIZE);
     let path = format!("/api/v1/retention/{REPOSITORY}");
     let [baseline_rate, rate_during_run]: [f64; 2] = measure_interleaved(5, |round, variant| {
-        let (end, is_finished) = (Instant::now() + ROUND_DURATION, AtomicBool::new(false));
+        let is_finished = AtomicBool::new(false);
         let image = Image::small(&format!("round {round} {variant}"));
         Connection::new(address).push(REPOSITORY, "w", &image);
         std::thread::scope(|scope| {
@@ -77,25 +90,12 @@ pub fn retention_rules(bed: &Testbed) -> Vec<Row> {
                     }
                 });
             }
-            let rate = write_many(address, &image, |_| Instant::now() >= end);
+            let rate = write_many(address, &image, Until::Elapsed(ROUND_DURATION));
             is_finished.store(true, Ordering::Relaxed);
             rate
         })
     });
-    vec![
-        Row {
-            label: "the plan of a policy",
-            measured: Measurement(elapsed, "s"),
-            baselines: format!("{} tags, {RULES} rules", tags.len()),
-            target: "2 s".to_owned(),
-            meets_target: Some(elapsed <= 2.0),
-        },
-        Row {
-            label: "manifest PUT while tags go",
-            measured: Measurement(rate_during_run, "/s"),
-            baselines: format!("without: {}", Measurement(baseline_rate, "/s")),
-            target: format!("0.9 x that; is {:.2}", rate_during_run / baseline_rate),
-            meets_target: Some(rate_during_run >= 0.9 * baseline_rate),
-        },
-    ]
+    let row = Row::new("Manifest pushes during retention", rate_during_run, "/s");
+    let row = row.baseline("no retention", baseline_rate);
+    bed.report(row.target_ratio(0.9, "no retention"));
 }

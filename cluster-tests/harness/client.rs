@@ -1,6 +1,7 @@
 //! A small OCI client and in-memory test images, for what real clients cannot do: send unusual or
 //! highly concurrent requests and inspect headers. Real clients are in `images.rs` and `tools.rs`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -162,6 +163,15 @@ impl Client {
             http,
             login: None,
         }
+    }
+
+    /// Returns an HTTPS client that trusts only the certificate in the given PEM file.
+    pub fn over_tls(registry: &str, certificate: &Path) -> Client {
+        let pem = std::fs::read(certificate).expect("read the certificate");
+        let root = reqwest::Certificate::from_pem(&pem).expect("a certificate");
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([root]);
+        let http = http.build().expect("build client");
+        Client::with_http_client(format!("https://{registry}"), http)
     }
 
     /// Returns a copy of the client that uses Basic authentication.

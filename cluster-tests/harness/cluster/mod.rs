@@ -144,8 +144,12 @@ impl Cluster {
     }
 
     /// Starts regions with accounts from any binary, without proxies.
-    pub async fn start_with_accounts_and_binary(binary: PathBuf, regions: usize) -> Cluster {
-        let env = [("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD)];
+    pub async fn start_with_accounts_and_binary(
+        binary: PathBuf,
+        regions: usize,
+        env: &[(&str, &str)],
+    ) -> Cluster {
+        let env = [&[("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD)], env].concat();
         Cluster::start_with_options(Links::new(), regions, &env, false, true, binary).await
     }
 
@@ -348,7 +352,11 @@ impl Cluster {
 
     /// Returns a client with full access to region `i`.
     pub fn client(&self, i: usize) -> Client {
-        let client = Client::new(&self.registry(i));
+        let mut env = self.env.iter();
+        let client = match env.find(|(name, _)| name == "ROADSTEAD_REGISTRY__CERT") {
+            Some((_, certificate)) => Client::over_tls(&self.registry(i), Path::new(certificate)),
+            None => Client::new(&self.registry(i)),
+        };
         if self.has_accounts {
             client.logged_in("admin", &self.admin_password())
         } else {

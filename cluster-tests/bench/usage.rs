@@ -1,0 +1,56 @@
+//! Reads the memory, CPU time and disk space that a server uses.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// The unit of the CPU times in `/proc`, which is the same on all common architectures.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Returns a field of `/proc/PID/status`, such as `VmRSS`, in MiB.
+pub fn proc_status_mib(pid: u32, field: &str) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a running process");
+    let kib = text.lines().find_map(|entry| {
+        let value = entry.strip_prefix(field)?.strip_prefix(':')?;
+        value.trim().strip_suffix(" kB")?.parse::<f64>().ok()
+    });
+    kib.expect("the field exists") / 1024.0
+}
+
+struct Process {
+    pid: u32,
+    parent: u32,
+    /// User and system time.
+    ticks: u64,
+}
+
+fn read_process(dir: &Path) -> Option<Process> {
+    let pid = dir.file_name()?.to_str()?.parse().ok()?;
+    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
+    // The fields that follow the program name, which can contain spaces.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    Some(Process {
+        pid,
+        parent: fields[1].parse().ok()?,
+        ticks: fields[11].parse::<u64>().ok()? + fields[12].parse::<u64>().ok()?,
+    })
+}
+
+/// Returns the CPU time of a process and its running children, such as nginx's workers.
+pub fn cpu_seconds(pid: u32) -> f64 {
+    let entries = std::fs::read_dir("/proc").expect("list processes");
+    let processes = entries.filter_map(|entry| read_process(&entry.ok()?.path()));
+    let family = processes.filter(|process| process.pid == pid || process.parent == pid);
+    family.map(|process| process.ticks).sum::<u64>() as f64 / TICKS_PER_SECOND
+}
+
+/// Returns the disk space that is allocated to a file or directory tree, which must not change.
+pub fn allocated_bytes(path: &Path) -> f64 {
+    let metadata = path.symlink_metadata().expect("file metadata");
+    let mut bytes = (metadata.blocks() * 512) as f64;
+    if metadata.is_dir() {
+        for entry in std::fs::read_dir(path).expect("list a directory") {
+            bytes += allocated_bytes(&entry.expect("a directory entry").path());
+        }
+    }
+    bytes
+}
