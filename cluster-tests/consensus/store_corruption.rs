@@ -12,8 +12,10 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use roadstead::db::kv::{Batch, Kv};
+use roadstead::metadata::state_machine::StateMachine;
 use roadstead::state::keys;
 use roadstead::state::machine::StateHash;
+use roadstead::util::telemetry::Metrics;
 use tokio::time::Instant;
 
 use crate::harness::client::Image;
@@ -104,7 +106,7 @@ fn replace_dir(from: &Path, to: &Path) {
 
 #[derive(Debug, PartialEq, Eq)]
 enum StartOutcome {
-    /// The node runs and has the same state as its peers.
+    /// The node runs, has verified its snapshot and has the same state as its peers.
     Converged,
     /// The node exited with recovery instructions.
     Exited,
@@ -114,10 +116,11 @@ enum StartOutcome {
 async fn start_outcome(cluster: &mut Cluster, log_offset: usize) -> StartOutcome {
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(status) = cluster.try_wait(VICTIM) {
+        let exited = cluster.try_wait(VICTIM);
+        let log = std::fs::read(cluster.log_file(VICTIM)).unwrap();
+        let log = String::from_utf8_lossy(&log[log_offset..]).into_owned();
+        if let Some(status) = exited {
             assert!(!status.success());
-            let log = std::fs::read(cluster.log_file(VICTIM)).unwrap();
-            let log = String::from_utf8_lossy(&log[log_offset..]).into_owned();
             let has_instructions = log.contains("is corrupt") && log.contains("rejoin");
             assert!(has_instructions, "the node exited with {status}:\n{log}");
             return StartOutcome::Exited;
@@ -126,6 +129,7 @@ async fn start_outcome(cluster: &mut Cluster, log_offset: usize) -> StartOutcome
         if let (Some(status), Some(other)) = (status, other)
             && status["state_hash"]["index"].as_u64() > Some(0)
             && status["state_hash"] == other["state_hash"]
+            && log.contains("verified the metadata snapshot")
         {
             return StartOutcome::Converged;
         }
@@ -225,21 +229,25 @@ async fn corrupt_store_is_never_trusted() {
 }
 
 /// Injects a tag into the victim's state and updates the state hash to match. This simulates a
-/// release that applies a log entry differently.
+/// release that applies a log entry differently. The state is written as an earlier release would
+/// leave it, in the tree `state-0`.
 async fn inject_tag(cluster: &Cluster) {
-    let kv = Kv::open_sled(&cluster.data_dir(VICTIM).join("meta"), 64).unwrap();
-    let mut trees = kv.tree_names().into_iter();
-    let name = trees.find(|name| name.starts_with("state-")).unwrap();
-    let state = kv.tree(&name).unwrap();
-    let (key, value) = (keys::tag(REPOSITORY, "planted"), b"nobody's".to_vec());
-    let mut hash = StateHash::read(state.get(keys::HASH).unwrap()).unwrap();
-    hash.add(&key, &value);
+    let meta = cluster.data_dir(VICTIM).join("meta");
+    let kv = Kv::open_sled(&meta, 64).unwrap();
+    let machine = StateMachine::open(&kv, &meta.join("snapshots"), Metrics::new()).unwrap();
+    let (current, state) = (machine.handle().current(), kv.tree("state-0").unwrap());
     let mut batch = Batch::default();
+    for (key, value) in current.prefix_page(b"", None, usize::MAX).unwrap() {
+        batch.put(key, value);
+    }
+    let (key, value) = (keys::tag(REPOSITORY, "planted"), b"nobody's".to_vec());
+    let mut hash = StateHash::read(current.get(keys::HASH).unwrap()).unwrap();
+    hash.add(&key, &value);
     batch.put(key, value);
     batch.put(keys::HASH, hash.as_bytes().to_vec());
     state.apply(batch).unwrap();
     kv.sync().await.unwrap();
-    drop(state);
+    drop((machine, current, state));
     kv.close().await.unwrap();
 }
 

@@ -30,5 +30,5 @@ pub fn is_append_answer(response: AppendResponse) -> bool {
 
 /// Verifies a snapshot's checksums, key count and hash, and returns its trailer.
 pub fn verify_snapshot(file: &SnapshotFile) -> io::Result<SnapshotHeader> {
-    content::verify(file)
+    content::verify_each(file, |_, _| Ok(()))
 }

@@ -2,79 +2,143 @@
 //!
 //! The durable data is in files that Roadstead syncs itself: the Raft log, the latest snapshot and
 //! the *journal*, a write-ahead log of unreplicated data such as the node's identity and vote. The
-//! sled database is only an *index* of those files. It is reused after a clean shutdown if its
-//! state matches the recorded hash. Otherwise it is deleted and rebuilt, so damage from a power cut
-//! or a faulty disk never reaches a reader.
+//! sled database is only an *index* of those files. It is reused after a clean shutdown if it
+//! matches the checksum recorded then. Otherwise it is deleted and rebuilt, so damage from a power
+//! cut or a faulty disk never reaches a reader.
 //!
-//! Release 0.1.0 stored some data only in sled. An index that it wrote is trusted, and is never
-//! deleted before its data has been copied to the files.
+//! Earlier releases stored the whole state in sled, and release 0.1.0 stored some data only there.
+//! Such an index is never deleted before its data has been copied to the files.
 
 use std::io;
 use std::path::Path;
 
 use crate::consensus::membership::identity;
 use crate::consensus::raft::log_store;
-use crate::consensus::snapshot::{content, file};
-use crate::consensus::state_machine::check::verify_state;
-use crate::consensus::state_machine::trees;
-use crate::db::decode::invalid;
+use crate::consensus::snapshot::file;
+use crate::consensus::state_machine::legacy;
 use crate::db::kv::error::OpenError;
+use crate::db::kv::layered::seal::verify_seal;
 use crate::db::kv::store::Kv;
 use crate::db::kv::{Index, journal_exists};
-use crate::state::machine::applied::last_applied;
+use crate::util::durability;
 
 /// The name of the snapshot directory within the metadata directory.
 pub const SNAPSHOTS: &str = "snapshots";
 
-/// Opens the store in `dir` with a sled cache of `cache_mib`. Blocks the calling thread.
+const UNCLEAN_SHUTDOWN: &str = "this node did not shut down cleanly";
+
+/// The decision about an existing index.
+enum Decision {
+    Reuse(Kv),
+    /// The index is closed, and must be rebuilt for the given reason.
+    Rebuild(String),
+}
+
+/// Opens the store in `dir` with caches of about `cache_mib`. Blocks the calling thread.
 pub fn open_store(dir: &Path, cache_mib: u64) -> Result<Kv, OpenError> {
     let open_error = |source| to_open_error(dir, source);
-    let index = Kv::open_index(dir, cache_mib);
-    if !journal_exists(dir) {
-        return adopt_index(index?, dir);
-    }
-    let reason = match index {
-        Err(busy @ OpenError::Busy { .. }) => return Err(busy),
-        Err(error) => error.to_string(),
-        Ok(index) => match index.clone().with_journal() {
-            // The journal is corrupt, but a cleanly closed index contains all of its data.
-            Err(OpenError::Damaged { .. }) if index.was_closed_cleanly() => {
-                return adopt_index(index, dir);
-            }
-            Err(error) => return Err(error),
-            // The node was downgraded to release 0.1.0, which does not write the journal.
-            Ok(kv) if identity::was_last_used_by_older_release(&kv).unwrap_or(false) => {
-                drop(kv);
-                return adopt_index(index, dir);
-            }
-            Ok(kv) if kv.was_closed_cleanly() => match verify_index(&kv) {
-                Ok(()) => {
-                    if let Err(error) = ensure_snapshot(&kv, dir) {
-                        tracing::warn!(%error, "failed to ensure that a valid metadata snapshot exists; none is available \
-                            until the next snapshot is written");
-                    }
-                    return Ok(kv);
-                }
-                Err(error) => error.to_string(),
-            },
-            Ok(_) => "this node did not shut down cleanly".to_owned(),
-        },
+    let snapshots = dir.join(SNAPSHOTS);
+    let marker = snapshots.join(file::LAST_RUN_MARKER);
+    let kv = match examine_index(dir, cache_mib, marker.exists())? {
+        Decision::Reuse(kv) => kv,
+        Decision::Rebuild(reason) => {
+            tracing::warn!(
+                why = reason,
+                "rebuilding the metadata index from the log, the latest snapshot and the \
+                 local journal"
+            );
+            Index::delete(dir).map_err(open_error)?;
+            let kv = Kv::open_index(dir, cache_mib)?.with_journal()?;
+            kv.replay_journal().map_err(open_error)?;
+            kv
+        }
     };
-    tracing::warn!(
-        why = reason,
-        "rebuilding the metadata index from the log, the latest snapshot and the \
-         local journal"
-    );
-    Index::delete(dir).map_err(open_error)?;
-    let kv = Kv::open_index(dir, cache_mib)?.with_journal()?;
-    kv.replay_journal()
-        .and_then(|()| trees::load_newest(&kv, &dir.join(SNAPSHOTS)))
-        .map_err(open_error)?;
+    // A missing marker only slows down the next start.
+    let _ = std::fs::create_dir_all(&snapshots).and_then(|()| std::fs::write(&marker, ""));
     Ok(kv)
 }
 
+/// Decides whether the index can be reused. `ran_last` is true if no earlier release has used the
+/// store since this one.
+fn examine_index(dir: &Path, cache_mib: u64, ran_last: bool) -> Result<Decision, OpenError> {
+    if !journal_exists(dir) {
+        return adopt_index(Kv::open_index(dir, cache_mib)?, dir);
+    }
+    // sled would spend seconds recovering a database that is about to be deleted.
+    if ran_last && Index::was_abandoned(dir) {
+        return Ok(Decision::Rebuild(UNCLEAN_SHUTDOWN.to_owned()));
+    }
+    let index = match Kv::open_index(dir, cache_mib) {
+        Ok(index) => index,
+        Err(busy @ OpenError::Busy { .. }) => return Err(busy),
+        Err(error) => return Ok(Decision::Rebuild(error.to_string())),
+    };
+    let kv = match index.clone().with_journal() {
+        Ok(kv) => kv,
+        // The journal is corrupt, but a cleanly closed index contains all of its data.
+        Err(OpenError::Damaged { .. }) if index.was_closed_cleanly() => {
+            verify_seal(&index).map_err(|source| to_open_error(dir, source))?;
+            return adopt_index(index, dir);
+        }
+        Err(error) => return Err(error),
+    };
+    // The node was downgraded to release 0.1.0, which does not write the journal.
+    if !ran_last && identity::was_last_used_by_older_release(&kv).unwrap_or(false) {
+        drop(kv);
+        return adopt_index(index, dir);
+    }
+    if !kv.was_closed_cleanly() {
+        return Ok(Decision::Rebuild(UNCLEAN_SHUTDOWN.to_owned()));
+    }
+    // Changes nothing in an intact index, and repairs the local data in a damaged one.
+    if let Err(error) = kv.replay_journal() {
+        return Ok(Decision::Rebuild(error.to_string()));
+    }
+    let has_legacy_state = save_legacy_state(&kv, dir, |_| true)?;
+    Ok(decide(kv, has_legacy_state))
+}
+
+/// Trusts `index`, and writes the snapshot and journal that the files are missing.
+fn adopt_index(index: Kv, dir: &Path) -> Result<Decision, OpenError> {
+    // A corrupt state is not tolerated, because it casts doubt on the data for the journal too.
+    let has_legacy_state = save_legacy_state(&index, dir, durability::is_full)?;
+    Ok(decide(index.with_new_journal()?, has_legacy_state))
+}
+
+/// Decides about an index whose data is all in the files.
+fn decide(kv: Kv, has_legacy_state: bool) -> Decision {
+    if has_legacy_state {
+        // Dropping the tree would not shrink sled's file.
+        return Decision::Rebuild("the index is from an earlier release".to_owned());
+    }
+    match verify_seal(&kv) {
+        Ok(()) => Decision::Reuse(kv),
+        Err(error) => Decision::Rebuild(error.to_string()),
+    }
+}
+
+/// Saves the state that an earlier release left in the index, and returns whether there is one. An
+/// error that `is_tolerable` is ignored if an existing snapshot and the log contain that state.
+fn save_legacy_state(
+    kv: &Kv,
+    dir: &Path,
+    is_tolerable: fn(&io::Error) -> bool,
+) -> Result<bool, OpenError> {
+    let snapshots = dir.join(SNAPSHOTS);
+    let is_redundant = || -> io::Result<bool> {
+        Ok(log_store::purged(kv)? <= file::newest_valid_index(&snapshots)?)
+    };
+    match legacy::save_state(kv, &snapshots) {
+        Err(error) if is_tolerable(&error) && is_redundant().unwrap_or(false) => {
+            tracing::warn!(%error, "failed to save the metadata as a snapshot; replaying the log instead");
+            Ok(true)
+        }
+        saved => saved.map_err(|source| to_open_error(dir, source)),
+    }
+}
+
 /// Converts a read error, and reports invalid data as a damaged store.
-fn to_open_error(dir: &Path, error: io::Error) -> OpenError {
+pub(super) fn to_open_error(dir: &Path, error: io::Error) -> OpenError {
     match error.kind() {
         // `UnexpectedEof` means that a file was truncated.
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
@@ -82,44 +146,6 @@ fn to_open_error(dir: &Path, error: io::Error) -> OpenError {
         }
         _ => OpenError::io(dir, error),
     }
-}
-
-/// Checks that a cleanly closed index was not corrupted on disk since it was closed.
-fn verify_index(kv: &Kv) -> io::Result<()> {
-    // Changes nothing in an intact index, and repairs the local data in a damaged one.
-    kv.replay_journal()?;
-    let tree = trees::current_tree(kv)?;
-    verify_state(&tree)?;
-    let applied = last_applied(&tree)?.last.map(|last| last.index);
-    if applied >= log_store::purged(kv)? {
-        Ok(())
-    } else {
-        Err(invalid(
-            "the stored state is older than the start of the log",
-        ))
-    }
-}
-
-/// Writes a snapshot of the current state unless an intact one covers the purged log entries.
-///
-/// A corrupt snapshot would otherwise go unnoticed until the index is lost too, and by then it
-/// could not be recreated.
-fn ensure_snapshot(kv: &Kv, dir: &Path) -> io::Result<()> {
-    let snapshots = dir.join(SNAPSHOTS);
-    std::fs::create_dir_all(&snapshots)?;
-    if log_store::purged(kv)? > file::newest_valid_index(&snapshots)? {
-        content::write_tree(&snapshots, &trees::current_tree(kv)?)?;
-    }
-    Ok(())
-}
-
-/// Verifies and trusts `index`, and writes the snapshot and journal that the files are missing.
-fn adopt_index(index: Kv, dir: &Path) -> Result<Kv, OpenError> {
-    let open_error = |source| to_open_error(dir, source);
-    let checked = trees::current_tree(&index).and_then(|tree| verify_state(&tree));
-    checked.map_err(open_error)?;
-    ensure_snapshot(&index, dir).map_err(open_error)?;
-    index.with_new_journal()
 }
 
 #[cfg(test)]
@@ -184,6 +210,7 @@ mod tests {
 
     /// Simulates release 0.1.0 starting on the store and casting a vote.
     async fn run_0_1_0(dir: &Path, boot: u64, vote_for: &'static [u8]) {
+        let _ = std::fs::remove_file(dir.join(SNAPSHOTS).join(file::LAST_RUN_MARKER));
         let kv = Kv::open_index(dir, 16).unwrap();
         let mut record = identity::load(&kv).unwrap().unwrap_or_default();
         record.boot = boot;

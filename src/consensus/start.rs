@@ -30,6 +30,7 @@ use crate::consensus::raft::server::RaftServer;
 use crate::consensus::raft::timing::Timing;
 use crate::consensus::raft::watch::watch_raft;
 use crate::consensus::read::ReadPath;
+use crate::consensus::snapshot::scrub::scrub_snapshot;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::consensus::snapshot::server::SnapshotServer;
 use crate::consensus::stall::{keep_index_flushed, withdraw_while_stalled};
@@ -41,6 +42,7 @@ use crate::net::peers::{Identity, Peers};
 use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
 use crate::util::test_overrides;
@@ -51,6 +53,8 @@ const TICK_INTERVAL: Duration = Duration::from_secs(10);
 const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for removal or store damage. Both are rare and not urgent.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The changes that stay in memory while the log is replayed, so that a start need not wait for sled.
+const REPLAY_BUFFER_BYTES: usize = 96 << 20;
 /// Overrides the tick interval in tests, in milliseconds.
 const TICK_INTERVAL_OVERRIDE: &str = "ROADSTEAD_TEST__TICK";
 
@@ -95,9 +99,12 @@ impl Metadata {
         let network = Network::new(peers.clone(), snapshot_sender.clone(), log.clone());
         let offers = network.offers();
         let id = identity.node().0;
+        let tree = state.current();
+        tree.hold_writes(REPLAY_BUFFER_BYTES)?;
         let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
+        may_block(|| tree.hold_writes(0))?;
 
         let local = kv.tree(identity::TREE)?;
         let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
@@ -148,6 +155,7 @@ impl Metadata {
         tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
+            tasks.spawn(scrub_snapshot(node.clone()));
         }
 
         let inner = Arc::new(Components {
@@ -193,8 +201,7 @@ impl Metadata {
         identity::record_removed(&self.inner.node.kv).await
     }
 
-    /// Waits until the store is found to be damaged while in use. The next start verifies the whole
-    /// store.
+    /// Waits until the store is found to be damaged while in use.
     pub async fn until_damaged(&self) -> OpenError {
         loop {
             if let Some(damaged) = self.inner.node.kv.corruption() {
@@ -226,10 +233,12 @@ impl Metadata {
             Ok(Err(error)) => tracing::warn!(%error, "Raft failed to shut down cleanly"),
             Err(_) => tracing::warn!("timed out waiting for Raft to shut down"),
         }
-        let log = node.log.clone();
+        let (log, state) = (node.log.clone(), node.state.store().clone());
         let flushed = match node.kv {
-            Kv::Disk(_) => blocking(move || log.flush_committed()).await,
-            Kv::Memory(_) => Ok(()),
+            Kv::Disk(_) => {
+                blocking(move || log.flush_committed().and(may_block(|| state.seal()))).await
+            }
+            Kv::Memory(_) => state.seal(),
         };
         if let Err(error) = flushed.and(node.kv.sync().await) {
             tracing::warn!(%error, "failed to sync the metadata store");
@@ -237,7 +246,7 @@ impl Metadata {
     }
 }
 
-/// Opens the state machine. Restoring it from a snapshot can be slow, so on disk this runs on a
+/// Opens the state machine. Indexing its snapshot can be slow, so on disk this runs on a
 /// blocking thread and does not stall `/livez`.
 async fn open_state_machine(
     kv: &Kv,

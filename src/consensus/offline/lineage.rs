@@ -12,9 +12,8 @@ use std::path::Path;
 use crate::consensus::membership::identity;
 use crate::consensus::raft::log_store;
 use crate::consensus::raft::types::node_to_pb;
-use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
-use crate::consensus::state_machine::trees;
+use crate::consensus::state_machine::store::StateStore;
 use crate::db::decode::invalid;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
@@ -53,11 +52,12 @@ pub struct Plan<'a> {
 
 /// Fills the empty store `kv` and syncs it. Returns the initial state and the cluster identity.
 pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity)> {
-    let tree = trees::first_tree(kv)?;
+    let state = StateStore::open(kv, plan.snapshots)?;
     let file = SnapshotFile {
         path: plan.snapshot.to_owned(),
     };
-    trees::load_verified(&tree, &file)?;
+    state.install(&file)?;
+    let tree = state.tree().clone();
     // A standby (a region's spare node) inherits the replicas of its region's active node.
     if let Some(batch) = lineage::promote_standby(&Pending::new(&tree), plan.founder.node)? {
         tree.apply(batch)?;
@@ -71,9 +71,10 @@ pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity
         committed: false,
     };
     log_store::initialize_after(kv, log_id, vote)?;
-    // A node needs this snapshot to rebuild its sled database after an unclean shutdown.
-    std::fs::create_dir_all(plan.snapshots)?;
-    content::write_tree(plan.snapshots, &tree)?;
+    // No log entry records these changes, so only a snapshot makes them durable.
+    state.freeze()?;
+    state.build_snapshot()?;
+    state.seal()?;
     let view = View::new(tree);
     let cluster = view.cluster()?;
     let cluster = cluster.ok_or_else(|| invalid("the metadata contains no cluster record"))?;

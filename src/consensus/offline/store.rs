@@ -10,11 +10,12 @@ use std::path::Path;
 
 use crate::consensus::error::StartError;
 use crate::consensus::membership::identity;
+use crate::consensus::open::{SNAPSHOTS, to_open_error};
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::entry_to_pb;
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
-use crate::consensus::state_machine::trees;
+use crate::consensus::state_machine::store::StateStore;
 use crate::db::decode::invalid;
 use crate::db::kv::batch::Batch;
 use crate::db::kv::store::Kv;
@@ -30,12 +31,14 @@ use crate::state::query::view::View;
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const PAGE_SIZE: usize = 16;
 const MAX_READ_BYTES: usize = 2 << 20;
+/// The tree of the work store that holds the exported state.
+const EXPORT_TREE: &str = "export";
 
 /// The metadata store of a stopped node.
 pub struct OfflineStore {
     kv: Kv,
     log: LogStore,
-    tree: Tree,
+    state: StateStore,
     identity: pb::IdentityRecord,
 }
 
@@ -83,9 +86,14 @@ impl OfflineStore {
         let Some(identity) = identity::load(&kv)?.filter(|id| !id.cluster_id.is_empty()) else {
             return Ok(None);
         };
+        let dir = kv.directory();
+        let dir = dir.ok_or_else(|| io::Error::other("the metadata store is not on disk"))?;
+        let log = LogStore::open(&kv)?;
+        let state = StateStore::open(&kv, &dir.join(SNAPSHOTS));
+        let state = state.map_err(|error| StartError::Kv(to_open_error(dir, error)))?;
         Ok(Some(OfflineStore {
-            log: LogStore::open(&kv)?,
-            tree: trees::current_tree(&kv)?,
+            log,
+            state,
             kv,
             identity,
         }))
@@ -93,12 +101,12 @@ impl OfflineStore {
 
     /// Returns the node's identity and log position.
     pub fn node(&self) -> io::Result<OfflineNode> {
-        let applied = last_applied(&self.tree)?.last.unwrap_or_default();
+        let applied = last_applied(self.state.tree())?.last.unwrap_or_default();
         let logged = self.log.last()?;
         let logged = logged.map_or((0, 0), |id| (id.committed_leader_id().term, id.index));
         let identity = &self.identity;
         // The identity has the role that the node joined with, which a failover does not update.
-        let member = View::new(self.tree.clone()).node(NodeId(identity.node))?;
+        let member = View::new(self.state.tree().clone()).node(NodeId(identity.node))?;
         Ok(OfflineNode {
             node: NodeId(identity.node),
             region: identity.region.clone(),
@@ -115,8 +123,8 @@ impl OfflineStore {
     /// Applies the whole log to a copy of the state in the empty store `work`, and writes the
     /// result to `dir` as a snapshot.
     pub fn export(&self, work: &Kv, dir: &Path) -> io::Result<Exported> {
-        let tree = trees::first_tree(work)?;
-        copy_tree(&self.tree, &tree, |_| true)?;
+        let tree = work.tree(EXPORT_TREE)?;
+        copy_tree(self.state.tree(), &tree, |_| true)?;
         self.replay(&tree)?;
         let applied = last_applied(&tree)?;
         let file = content::write_tree(dir, &tree)?;
@@ -142,7 +150,7 @@ impl OfflineStore {
     /// Returns the digest and size of each replica that is recorded for this node's region.
     /// `work` is the store that `export` filled.
     pub(crate) fn region_replicas(&self, work: &Kv) -> io::Result<Vec<(Digest, u64)>> {
-        let view = View::new(trees::first_tree(work)?);
+        let view = View::new(work.tree(EXPORT_TREE)?);
         let mut replicas = Vec::new();
         for node in view.nodes()? {
             if node.region.as_str() != self.identity.region {
@@ -186,8 +194,9 @@ impl OfflineStore {
     }
 
     pub async fn close(self) -> io::Result<()> {
-        let OfflineStore { kv, log, tree, .. } = self;
-        drop((log, tree));
+        let OfflineStore { kv, log, state, .. } = self;
+        state.seal()?;
+        drop((log, state));
         kv.close().await
     }
 }

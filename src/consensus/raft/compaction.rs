@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use openraft::alias::LogIdOf;
 use openraft::async_runtime::Instant as _;
+use tokio::time::Instant;
 
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::types::TypeConfig;
@@ -20,12 +21,19 @@ use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
 use crate::util::test_overrides;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a snapshot that failed or was postponed is triggered again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of new entries that triggers a snapshot. The log must also have grown by the size of
 /// the last snapshot, which keeps the cost per entry constant however large the state is.
 const SNAPSHOT_ENTRIES: u64 = 20_000;
-/// The log growth that triggers a snapshot regardless of the last snapshot's size.
-const SNAPSHOT_BYTES: u64 = 256 << 20;
+/// The log growth that triggers a snapshot regardless of the last snapshot's size. This limit and
+/// the next two bound the time that a restart after a crash spends replaying the log.
+const SNAPSHOT_BYTES: u64 = 48 << 20;
+/// The number of new entries that triggers a snapshot however small they are.
+const MAX_SNAPSHOT_ENTRIES: u64 = 100_000;
+/// The size of the state changes that triggers a snapshot. A small entry can change many keys.
+const MAX_CHANGED_BYTES: u64 = 128 << 20;
 
 /// Up to this size, the log is retained even for members that are unreachable.
 const SOFT_RETENTION_BYTES: u64 = 1 << 30;
@@ -56,6 +64,8 @@ struct LogStats {
     /// The last index that the latest snapshot covers.
     snapshot: Option<u64>,
     snapshot_bytes: u64,
+    /// The size of the state changes since the latest snapshot.
+    changed_bytes: u64,
     purged: u64,
     retained_bytes: u64,
     /// Whether a snapshot is being sent to a member.
@@ -89,7 +99,8 @@ impl SnapshotPolicy {
             return false;
         }
         (entries >= self.entries && bytes >= log.snapshot_bytes)
-            || (entries > 0 && bytes >= SNAPSHOT_BYTES)
+            || entries >= MAX_SNAPSHOT_ENTRIES
+            || (entries > 0 && (bytes >= SNAPSHOT_BYTES || log.changed_bytes >= MAX_CHANGED_BYTES))
     }
 }
 
@@ -146,6 +157,8 @@ impl Compactor {
     pub async fn compact_log(self: Arc<Self>) {
         let mut policy = SnapshotPolicy::new(snapshot_entries());
         let mut installed = self.node.state.installed();
+        // The latest snapshot and the time at the last trigger.
+        let mut triggered: Option<(Option<u64>, Instant)> = None;
         loop {
             if self.node.sleep_or_stop(POLL_INTERVAL).await {
                 return;
@@ -155,8 +168,12 @@ impl Compactor {
             installed.mark_unchanged();
             self.compact_journal().await;
             let log = self.log_stats();
+            let is_retry_too_early = triggered.is_some_and(|(snapshot, at)| {
+                snapshot == log.snapshot && at.elapsed() < RETRY_INTERVAL
+            });
             // Both triggers fail only if Raft has stopped, which `raft/watch.rs` handles.
-            if policy.check_snapshot_due(&log) {
+            if policy.check_snapshot_due(&log) && !is_retry_too_early {
+                triggered = Some((log.snapshot, Instant::now()));
                 let _ = self.node.raft.trigger().snapshot().await;
             }
             if let Some(to) = purge_index(&log, policy.entries) {
@@ -183,7 +200,7 @@ impl Compactor {
         if reset {
             *rate = RecentRate::default();
         }
-        rate.record(tokio::time::Instant::now(), applied);
+        rate.record(Instant::now(), applied);
     }
 
     fn log_stats(&self) -> LogStats {
@@ -202,6 +219,7 @@ impl Compactor {
             snapshot: metrics.snapshot.map(|at| at.index),
             // A hung file creation holds the directory's lock, which a listing needs.
             snapshot_bytes: may_block(|| file::newest_bytes(&self.node.snapshot_dir)),
+            changed_bytes: self.node.state.store().changed_bytes(),
             purged: index(&metrics.purged),
             retained_bytes,
             is_sending: self.snapshot_sender.is_active(),
@@ -260,6 +278,21 @@ mod tests {
             ..LogStats::default()
         };
         assert!(policy.check_snapshot_due(&log));
+    }
+
+    #[test]
+    fn long_replay_triggers_snapshot_of_any_size() {
+        let is_due = |applied, changed_bytes| {
+            policy().check_snapshot_due(&LogStats {
+                applied,
+                changed_bytes,
+                snapshot_bytes: u64::MAX,
+                ..LogStats::default()
+            })
+        };
+        assert!(!is_due(MAX_SNAPSHOT_ENTRIES - 1, MAX_CHANGED_BYTES - 1));
+        assert!(is_due(MAX_SNAPSHOT_ENTRIES, 0));
+        assert!(is_due(1, MAX_CHANGED_BYTES));
     }
 
     #[test]

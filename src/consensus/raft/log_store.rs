@@ -169,9 +169,12 @@ impl LogStore {
         self.id_at(id.index).is_ok_and(|found| found == Some(id))
     }
 
-    /// Writes the latest commit index to its file, which otherwise lags.
+    /// Writes the latest commit index to its file, which otherwise lags. Also writes it to the
+    /// key-value store, where release 0.1.0 reads it to replay the log after a downgrade.
     pub fn flush_committed(&self) -> io::Result<()> {
-        self.committed.flush()
+        self.committed.flush()?;
+        let committed = self.committed.get();
+        committed.map_or(Ok(()), |id| self.put_meta(COMMITTED_KEY, &id))
     }
 
     fn update_size(&self) -> io::Result<()> {
@@ -268,7 +271,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start, end, MAX_READ_BYTES)
     }
 
-    /// Reads in pages, because a restart may have to apply 256 MiB of entries.
+    /// Reads in pages, because a node may have to apply gigabytes of entries.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

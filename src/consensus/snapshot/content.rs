@@ -8,41 +8,49 @@ use bytes::Bytes;
 
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::file::{Reader, SnapshotFile, Writer};
-use crate::db::decode::invalid;
-use crate::db::kv::batch::Pair;
+use crate::db::decode::{decode, invalid};
+use crate::db::kv::layered::layers::{Layers, Merged};
+use crate::db::kv::layered::sidecar::SidecarWriter;
 use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
+use crate::state::keys;
 use crate::state::machine::applied::{last_applied, state_hash};
 use crate::state::machine::hash::StateHash;
 
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const PAGE_SIZE: usize = 16;
 
-/// Writes a snapshot of `tree` to `dir`. Nothing else may write to the tree meanwhile.
-pub(crate) fn write_tree(dir: &Path, tree: &Tree) -> io::Result<SnapshotFile> {
-    let (applied, hash) = (last_applied(tree)?, state_hash(tree)?.1);
-    write(dir, &applied, hash, |visit| {
-        tree.for_each_page(PAGE_SIZE, visit)
-    })
-}
-
-/// Writes a snapshot of the state at `applied` to `dir`. `pages` must pass every pair to its
-/// callback, in key order. Fails if the pairs do not hash to `state_hash`.
-pub fn write(
-    dir: &Path,
-    applied: &pb::Applied,
-    state_hash: [u8; 32],
-    pages: impl FnOnce(&mut dyn FnMut(Vec<Pair>) -> io::Result<()>) -> io::Result<()>,
-) -> io::Result<SnapshotFile> {
-    let name = file::name(applied);
-    let mut header = pb::SnapshotHeader {
+fn header(applied: &pb::Applied) -> pb::SnapshotHeader {
+    pb::SnapshotHeader {
         format: file::FORMAT,
         applied: Some(applied.clone()),
         ..Default::default()
-    };
+    }
+}
+
+/// Returns the trailer of a snapshot, or fails if its pairs do not hash to `expected`.
+fn trailer(
+    header: pb::SnapshotHeader,
+    hash: StateHash,
+    expected: [u8; 32],
+) -> io::Result<pb::SnapshotHeader> {
+    if hash.as_bytes() != expected {
+        return Err(invalid("the metadata does not match its expected hash"));
+    }
+    Ok(pb::SnapshotHeader {
+        state_hash: Bytes::copy_from_slice(&expected),
+        ..header
+    })
+}
+
+/// Writes a snapshot of `tree` to `dir`, without a sidecar. Nothing else may write to the tree
+/// meanwhile. Fails with `InvalidData` if the tree does not match its recorded hash.
+pub(crate) fn write_tree(dir: &Path, tree: &Tree) -> io::Result<SnapshotFile> {
+    let applied = last_applied(tree)?;
+    let (name, mut header) = (file::name(&applied), header(&applied));
     let mut writer = Writer::create(dir, &name, &header)?;
     let mut hash = StateHash::default();
-    pages(&mut |page| {
+    tree.for_each_page(PAGE_SIZE, |page| {
         for (key, value) in &page {
             header.keys += 1;
             hash.add(key, value);
@@ -50,25 +58,76 @@ pub fn write(
         }
         Ok(())
     })?;
-    if hash.as_bytes() != state_hash {
-        return Err(invalid("the metadata does not match its expected hash"));
+    writer.finish(&trailer(header, hash, state_hash(tree)?.1)?, &name)
+}
+
+/// Writes a snapshot of the state at the last freeze of `layers` to `dir`, with a sidecar. Fails
+/// with `Interrupted` as soon as `is_canceled` returns true.
+///
+/// Only the changed pairs are hashed. The others come from a verified snapshot, and are protected
+/// by its block checksums.
+pub(crate) fn write_merged(
+    dir: &Path,
+    layers: &Layers,
+    is_canceled: impl Fn() -> bool,
+) -> io::Result<(pb::Applied, SnapshotFile)> {
+    let applied = layers.get_frozen(keys::APPLIED)?.unwrap_or_default();
+    let applied: pb::Applied = decode("applied record", &applied)?;
+    let expected = StateHash::read(layers.get_frozen(keys::HASH)?)?.as_bytes();
+    let mut hash = StateHash::read(layers.get_base(keys::HASH)?)?;
+    let (name, mut header) = (file::name(&applied), header(&applied));
+    let sidecar = SnapshotFile::named(dir, &name).sidecar();
+    let mut writer = Writer::create_with(dir, &name, &header, Some(sidecar.as_path()))?;
+    layers.merge(|role, key, value| {
+        if is_canceled() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        match role {
+            Merged::Kept => {}
+            Merged::Added => hash.add(key, value),
+            Merged::Dropped => {
+                hash.remove(key, value);
+                return Ok(());
+            }
+        }
+        header.keys += 1;
+        writer.write_pair(key, value)
+    })?;
+    let file = writer.finish(&trailer(header, hash, expected)?, &name)?;
+    Ok((applied, file))
+}
+
+/// Verifies a snapshot and the order of its keys, and writes its sidecar to the path `sidecar`.
+pub(crate) fn index(file: &SnapshotFile, sidecar: &Path) -> io::Result<()> {
+    let mut reader = Reader::open_with(file, Some(sidecar))?;
+    let mut recorded = StateHash::default();
+    let trailer = read_verified(&mut reader, |key, value| {
+        if key == keys::HASH {
+            recorded = StateHash::read(Some(Bytes::copy_from_slice(value)))?;
+        }
+        Ok(())
+    })?;
+    if trailer.state_hash.as_ref() != recorded.as_bytes().as_slice() {
+        return Err(invalid(
+            "the snapshot's content does not match its recorded hash",
+        ));
     }
-    header.state_hash = Bytes::copy_from_slice(&state_hash);
-    writer.finish(&header, &name)
+    reader.sidecar.map_or(Ok(()), SidecarWriter::finish)
 }
 
-/// Verifies the frame checksums, the key count and the state hash, and returns the trailer.
-pub fn verify(file: &SnapshotFile) -> io::Result<pb::SnapshotHeader> {
-    verify_each(file, |_, _| Ok(()))
-}
-
-/// Like [`verify`], but also passes each pair to `visit` in key order. The pairs can be trusted
-/// only if this returns `Ok`.
+/// Verifies the frame checksums, the key count and the state hash, and returns the trailer. Passes
+/// each pair to `visit` in key order. The pairs can be trusted only if this returns `Ok`.
 pub fn verify_each(
     file: &SnapshotFile,
+    visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
+) -> io::Result<pb::SnapshotHeader> {
+    read_verified(&mut Reader::open(file)?, visit)
+}
+
+fn read_verified(
+    reader: &mut Reader,
     mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
 ) -> io::Result<pb::SnapshotHeader> {
-    let mut reader = Reader::open(file)?;
     let mut keys = 0;
     let mut hash = StateHash::default();
     loop {

@@ -5,7 +5,8 @@
 //! hash, and the frames between them hold the key-value pairs in key order.
 //!
 //! A file gets its `.snap` name only after it is synced. Such a file is therefore complete, and its
-//! checksums reveal any later corruption.
+//! checksums reveal any later corruption. Its sidecar, which holds the block index and parity, has
+//! the same name with the extension `.index`.
 
 use std::fs::File;
 use std::io;
@@ -18,6 +19,8 @@ use sha2::{Digest, Sha256};
 
 use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::Pair;
+use crate::db::kv::layered::block::{push_pair, take_pair};
+use crate::db::kv::layered::sidecar::SidecarWriter;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::util::durability;
@@ -28,6 +31,15 @@ pub const FORMAT: u32 = 1;
 const MAX_FRAME_BYTES: usize = 64 << 20;
 /// A frame of pairs is written out once it reaches this size.
 const TARGET_FRAME_BYTES: usize = 256 << 10;
+/// A file is synced each time it has grown by this much, so that log syncs never wait for more.
+const SYNC_INTERVAL_BYTES: usize = 16 << 20;
+
+const SIDECAR_EXTENSION: &str = "index";
+/// The extension of a snapshot that is being received.
+pub(super) const PARTIAL_EXTENSION: &str = "part";
+/// An empty file whose presence shows that no earlier release has run since this one. Those
+/// releases delete every `.tmp` file in the snapshot directory before they start Raft.
+pub(crate) const LAST_RUN_MARKER: &str = "last-run.tmp";
 
 /// How many bytes at each end of a file go into its transfer ID.
 const ID_SAMPLE_BYTES: u64 = 64 << 10;
@@ -43,16 +55,42 @@ pub struct SnapshotFile {
     pub path: PathBuf,
 }
 
+impl SnapshotFile {
+    /// Returns the snapshot in `dir` with the file stem `name`.
+    pub(crate) fn named(dir: &Path, name: &str) -> SnapshotFile {
+        let path = dir.join(format!("{name}.snap"));
+        SnapshotFile { path }
+    }
+
+    /// Returns the path of the sidecar, which may not exist.
+    pub(crate) fn sidecar(&self) -> PathBuf {
+        self.path.with_extension(SIDECAR_EXTENSION)
+    }
+}
+
 /// Writes a snapshot to a temporary file, which is deleted unless it is finished.
 pub struct Writer {
     out: BufWriter<File>,
     temporary: PathBuf,
     /// The payload of the current frame of pairs.
     frame: Vec<u8>,
+    unsynced_bytes: usize,
+    sidecar: Option<SidecarWriter>,
 }
 
 impl Writer {
     pub fn create(dir: &Path, name: &str, header: &pb::SnapshotHeader) -> io::Result<Writer> {
+        Writer::create_with(dir, name, header, None)
+    }
+
+    /// Like [`Writer::create`], but also writes a sidecar if its path is given.
+    pub(super) fn create_with(
+        dir: &Path,
+        name: &str,
+        header: &pb::SnapshotHeader,
+        sidecar: Option<&Path>,
+    ) -> io::Result<Writer> {
+        let sidecar = sidecar.map(create_sidecar).transpose()?;
         let temporary = dir.join(format!("{name}.tmp"));
         let mut out = BufWriter::new(File::create(&temporary)?);
         out.write_all(MAGIC)?;
@@ -60,6 +98,8 @@ impl Writer {
             out,
             temporary,
             frame: vec![PAIRS_FRAME],
+            unsynced_bytes: 0,
+            sidecar,
         };
         writer.write_message(HEADER_FRAME, header)?;
         Ok(writer)
@@ -68,16 +108,12 @@ impl Writer {
     fn write_message(&mut self, kind: u8, message: &impl Message) -> io::Result<()> {
         let mut payload = vec![kind];
         payload.extend_from_slice(&message.encode_to_vec());
-        write_frame(&mut self.out, &payload)
+        write_frame(&mut self.out, self.sidecar.as_mut(), &payload)
     }
 
     /// Adds a key-value pair. Keys must be added in order.
     pub fn write_pair(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        for field in [key, value] {
-            let len = u32::try_from(field.len()).map_err(invalid)?;
-            self.frame.extend_from_slice(&len.to_be_bytes());
-            self.frame.extend_from_slice(field);
-        }
+        push_pair(&mut self.frame, key, value)?;
         if self.frame.len() >= TARGET_FRAME_BYTES {
             self.flush_pairs()
         } else {
@@ -87,8 +123,13 @@ impl Writer {
 
     fn flush_pairs(&mut self) -> io::Result<()> {
         if self.frame.len() > 1 {
-            write_frame(&mut self.out, &self.frame)?;
+            write_frame(&mut self.out, self.sidecar.as_mut(), &self.frame)?;
+            self.unsynced_bytes += self.frame.len();
             self.frame.truncate(1);
+        }
+        if self.unsynced_bytes >= SYNC_INTERVAL_BYTES {
+            self.unsynced_bytes = 0;
+            self.out.get_ref().sync_data()?;
         }
         Ok(())
     }
@@ -98,6 +139,7 @@ impl Writer {
         self.flush_pairs()?;
         self.write_message(TRAILER_FRAME, trailer)?;
         self.out.flush()?;
+        self.sidecar.take().map_or(Ok(()), SidecarWriter::finish)?;
         publish(self.out.get_ref(), &self.temporary, name)
     }
 }
@@ -109,11 +151,37 @@ impl Drop for Writer {
     }
 }
 
-fn write_frame(out: &mut impl Write, payload: &[u8]) -> io::Result<()> {
+fn write_frame(
+    out: &mut impl Write,
+    sidecar: Option<&mut SidecarWriter>,
+    payload: &[u8],
+) -> io::Result<()> {
     let len = u32::try_from(payload.len()).map_err(invalid)?;
-    out.write_all(&len.to_be_bytes())?;
-    out.write_all(&crc32fast::hash(payload).to_be_bytes())?;
-    out.write_all(payload)
+    let head = [len, crc32fast::hash(payload)].map(u32::to_be_bytes);
+    out.write_all(head.as_flattened())?;
+    out.write_all(payload)?;
+    index_frame(sidecar, head.as_flattened(), payload)
+}
+
+fn create_sidecar(path: &Path) -> io::Result<SidecarWriter> {
+    let mut sidecar = SidecarWriter::create(path)?;
+    sidecar.add_bytes(MAGIC)?;
+    Ok(sidecar)
+}
+
+/// Adds a frame to the sidecar, if there is one.
+fn index_frame(sidecar: Option<&mut SidecarWriter>, head: &[u8], payload: &[u8]) -> io::Result<()> {
+    let Some(sidecar) = sidecar else {
+        return Ok(());
+    };
+    sidecar.add_bytes(head)?;
+    match payload.split_first() {
+        Some((&PAIRS_FRAME, pairs)) => {
+            sidecar.add_bytes(&[PAIRS_FRAME])?;
+            sidecar.add_pairs(pairs)
+        }
+        _ => sidecar.add_bytes(payload),
+    }
 }
 
 /// Syncs `file` and durably renames it from `temporary` to `{name}.snap`.
@@ -127,12 +195,12 @@ pub fn publish(file: &File, temporary: &Path, name: &str) -> io::Result<Snapshot
         Err(error) => durability::abort_on_sync_failure("snapshot", &error),
         Ok(()) => {}
     }
-    let path = dir.join(format!("{name}.snap"));
-    std::fs::rename(temporary, &path)?;
+    let published = SnapshotFile::named(dir, name);
+    std::fs::rename(temporary, &published.path)?;
     if let Err(error) = durability::sync_dir(dir) {
         durability::abort_on_sync_failure("snapshot directory", &error);
     }
-    Ok(SnapshotFile { path })
+    Ok(published)
 }
 
 /// Returns the file stem for a snapshot at `applied`. Names sort by log index.
@@ -147,17 +215,25 @@ pub struct Reader {
     pub header: pb::SnapshotHeader,
     /// Set once all pairs have been read.
     pub trailer: Option<pb::SnapshotHeader>,
+    /// Receives every frame that is read. The caller finishes it.
+    pub(super) sidecar: Option<SidecarWriter>,
 }
 
 impl Reader {
     pub fn open(file: &SnapshotFile) -> io::Result<Reader> {
+        Reader::open_with(file, None)
+    }
+
+    /// Like [`Reader::open`], but also starts a sidecar if its path is given.
+    pub(super) fn open_with(file: &SnapshotFile, sidecar: Option<&Path>) -> io::Result<Reader> {
         let mut input = BufReader::new(File::open(&file.path)?);
         let mut magic = [0; 8];
         read_exact(&mut input, &mut magic)?;
         if &magic != MAGIC {
             return Err(invalid("not a snapshot"));
         }
-        let header = match read_frame(&mut input)? {
+        let mut sidecar = sidecar.map(create_sidecar).transpose()?;
+        let header = match read_frame(&mut input, sidecar.as_mut())? {
             (HEADER_FRAME, payload) => decode::<pb::SnapshotHeader>("snapshot header", &payload)?,
             _ => return Err(invalid("the snapshot has no header")),
         };
@@ -171,6 +247,7 @@ impl Reader {
             input,
             header,
             trailer: None,
+            sidecar,
         })
     }
 
@@ -179,11 +256,12 @@ impl Reader {
         if self.trailer.is_some() {
             return Ok(Vec::new());
         }
-        match read_frame(&mut self.input)? {
-            (PAIRS_FRAME, mut payload) => {
-                let mut pairs = Vec::new();
-                while payload.has_remaining() {
-                    pairs.push((take_field(&mut payload)?, take_field(&mut payload)?));
+        match read_frame(&mut self.input, self.sidecar.as_mut())? {
+            (PAIRS_FRAME, payload) => {
+                let (mut pairs, mut rest) = (Vec::new(), &payload[..]);
+                while !rest.is_empty() {
+                    let (key, value) = take_pair(&mut rest)?;
+                    pairs.push((payload.slice_ref(key), payload.slice_ref(value)));
                 }
                 Ok(pairs)
             }
@@ -205,11 +283,14 @@ fn read_exact(input: &mut impl Read, bytes: &mut [u8]) -> io::Result<()> {
 }
 
 /// Reads and verifies one frame, and returns its type and payload.
-fn read_frame(input: &mut impl Read) -> io::Result<(u8, Bytes)> {
+fn read_frame(
+    input: &mut impl Read,
+    sidecar: Option<&mut SidecarWriter>,
+) -> io::Result<(u8, Bytes)> {
     let mut head = [0; 8];
     read_exact(input, &mut head)?;
-    let mut head = &head[..];
-    let (len, crc) = (head.get_u32() as usize, head.get_u32());
+    let mut fields = &head[..];
+    let (len, crc) = (fields.get_u32() as usize, fields.get_u32());
     if len == 0 || len > MAX_FRAME_BYTES {
         return Err(invalid("invalid snapshot frame length"));
     }
@@ -218,28 +299,17 @@ fn read_frame(input: &mut impl Read) -> io::Result<(u8, Bytes)> {
     if crc32fast::hash(&payload) != crc {
         return Err(invalid("a snapshot frame does not match its checksum"));
     }
+    index_frame(sidecar, &head, &payload)?;
     let mut payload = Bytes::from(payload);
     let kind = payload.get_u8();
     Ok((kind, payload))
-}
-
-/// Splits one length-prefixed key or value off `payload`.
-fn take_field(payload: &mut Bytes) -> io::Result<Bytes> {
-    if payload.remaining() < 4 {
-        return Err(invalid("a key-value pair in the snapshot is truncated"));
-    }
-    let len = payload.get_u32() as usize;
-    if payload.remaining() < len {
-        return Err(invalid("a key-value pair in the snapshot is truncated"));
-    }
-    Ok(payload.split_to(len))
 }
 
 /// Makes `file` one of this node's snapshots in `dir`, under its standard name. The file is renamed
 /// if it is already in `dir`, and copied otherwise.
 pub fn adopt(dir: &Path, file: &SnapshotFile, applied: &pb::Applied) -> io::Result<()> {
     let name = name(applied);
-    if file.path == dir.join(format!("{name}.snap")) {
+    if *file == SnapshotFile::named(dir, &name) {
         return Ok(());
     }
     if file.path.parent() == Some(dir) {
@@ -310,10 +380,17 @@ pub fn identify(file: &SnapshotFile) -> io::Result<peer::SnapshotId> {
     })
 }
 
-/// Deletes all snapshots but the newest. With `sweep`, also deletes leftover temporary files.
+/// Deletes all snapshots but the newest, and the sidecars without a snapshot. With `sweep`, also
+/// deletes leftover temporary files.
 pub fn keep_newest(dir: &Path, sweep: bool) -> io::Result<()> {
     for old in list(dir)?.into_iter().skip(1) {
         std::fs::remove_file(old.path)?;
+    }
+    for sidecar in paths_with_extension(dir, SIDECAR_EXTENSION)? {
+        let exists = |extension: &str| sidecar.with_extension(extension).exists();
+        if !exists("snap") && !exists(PARTIAL_EXTENSION) {
+            std::fs::remove_file(&sidecar)?;
+        }
     }
     if sweep {
         for path in unfinished(dir)? {
@@ -325,7 +402,9 @@ pub fn keep_newest(dir: &Path, sweep: bool) -> io::Result<()> {
 
 /// Returns the temporary files of snapshots that have not been finished.
 pub fn unfinished(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    paths_with_extension(dir, "tmp")
+    let mut paths = paths_with_extension(dir, "tmp")?;
+    paths.retain(|path| !path.ends_with(LAST_RUN_MARKER));
+    Ok(paths)
 }
 
 /// Returns the entries of `dir` that have the given extension, in no particular order.

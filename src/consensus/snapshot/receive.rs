@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::snapshot::file::{PARTIAL_EXTENSION, SnapshotFile};
 use crate::consensus::snapshot::progress::RecentRate;
 use crate::consensus::snapshot::{content, file};
 use crate::model::proto::peer::v1 as peer;
@@ -25,7 +25,6 @@ use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::telemetry::Metrics;
 
-const PARTIAL_EXTENSION: &str = "part";
 /// A partial file that has been idle this long belongs to a snapshot that no sender has any more.
 const MAX_PARTIAL_AGE: Duration = Duration::from_secs(24 * 3600);
 /// Progress is no longer reported after this long without data. A sender retries sooner, unless it
@@ -124,7 +123,7 @@ impl SnapshotReceiver {
 
     /// Opens the partial file at `path`, truncates it to `offset`, and deletes all other partial
     /// files. Fails with `StorageFull` unless the volume can hold both the rest of the snapshot and
-    /// the state that will be loaded from it.
+    /// the next snapshot that this node will write.
     pub fn open(
         &self,
         permit: WritePermit,
@@ -218,8 +217,8 @@ impl PartialSnapshot {
         self.received_bytes
     }
 
-    /// Verifies the file, and deletes it if it is invalid. This must happen before installation,
-    /// where openraft treats any error as fatal.
+    /// Verifies and indexes the file, and deletes it if it is invalid. This must happen before
+    /// installation, where openraft treats any error as fatal.
     ///
     /// The file keeps its partial name until it is installed. Otherwise, a restart could load it
     /// although the log does not match it yet.
@@ -227,7 +226,7 @@ impl PartialSnapshot {
         let received = SnapshotFile {
             path: self.path.clone(),
         };
-        if let Err(error) = content::verify(&received) {
+        if let Err(error) = content::index(&received, &received.sidecar()) {
             std::fs::remove_file(&self.path)?;
             return Err(error);
         }

@@ -1,16 +1,14 @@
 //! Read access to the state machine for the rest of the node, since openraft owns the machine.
 
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use tokio::sync::{broadcast, watch};
 
 use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
+use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
-
-/// The current state tree. Installing a snapshot replaces it.
-pub(super) type SharedTree = Arc<RwLock<Tree>>;
 
 /// The blobs that an applied entry changed, for the tasks that manage replicas. A subscriber that
 /// misses events must rescan all blobs.
@@ -24,13 +22,17 @@ pub struct AppliedEvent {
 /// A handle to the current state and its change notifications. Cheap to clone.
 #[derive(Clone)]
 pub struct StateHandle {
-    pub(super) tree: SharedTree,
+    pub(super) store: Arc<StateStore>,
     pub(super) progress: Progress,
 }
 
 impl StateHandle {
     pub fn current(&self) -> Tree {
-        current(&self.tree)
+        self.store.tree().clone()
+    }
+
+    pub(crate) fn store(&self) -> &Arc<StateStore> {
+        &self.store
     }
 
     /// Subscribes to the index of the last entry that is visible to new reads.
@@ -56,10 +58,6 @@ impl StateHandle {
     pub fn hashes(&self) -> &RecentHashes {
         &self.progress.hashes
     }
-}
-
-pub(super) fn current(tree: &SharedTree) -> Tree {
-    tree.read().expect("no panic while held").clone()
 }
 
 /// The notifications and records that the state machine publishes as it applies entries.

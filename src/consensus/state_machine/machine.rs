@@ -1,8 +1,7 @@
 //! Implements openraft's state machine on the key-value store.
 //!
 //! Entries that are committed together are applied as one atomic batch, which also updates the
-//! applied index and the state hash. A received snapshot is loaded into a new tree, and a single
-//! write then switches to that tree.
+//! applied index and the state hash. A received snapshot replaces the whole state atomically.
 //!
 //! Applying entries syncs nothing: after a crash, the state is rebuilt from the latest snapshot and
 //! the log. An entry may therefore be purged only once a snapshot covers it, and an installed
@@ -11,8 +10,8 @@
 //! Writes can hang with the disk, so they run inside `may_block`. openraft makes one at a time.
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, RwLock};
+use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt};
 use openraft::OptionalSend;
@@ -24,19 +23,13 @@ use crate::consensus::raft::types::{
     LogId, SnapshotMeta, SnapshotOf, StoredMembership, TypeConfig, applied_from_pb, entry_to_pb,
 };
 use crate::consensus::snapshot::file::{Reader, SnapshotFile};
-use crate::consensus::snapshot::{file, free_space, receive};
-use crate::consensus::state_machine::build::{Overlay, SnapshotBuilder, to_raft_snapshot};
-use crate::consensus::state_machine::handle::{
-    AppliedEvent, Progress, SharedTree, StateHandle, current,
-};
+use crate::consensus::snapshot::{file, free_space};
+use crate::consensus::state_machine::build::{SnapshotBuilder, to_raft_snapshot};
+use crate::consensus::state_machine::handle::{AppliedEvent, Progress, StateHandle};
 use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
-use crate::consensus::state_machine::trees::{
-    CURRENT_TREE_KEY, current_number, load_newest, load_verified, tree_name,
-};
-use crate::db::kv::batch::Batch;
+use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::store::Kv;
-use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::applied::{last_applied, state_hash};
@@ -51,14 +44,9 @@ const MAX_GROUP_BYTES: usize = 1 << 20;
 
 /// Applies committed log entries to the state tree, and builds and installs snapshots.
 pub struct StateMachine {
-    kv: Kv,
-    meta: Tree,
-    pub(super) tree: SharedTree,
-    /// The number in the current tree's name. Each installed snapshot increments it.
-    tree_number: u64,
-    snapshots: PathBuf,
-    /// While a snapshot is being built, the old values of the keys that change meanwhile.
-    build_overlay: Option<Arc<Mutex<Overlay>>>,
+    pub(super) store: Arc<StateStore>,
+    /// Whether to build snapshots on the calling task. The simulation must not spawn threads.
+    builds_inline: bool,
     /// Whether the last snapshot was postponed for lack of free space.
     is_snapshot_postponed: bool,
     pub(super) progress: Progress,
@@ -76,34 +64,16 @@ fn is_tick(entry: &pb::Entry) -> bool {
 }
 
 impl StateMachine {
-    /// Opens the state, cleans up after a crash, and restores an empty state from a snapshot.
+    /// Opens the state. After a crash, it is that of the newest snapshot.
     pub fn open(kv: &Kv, snapshots: &Path, metrics: Metrics) -> io::Result<StateMachine> {
-        std::fs::create_dir_all(snapshots)?;
-        file::keep_newest(snapshots, true)?;
-        let meta = kv.tree("raft_meta")?;
-        let tree_number = current_number(&meta)?;
-        // Drop the trees of interrupted installations and of replaced states.
-        let current = tree_name(tree_number);
-        for name in kv.tree_names() {
-            if name.starts_with(keys::STATE_TREE_PREFIX) && name != current {
-                kv.drop_tree(&name)?;
-            }
-        }
-        load_newest(kv, snapshots)?;
-        // Buffers writes, and caches the small, frequently read key ranges in memory.
-        let tree = kv.tree(&current)?.with_write_behind(keys::SMALL_KINDS)?;
-        receive::sweep(snapshots, &last_applied(&tree)?)?;
-        let (applied, _) = state_hash(&tree)?;
+        let store = Arc::new(StateStore::open(kv, snapshots)?);
+        let (applied, _) = state_hash(store.tree())?;
         metrics
             .applied_index
             .set(i64::try_from(applied).unwrap_or(i64::MAX));
         Ok(StateMachine {
-            kv: kv.clone(),
-            meta,
-            tree: Arc::new(RwLock::new(tree)),
-            tree_number,
-            snapshots: snapshots.to_owned(),
-            build_overlay: None,
+            store,
+            builds_inline: matches!(kv, Kv::Memory(_)),
             is_snapshot_postponed: false,
             progress: Progress {
                 applied: watch::Sender::new(applied),
@@ -118,7 +88,7 @@ impl StateMachine {
 
     pub fn handle(&self) -> StateHandle {
         StateHandle {
-            tree: self.tree.clone(),
+            store: self.store.clone(),
             progress: self.progress.clone(),
         }
     }
@@ -128,8 +98,8 @@ impl StateMachine {
         &self,
         entries: &[pb::Entry],
     ) -> Result<Vec<pb::Outcome>, ApplyError> {
-        let tree = current(&self.tree);
-        let mut pending = Pending::new(&tree);
+        let tree = self.store.tree();
+        let mut pending = Pending::new(tree);
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
         let mut index = 0;
         for entry in entries {
@@ -151,15 +121,7 @@ impl StateMachine {
                 });
             }
         }
-        let batch = pending.into_batch();
-        match &self.build_overlay {
-            Some(overlay) => {
-                let mut overlay = overlay.lock().expect("no panic while held");
-                overlay.save_old_values(&tree, &batch)?;
-                tree.apply(batch)?;
-            }
-            None => tree.apply(batch)?,
-        }
+        tree.apply(pending.into_batch())?;
         self.publish(index);
         for entry in entries {
             self.progress.recent_manifests.record(entry);
@@ -177,22 +139,6 @@ impl StateMachine {
             .set(i64::try_from(index).unwrap_or(i64::MAX));
         self.progress.applied.send_replace(index);
     }
-
-    /// Verifies a snapshot, loads it into a new tree and switches to that. Returns its log index.
-    fn install(&mut self, file: &SnapshotFile) -> io::Result<u64> {
-        let tree_number = self.tree_number + 1;
-        let name = tree_name(tree_number);
-        self.kv.drop_tree(&name)?;
-        let tree = self.kv.tree(&name)?;
-        let index = load_verified(&tree, file)?;
-        let tree = tree.with_write_behind(keys::SMALL_KINDS)?;
-        self.tree_number = tree_number;
-        // A running build no longer needs its overlay, since nothing writes to the old tree. That
-        // tree is dropped at the next start, because dropping it now would fail its readers.
-        self.build_overlay = None;
-        *self.tree.write().expect("no panic while held") = tree;
-        Ok(index)
-    }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -200,16 +146,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        applied_from_pb(&last_applied(&current(&self.tree))?)
+        applied_from_pb(&last_applied(self.store.tree())?)
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        // Once the builder is gone, its overlay is no longer needed.
-        self.build_overlay
-            .take_if(|overlay| Arc::strong_count(overlay) == 1);
         let mut stream = entries.fuse();
         loop {
             let mut next = stream.try_next().await?;
@@ -240,7 +183,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Postpones the snapshot while the volume has too little free space, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        let space_error = may_block(|| free_space::check_free_space(&self.snapshots))
+        let space_error = may_block(|| free_space::check_free_space(self.store.snapshots()))
             .err()
             .filter(|_| !force);
         let was_postponed =
@@ -258,22 +201,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let tree = current(&self.tree);
-        let overlay = Arc::new(Mutex::new(Overlay::default()));
-        self.build_overlay = Some(overlay.clone());
-        let read = may_block(|| {
-            tree.flush()?;
-            io::Result::Ok((last_applied(&tree)?, state_hash(&tree)?.1))
-        });
-        // A read error surfaces during the build, as a hash mismatch.
-        let (applied, hash) = read.unwrap_or_default();
         SnapshotBuilder {
-            tree,
-            applied,
-            hash,
-            overlay,
-            snapshots: self.snapshots.clone(),
-            is_inline: matches!(self.kv, Kv::Memory(_)),
+            store: self.store.clone(),
+            freeze_error: may_block(|| self.store.freeze()).err(),
+            is_inline: self.builds_inline,
         }
     }
 
@@ -282,15 +213,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         file: SnapshotFile,
     ) -> io::Result<()> {
-        let index = may_block(|| self.install(&file))?;
-        let mut pointer = Batch::default();
-        pointer.put(CURRENT_TREE_KEY, self.tree_number.to_be_bytes().to_vec());
-        may_block(|| self.meta.apply(pointer))?;
-        self.kv.sync().await?;
-        may_block(|| {
-            let applied = last_applied(&current(&self.tree))?;
-            file::adopt(&self.snapshots, &file, &applied)?;
-            file::keep_newest(&self.snapshots, false)
+        let (index, _) = may_block(|| {
+            self.store.install(&file)?;
+            state_hash(self.store.tree())
         })?;
         self.progress.hashes.clear();
         self.progress.recent_manifests.record_gap();
@@ -300,7 +225,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
-        for file in may_block(|| file::list(&self.snapshots))? {
+        for file in may_block(|| file::list(self.store.snapshots()))? {
             match Reader::open(&file) {
                 Ok(reader) => {
                     let applied = reader.header.applied.unwrap_or_default();

@@ -2,12 +2,12 @@
 //! the snapshots of other nodes.
 
 mod build;
-pub(super) mod check;
 pub(crate) mod handle;
 pub(super) mod hashes;
+pub(super) mod legacy;
 pub(crate) mod machine;
 pub(super) mod recent_manifests;
-pub(super) mod trees;
+pub(crate) mod store;
 
 #[cfg(test)]
 mod tests;

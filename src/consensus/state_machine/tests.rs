@@ -9,17 +9,20 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError, StorageHelper};
 use proptest::prelude::{any, proptest};
+use prost::Message;
 
 use crate::consensus::open::open_store;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::{SnapshotOf, TypeConfig, entry_from_pb, entry_to_pb};
 use crate::consensus::snapshot::file::SnapshotFile;
-use crate::consensus::state_machine::handle::current;
+use crate::consensus::snapshot::{content, file};
 use crate::consensus::state_machine::machine::StateMachine;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
 use crate::state::machine::applied::last_applied;
+use crate::state::machine::commands;
+use crate::state::machine::transaction::Pending;
 use crate::util::telemetry::Metrics;
 
 struct OnMemory;
@@ -140,7 +143,9 @@ fn manifest_entry(index: u64, n: u8, is_delete: bool) -> pb::Entry {
 
 /// Returns every key-value pair of the state.
 fn bytes(machine: &StateMachine) -> Vec<(Bytes, Bytes)> {
-    current(&machine.tree)
+    machine
+        .store
+        .tree()
         .page(Bound::Unbounded, Bound::Unbounded, usize::MAX)
         .unwrap()
 }
@@ -152,44 +157,35 @@ async fn take_snapshot(machine: &mut StateMachine) -> SnapshotOf {
 
 /// Applies `writes`, restarting before write `restart_at` and starting a snapshot before write
 /// `build_at`. Checks that snapshots match the state at their index.
-async fn check_snapshots(
-    kv: Kv,
-    writes: Vec<(u8, bool)>,
-    build_at: usize,
-    pages: usize,
-    restart_at: usize,
-) {
+async fn check_snapshots(kv: Kv, writes: Vec<(u8, bool)>, build_at: usize, restart_at: usize) {
     let dir = tempfile::tempdir().unwrap();
     let (_, mut machine) = open_stores(&kv, dir.path());
     machine.apply_group(&[membership(0)]).unwrap();
     let mut snapshot = None;
     for (i, (n, is_delete)) in writes.iter().enumerate() {
         if i == restart_at {
+            let before = bytes(&machine);
+            machine.store.seal().unwrap();
             drop(machine);
             machine = open_stores(&kv, dir.path()).1;
+            assert_eq!(bytes(&machine), before);
         }
         if i == build_at {
             let expected = bytes(&machine);
-            let builder = machine.get_snapshot_builder().await;
-            // Read part of the snapshot before the remaining writes, and the rest after them.
-            let mut read: Vec<(Bytes, Bytes)> = Vec::new();
-            for _ in 0..pages {
-                read.extend(builder.next_page().unwrap());
-            }
-            snapshot = Some((builder, read, expected));
+            snapshot = Some((machine.get_snapshot_builder().await, expected));
         }
         machine
             .apply_group(&[manifest_entry(i as u64 + 1, *n, *is_delete)])
             .unwrap();
     }
-    if let Some((builder, mut read, expected)) = snapshot {
-        loop {
-            let pairs = builder.next_page().unwrap();
-            if pairs.is_empty() {
-                break;
-            }
-            read.extend(pairs);
-        }
+    if let Some((mut builder, expected)) = snapshot {
+        let built = builder.build_snapshot().await.unwrap();
+        let mut read = Vec::new();
+        let verified = content::verify_each(&built.snapshot, |key, value| {
+            read.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            Ok(())
+        });
+        verified.unwrap();
         assert_eq!(read, expected, "the state at its index");
     }
     // Installing a snapshot of the final state on another node reproduces that state.
@@ -212,11 +208,11 @@ proptest! {
 
     #[test]
     fn snapshot_matches_state_at_its_index(writes in proptest::collection::vec((0u8..60, any::<bool>()), 1..80),
-            build_at in 0usize..80, pages in 0usize..12, restart_at in 0usize..80) {
+            build_at in 0usize..80, restart_at in 0usize..80) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         // A build does not outlive a restart.
         let build_at = build_at.max(restart_at);
-        runtime.block_on(check_snapshots(Kv::memory(), writes, build_at, pages, restart_at));
+        runtime.block_on(check_snapshots(Kv::memory(), writes, build_at, restart_at));
     }
 }
 
@@ -225,7 +221,7 @@ async fn snapshot_matches_state_on_sled() {
     let dir = tempfile::tempdir().unwrap();
     let kv = Kv::open_sled(dir.path(), 16).unwrap();
     let writes = (0..200u8).map(|n| (n % 90, n % 7 == 0)).collect();
-    check_snapshots(kv, writes, 100, 4, 50).await;
+    check_snapshots(kv, writes, 100, 50).await;
 }
 
 #[tokio::test]
@@ -259,7 +255,10 @@ async fn starts_despite_unneeded_corrupt_snapshot() {
     let (dir, mut machine) = new_machine();
     machine.apply_group(&[membership(0)]).unwrap();
     machine.apply_group(&[manifest_entry(1, 7, false)]).unwrap();
-    let path = take_snapshot(&mut machine).await.snapshot.path;
+    let snapshot = take_snapshot(&mut machine).await.snapshot;
+    // Without its parity, the snapshot cannot be repaired.
+    std::fs::remove_file(snapshot.sidecar()).unwrap();
+    let path = snapshot.path;
     drop(machine);
     let mut bytes = std::fs::read(&path).unwrap();
     let last = bytes.len() - 20;
@@ -293,7 +292,7 @@ async fn after_power_cut(dir: &Path, applied: u64, logged: u64) -> (LogStore, St
     for index in 0..applied {
         machine.apply_group(&[entry_at(index)]).unwrap();
     }
-    current(&machine.tree).flush().unwrap();
+    machine.store.seal().unwrap();
     kv.sync().await.unwrap();
     drop((log, machine, kv));
     let file = std::fs::read_dir(dir.join("store/log")).unwrap().next();
@@ -343,7 +342,7 @@ async fn applies_whole_log_if_commit_index_is_ahead() {
     helper.get_initial_state().await.unwrap();
     let last = log.get_log_state().await.unwrap().last_log_id;
     assert_eq!(last.map(|id| id.index), Some(6));
-    let applied = last_applied(&current(&machine.tree)).unwrap();
+    let applied = last_applied(machine.store.tree()).unwrap();
     assert_eq!(applied.last.unwrap().index, 6);
 }
 
@@ -403,6 +402,7 @@ async fn recovers_committed_state_after_index_damage() {
             let state = bytes(&machine);
             assert_eq!(state, expected, "{description}, closed: {is_closed}");
             assert_eq!(log.read_vote().await.unwrap(), Some(vote), "{description}");
+            machine.store.seal().unwrap();
             drop((log, machine));
             if is_closed {
                 kv.close().await.unwrap()
@@ -412,15 +412,177 @@ async fn recovers_committed_state_after_index_damage() {
             damage(&store);
         }
     }
-    // The snapshot is corrupted, and later the index. The start in between writes a new snapshot.
+    // The snapshot is corrupted, and later the index. The start in between repairs the snapshot.
     let (kv, log, machine) = start(&store).await;
-    drop((log, machine));
-    kv.close().await.unwrap();
-    for snapshot in std::fs::read_dir(store.join("snapshots")).unwrap() {
-        std::fs::write(snapshot.unwrap().path(), b"RSSNAP01").unwrap();
+    stop(kv, log, machine).await;
+    for snapshot in file::list(&store.join("snapshots")).unwrap() {
+        std::fs::write(snapshot.path, b"RSSNAP01").unwrap();
     }
     drop(start(&store).await);
     std::fs::remove_file(store.join("db")).unwrap();
     let (_kv, _log, machine) = start(&store).await;
     assert_eq!(bytes(&machine), expected);
+}
+
+/// Closes the store as a stopping node does.
+async fn stop(kv: Kv, log: LogStore, machine: StateMachine) {
+    log.flush_committed().unwrap();
+    machine.store.seal().unwrap();
+    drop((log, machine));
+    kv.close().await.unwrap();
+}
+
+fn apply_range(machine: &StateMachine, indexes: std::ops::Range<u64>) {
+    let entries: Vec<pb::Entry> = indexes.map(entry_at).collect();
+    machine.apply_group(&entries).unwrap();
+}
+
+/// Returns the state after the first `count` entries.
+fn state_after(count: u64) -> Vec<(Bytes, Bytes)> {
+    let (_dir, machine) = new_machine();
+    apply_range(&machine, 0..count);
+    bytes(&machine)
+}
+
+/// The log is empty, so only the index has the entries after the snapshot.
+#[tokio::test(flavor = "multi_thread")]
+async fn clean_stop_cancels_build_and_needs_no_replay() {
+    let dir = tempfile::tempdir().unwrap();
+    let (kv, log, mut machine) = start(dir.path()).await;
+    apply_range(&machine, 0..10);
+    take_snapshot(&mut machine).await;
+    apply_range(&machine, 10..20);
+    let mut builder = machine.get_snapshot_builder().await;
+    apply_range(&machine, 20..30);
+    machine.store.seal().unwrap();
+    let canceled = builder.build_snapshot().await.unwrap();
+    assert_eq!(canceled.meta.last_log_id, None);
+    drop(builder);
+    stop(kv, log, machine).await;
+
+    let kv = open_store(dir.path(), 16).unwrap();
+    let (_log, mut machine) = open_stores(&kv, dir.path());
+    assert_eq!(bytes(&machine), state_after(30));
+    let merged = take_snapshot(&mut machine).await;
+    assert_eq!(merged.meta.last_log_id.map(|id| id.index), Some(29));
+    content::verify_each(&merged.snapshot, |_, _| Ok(())).unwrap();
+}
+
+#[tokio::test]
+async fn installation_overtakes_build_and_reaches_existing_readers() {
+    let (_leader_dir, mut leader) = new_machine();
+    apply_range(&leader, 0..30);
+    let sent = take_snapshot(&mut leader).await;
+    let (_dir, mut machine) = new_machine();
+    let reader = machine.handle().current();
+    apply_range(&machine, 0..10);
+    let mut builder = machine.get_snapshot_builder().await;
+    let installed = machine.install_snapshot(&sent.meta, sent.snapshot);
+    installed.await.unwrap();
+    let overtaken = builder.build_snapshot().await.unwrap();
+    assert_eq!(overtaken.meta.last_log_id, None);
+    let read = reader.prefix_page(b"", None, usize::MAX).unwrap();
+    assert_eq!(read, state_after(30));
+}
+
+#[tokio::test]
+async fn starts_after_crash_at_each_step_of_a_build() {
+    let (_dir, mut machine) = new_machine();
+    let mut files = Vec::new();
+    for indexes in [0..10, 10..20] {
+        apply_range(&machine, indexes);
+        let built = take_snapshot(&mut machine).await.snapshot;
+        for path in [built.sidecar(), built.path] {
+            let name = path.file_name().unwrap().to_str().unwrap().to_owned();
+            files.push((name, std::fs::read(path).unwrap()));
+        }
+    }
+    let [old_sidecar, old, new_sidecar, new] = [0, 1, 2, 3].map(|n: usize| &files[n]);
+    let unfinished = (new.0.replace(".snap", ".tmp"), new.1[..100].to_vec());
+    let stale_sidecar = (new_sidecar.0.clone(), old_sidecar.1.clone());
+    for (left_behind, entries) in [
+        (vec![old_sidecar, old, &unfinished], 10),
+        (vec![old_sidecar, old, &unfinished, new_sidecar], 10),
+        (vec![old_sidecar, old, new_sidecar, new], 20),
+        (vec![old_sidecar, new_sidecar, new], 20),
+        (vec![new], 20),
+        (vec![&stale_sidecar, new], 20),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshots = dir.path().join("snapshots");
+        std::fs::create_dir(&snapshots).unwrap();
+        for (name, content) in left_behind {
+            std::fs::write(snapshots.join(name), content).unwrap();
+        }
+        let (_, machine) = open_stores(&Kv::memory(), dir.path());
+        assert_eq!(bytes(&machine), state_after(entries));
+        assert_eq!(std::fs::read_dir(snapshots).unwrap().count(), 2);
+    }
+}
+
+/// Simulates an earlier release, which drops the other state trees, loads the snapshot into
+/// `state-0` and applies the first `count` entries. Returns its open store.
+fn run_earlier_release(store: &Path, count: u64) -> Kv {
+    let snapshots = store.join("snapshots");
+    std::fs::create_dir_all(&snapshots).unwrap();
+    let _ = std::fs::remove_file(snapshots.join(file::LAST_RUN_MARKER));
+    let kv = Kv::open_index(store, 16).unwrap();
+    for name in kv.tree_names() {
+        if name.starts_with("state-") && name != "state-0" {
+            kv.drop_tree(&name).unwrap();
+        }
+    }
+    let tree = kv.tree("state-0").unwrap();
+    assert!(tree.last().unwrap().is_none());
+    for snapshot in file::list(&snapshots).unwrap() {
+        content::verify_each(&snapshot, |key, value| tree.put(key, value.to_vec())).unwrap();
+    }
+    let last = last_applied(&tree).unwrap().last;
+    for index in last.map_or(0, |last| last.index + 1)..count {
+        let applied = commands::apply(&Pending::new(&tree), &entry_at(index));
+        tree.apply(applied.unwrap().batch).unwrap();
+    }
+    kv
+}
+
+/// The first upgrade finds no journal, as after release 5f1de2c. The second finds one.
+#[tokio::test(flavor = "multi_thread")]
+async fn state_survives_upgrade_downgrade_and_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    for count in [10, 20] {
+        let earlier = run_earlier_release(dir.path(), count);
+        earlier.close().await.unwrap();
+        let (kv, log, machine) = start(dir.path()).await;
+        assert_eq!(bytes(&machine), state_after(count));
+        stop(kv, log, machine).await;
+    }
+}
+
+#[tokio::test]
+async fn upgrade_refuses_and_retains_corrupt_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let earlier = run_earlier_release(dir.path(), 10);
+    earlier.tree("state-0").unwrap().put(b"g", "x").unwrap();
+    earlier.close().await.unwrap();
+    let opened = open_store(dir.path(), 16);
+    assert!(matches!(opened, Err(OpenError::Damaged { .. })));
+    assert!(dir.path().join("db").exists());
+    assert!(
+        file::list(&dir.path().join("snapshots"))
+            .unwrap()
+            .is_empty()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clean_stop_records_commit_index_for_a_downgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let (kv, mut log, machine) = start(dir.path()).await;
+    let entry = entry_from_pb(entry_at(0)).unwrap();
+    log.save_committed(Some(entry.log_id)).await.unwrap();
+    stop(kv, log, machine).await;
+    let kv = Kv::open_index(dir.path(), 16).unwrap();
+    let committed = kv.tree("raft_meta").unwrap().get(b"committed").unwrap();
+    let expected = entry_at(0).id.unwrap().encode_to_vec();
+    assert_eq!(committed.unwrap(), expected);
 }

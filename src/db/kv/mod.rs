@@ -4,14 +4,17 @@
 //! simulation injects power failures.
 //!
 //! sled is only an index and can be discarded at any time. Node-local data is written to a separate
-//! journal, and is durable once a sync completes. The replicated state can be rebuilt from the Raft
-//! log and a snapshot.
+//! journal, and is durable once a sync completes. The replicated state is a layered tree over a
+//! snapshot file, and its other layers can be rebuilt from the Raft log.
 
 pub(crate) mod batch;
 mod engine;
 pub(crate) mod error;
+mod gaps;
 mod journal;
+pub(crate) mod layered;
 mod memory;
+mod scan;
 mod sled;
 pub(crate) mod store;
 pub(crate) mod tree;

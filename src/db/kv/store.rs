@@ -20,6 +20,14 @@ use crate::db::wal::group_commit::OnSynced;
 
 /// How long closing the store waits for sled's threads to exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// sled's share of the cache size. sled uses several times as much memory as it accounts for.
+const SLED_CACHE_DIVISOR: u64 = 5;
+/// The share of the cache size that holds blocks of the snapshot.
+const BLOCK_CACHE_DIVISOR: u64 = 8;
+/// The size of the block cache of an in-memory store.
+const MEMORY_BLOCK_CACHE_BYTES: usize = 256 << 10;
+/// The number of journaled writes that are sorted and replayed together.
+const REPLAY_BATCH_SIZE: usize = 16 << 10;
 
 /// A handle to the key-value store. Clones share their state.
 #[derive(Clone)]
@@ -36,6 +44,7 @@ pub struct Disk {
     journal: Option<Arc<Journal>>,
     /// The first corruption that a caller found in data that sled could read.
     reported_corruption: Arc<OnceLock<String>>,
+    cache_mib: u64,
 }
 
 impl Disk {
@@ -49,7 +58,7 @@ impl Kv {
     /// Opens the index and its journal, and assumes that the index is intact. Use
     /// `consensus::open_store` if the last shutdown may have been unclean.
     ///
-    /// `cache_mib` sizes sled's cache. A value below the working set increases sled's memory use.
+    /// `cache_mib` is the approximate memory use of all caches.
     pub fn open_sled(dir: &Path, cache_mib: u64) -> Result<Kv, OpenError> {
         let kv = Kv::open_index(dir, cache_mib)?;
         if journal::exists(dir) {
@@ -62,9 +71,10 @@ impl Kv {
     /// Opens only the index, without a journal.
     pub(crate) fn open_index(dir: &Path, cache_mib: u64) -> Result<Kv, OpenError> {
         Ok(Kv::Disk(Disk {
-            index: sled::Store::open(dir, cache_mib)?,
+            index: sled::Store::open(dir, cache_mib.div_ceil(SLED_CACHE_DIVISOR))?,
             journal: None,
             reported_corruption: Arc::default(),
+            cache_mib,
         }))
     }
 
@@ -130,13 +140,20 @@ impl Kv {
         let Some((disk, journal)) = self.journal() else {
             return Ok(());
         };
-        let trees = disk.journaled_trees()?;
+        let trees = disk.journaled_trees()?.into_iter();
+        let trees = trees.map(|(name, tree)| (name, tree, Batch::default()));
+        let mut trees: Vec<_> = trees.collect();
         journal.replay(|name, key, value| {
-            let tree = trees.iter().find(|(tree, _)| *tree == name);
-            let mut batch = Batch::default();
-            batch.write(key.to_vec(), value, None);
-            tree.map_or(Ok(()), |(_, tree)| tree.apply(&batch.into()))
-        })
+            if let Some((_, tree, batch)) = trees.iter_mut().find(|tree| tree.0 == name) {
+                batch.write(key.to_vec(), value, None);
+                if batch.writes.len() == REPLAY_BATCH_SIZE {
+                    tree.apply(&std::mem::take(batch).into())?;
+                }
+            }
+            Ok(())
+        })?;
+        let mut trees = trees.into_iter();
+        trees.try_for_each(|(_, tree, batch)| tree.apply(&batch.into()))
     }
 
     /// Compacts the journal if most of it is obsolete. This call blocks.
@@ -185,31 +202,51 @@ impl Kv {
     /// Records corruption that the store cannot detect itself. The description becomes part of
     /// [`OpenError::Damaged`].
     pub fn report_corruption(&self, description: String) {
-        if let Kv::Disk(disk) = self {
-            // Only the first error is reported.
-            let _ = disk.reported_corruption.set(description);
+        // Only the first error is reported.
+        let _ = self.corruption_report().set(description);
+    }
+
+    /// Returns the cell that [`Kv::report_corruption`] sets.
+    pub(super) fn corruption_report(&self) -> Arc<OnceLock<String>> {
+        match self {
+            Kv::Disk(disk) => disk.reported_corruption.clone(),
+            Kv::Memory(_) => Arc::default(),
+        }
+    }
+
+    pub(super) fn block_cache_bytes(&self) -> usize {
+        match self {
+            Kv::Disk(disk) => ((disk.cache_mib << 20) / BLOCK_CACHE_DIVISOR) as usize,
+            Kv::Memory(_) => MEMORY_BLOCK_CACHE_BYTES,
         }
     }
 
     /// Opens a tree, and creates it if it does not exist.
     pub fn tree(&self, name: &str) -> io::Result<Tree> {
+        let inner = self.engine_tree(name)?;
+        let name = journal::JOURNALED_TREES
+            .into_iter()
+            .find(|journaled| *journaled == name);
+        let journal = match self {
+            Kv::Disk(disk) => disk.journal.clone(),
+            Kv::Memory(_) => None,
+        };
+        Ok(match (name, journal) {
+            // `Noted` is the variant whose writes go to the journal first.
+            (Some(name), Some(journal)) => Tree::Noted(journal::Tree {
+                name,
+                inner,
+                journal,
+            }),
+            _ => Tree::Direct(inner),
+        })
+    }
+
+    /// Like [`Kv::tree`], but bypasses the journal.
+    pub(super) fn engine_tree(&self, name: &str) -> io::Result<engine::Tree> {
         match self {
-            Kv::Disk(disk) => {
-                let inner = engine::Tree::Sled(disk.index.tree(name)?);
-                let name = journal::JOURNALED_TREES
-                    .into_iter()
-                    .find(|journaled| *journaled == name);
-                Ok(match (name, disk.journal.clone()) {
-                    // `Noted` is the variant whose writes go to the journal first.
-                    (Some(name), Some(journal)) => Tree::Noted(journal::Tree {
-                        name,
-                        inner,
-                        journal,
-                    }),
-                    _ => Tree::Direct(inner),
-                })
-            }
-            Kv::Memory(store) => Ok(Tree::Direct(engine::Tree::Memory(store.tree(name)))),
+            Kv::Disk(disk) => disk.index.tree(name).map(engine::Tree::Sled),
+            Kv::Memory(store) => Ok(engine::Tree::Memory(store.tree(name))),
         }
     }
 

@@ -41,6 +41,15 @@ impl Tree {
         }
     }
 
+    /// Lets up to `bytes` accumulate in the write-behind buffer, if any, before a flush starts. 0
+    /// restores the default.
+    pub(crate) fn hold_writes(&self, bytes: usize) -> io::Result<()> {
+        match self {
+            Tree::Direct(_) | Tree::Noted(_) => Ok(()),
+            Tree::Deferred(tree) => tree.hold_writes(bytes),
+        }
+    }
+
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self {
             Tree::Direct(tree) => tree.get(key),
@@ -90,7 +99,7 @@ impl Tree {
         self.page(from, to, limit)
     }
 
-    /// Returns the pair with the greatest key.
+    /// Returns the pair with the greatest key. This scans the whole tree if it is layered.
     pub fn last(&self) -> io::Result<Option<Pair>> {
         match self {
             Tree::Direct(tree) => tree.last(),

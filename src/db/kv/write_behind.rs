@@ -1,4 +1,4 @@
-//! A write-behind buffer in front of a tree of the storage engine.
+//! A write-behind buffer in front of a tree of the storage engine, or of a stack of layers.
 //!
 //! Writes are buffered and a background thread flushes them in groups, so writers rarely wait and a
 //! key that many batches overwrite is flushed only once. Small, frequently read key ranges are also
@@ -15,14 +15,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
 
 use bytes::Bytes;
 
-use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write, is_inverted_range, prefix_end};
+use crate::db::kv::batch::{Batch, MergedWrites, Pair, is_inverted_range, prefix_end};
 use crate::db::kv::engine;
-use crate::util::disk_io::Waiters;
+use crate::db::kv::gaps::Gaps;
+use crate::db::kv::layered::layers::Layers;
+use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, successor};
+use crate::util::disk_io::{Waiters, may_block};
 
 /// A flush starts once the buffered writes add up to this size, counting overwritten ones. A larger
 /// value coalesces more writes.
@@ -31,10 +35,47 @@ const FLUSH_THRESHOLD_BYTES: usize = 256 << 10;
 const MAX_BUFFERED_BYTES: usize = 4 * FLUSH_THRESHOLD_BYTES;
 /// How often a range read is attempted while a concurrent flush makes it fail.
 const MAX_READ_ATTEMPTS: usize = 100;
+/// A scan that begins with this many tombstones records them as a gap.
+const MIN_GAP_TOMBSTONES: usize = 32;
+/// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
+const PAGE_SIZE: usize = 16;
 
-/// The in-memory state that readers consult before the engine.
-#[derive(Default)]
+/// The destination of flushed writes.
+#[derive(Clone)]
+enum Backing {
+    Plain(engine::Tree),
+    Layered(Layers),
+}
+
+impl Backing {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        match self {
+            Backing::Plain(tree) => tree.get(key),
+            Backing::Layered(layers) => layers.get(key),
+        }
+    }
+
+    fn scan<'a>(&'a self, range: &'a KeyRange) -> Scan<'a> {
+        match self {
+            Backing::Plain(tree) => {
+                let pairs = scan_tree(tree, range.clone());
+                Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))))
+            }
+            Backing::Layered(layers) => layers.scan(range),
+        }
+    }
+
+    fn apply(&self, writes: &MergedWrites) -> io::Result<()> {
+        match self {
+            Backing::Plain(tree) => tree.apply(writes),
+            Backing::Layered(layers) => layers.apply(writes),
+        }
+    }
+}
+
+/// The content of the tree. A reader holds its lock for the whole read.
 struct Buffer {
+    backing: Backing,
     /// Writes that have not been handed to the flusher.
     writes: MergedWrites,
     bytes: usize,
@@ -42,16 +83,20 @@ struct Buffer {
     flushing: Option<Arc<MergedWrites>>,
     /// Every pair of the tree whose key begins with one of the cached prefixes.
     cache: BTreeMap<Vec<u8>, Bytes>,
+    gaps: Mutex<Gaps>,
 }
 
 /// A tree whose writes are buffered before they reach the engine.
 pub struct Tree {
+    /// The plain tree, or else any tree of the same engine.
     inner: engine::Tree,
     /// The one-byte key prefixes that are cached in memory.
     cached_prefixes: &'static [u8],
     buffer: Arc<RwLock<Buffer>>,
     /// Locked while a batch is added or a flush is started.
     flusher: Mutex<Flusher>,
+    /// Raises the flush threshold. See [`Tree::hold_writes`].
+    held_bytes: AtomicUsize,
     /// The readers that wait for a flush.
     waiters: Waiters,
 }
@@ -78,11 +123,12 @@ impl Flusher {
         // At most one group is in flight, so neither channel ever blocks a sender.
         let (groups, group_receiver) = mpsc::sync_channel::<Arc<MergedWrites>>(1);
         let (done, results) = mpsc::sync_channel(1);
-        let (inner, buffer) = (inner.clone(), buffer.clone());
+        let buffer = buffer.clone();
         let thread = std::thread::Builder::new().name("metadata store".to_owned());
         thread.spawn(move || {
             while let Ok(group) = group_receiver.recv() {
-                let result = flush_group(&inner, &buffer, &group);
+                // A flush also reads, and those reads must wait for a stalled disk instead of failing.
+                let result = may_block(|| flush_group(&buffer, &group));
                 let has_failed = result.is_err();
                 if done.send(result).is_err() || has_failed {
                     return;
@@ -126,12 +172,9 @@ impl Flusher {
 
 /// Writes `group` to the engine. Readers are not blocked, because they see `group` on top of the
 /// engine until it is fully written.
-fn flush_group(
-    inner: &engine::Tree,
-    buffer: &RwLock<Buffer>,
-    group: &MergedWrites,
-) -> io::Result<()> {
-    inner.apply(group)?;
+fn flush_group(buffer: &RwLock<Buffer>, group: &MergedWrites) -> io::Result<()> {
+    let backing = buffer.read().expect("no panic while held").backing.clone();
+    backing.apply(group)?;
     buffer.write().expect("no panic while held").flushing = None;
     Ok(())
 }
@@ -140,25 +183,63 @@ impl Tree {
     /// Wraps an engine tree, and loads the keys with the given one-byte prefixes into memory.
     pub fn new(inner: engine::Tree, cached_prefixes: &'static [u8]) -> io::Result<Tree> {
         inner.recover_legacy_batch()?;
-        let mut cache = BTreeMap::new();
-        for prefix in cached_prefixes {
-            let end = prefix_end(&[*prefix]);
-            let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let pairs = inner.page(Bound::Included(&[*prefix]), to, usize::MAX)?;
-            cache.extend(pairs.into_iter().map(|(key, value)| (key.to_vec(), value)));
-        }
-        let buffer = Arc::new(RwLock::new(Buffer {
-            cache,
-            ..Buffer::default()
-        }));
+        Tree::start(inner.clone(), Backing::Plain(inner), cached_prefixes)
+    }
+
+    /// Like [`Tree::new`], for `layers` in the same engine as `inner`.
+    pub(super) fn layered(
+        inner: engine::Tree,
+        layers: Layers,
+        cached_prefixes: &'static [u8],
+    ) -> io::Result<Tree> {
+        Tree::start(inner, Backing::Layered(layers), cached_prefixes)
+    }
+
+    fn start(
+        inner: engine::Tree,
+        backing: Backing,
+        cached_prefixes: &'static [u8],
+    ) -> io::Result<Tree> {
+        let buffer = Arc::new(RwLock::new(Buffer::new(backing, cached_prefixes)?));
         let flusher = Flusher::start(&inner, &buffer)?;
         Ok(Tree {
             inner,
             cached_prefixes,
             buffer,
             flusher: Mutex::new(flusher),
+            held_bytes: AtomicUsize::new(0),
             waiters: Waiters::default(),
         })
+    }
+
+    /// Switches to `layers`, which must have the same content as the current ones. Once this
+    /// returns, no read or flush uses the old layers.
+    pub(super) fn swap_layers(&self, layers: Layers) -> io::Result<()> {
+        let mut flusher = self.flusher();
+        flusher.poll_flush(true)?;
+        // Dropped after the buffer's lock is released.
+        let _old = std::mem::replace(&mut self.buffer_mut().backing, Backing::Layered(layers));
+        Ok(())
+    }
+
+    /// Like [`Tree::swap_layers`], for layers with other content. Discards the buffered writes.
+    pub(super) fn reset(&self, layers: Layers) -> io::Result<()> {
+        let buffer = Buffer::new(Backing::Layered(layers), self.cached_prefixes)?;
+        let mut flusher = self.flusher();
+        flusher.poll_flush(true)?;
+        let _old = std::mem::replace(&mut *self.buffer_mut(), buffer);
+        Ok(())
+    }
+
+    /// Lets up to `bytes` accumulate before a flush starts. 0 restores the default, and starts a
+    /// flush without waiting for it.
+    pub(super) fn hold_writes(&self, bytes: usize) -> io::Result<()> {
+        let mut flusher = self.flusher();
+        self.held_bytes.store(bytes, Ordering::Relaxed);
+        if bytes == 0 && flusher.poll_flush(false)? {
+            self.start_flush(&mut flusher)?;
+        }
+        Ok(())
     }
 
     fn is_cached(&self, key: &[u8]) -> bool {
@@ -190,6 +271,10 @@ impl Tree {
         buffer.or_else(|_| self.inner.guard_read(wait))
     }
 
+    fn buffer_mut(&self) -> RwLockWriteGuard<'_, Buffer> {
+        self.buffer.write().expect("no panic while held")
+    }
+
     fn flusher(&self) -> MutexGuard<'_, Flusher> {
         self.flusher.lock().expect("no panic while held")
     }
@@ -202,7 +287,7 @@ impl Tree {
         let flushing = || buffer.flushing.as_ref()?.get(key);
         match buffer.writes.get(key).or_else(flushing) {
             Some(write) => Ok(write.value.clone()),
-            None => self.inner.get(key),
+            None => buffer.backing.get(key),
         }
     }
 
@@ -240,48 +325,40 @@ impl Tree {
         to: Bound<&[u8]>,
         limit: usize,
     ) -> io::Result<Vec<Pair>> {
-        let mut output = Vec::new();
-        if self.is_range_cached(&from, &to) {
-            if !is_inverted_range(&from, &to) {
-                let pairs = buffer.cache.range::<[u8], _>((from, to)).take(limit);
-                output
-                    .extend(pairs.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone())));
-            }
-            return Ok(output);
+        if is_inverted_range(&from, &to) || limit == 0 {
+            return Ok(Vec::new());
         }
-        let mut from = from.map(<[u8]>::to_vec);
-        loop {
-            let start = from.as_ref().map(Vec::as_slice);
-            let page = self.inner.page(start, to, limit)?;
-            // Buffered writes past the end of a full page belong to the next page.
-            let end = page.last().filter(|_| page.len() == limit);
-            let end = end.map(|(key, _)| key.to_vec());
-            let upto = end.as_deref().map_or(to, Bound::Included);
-            let range = (start, upto);
-            if is_inverted_range(&range.0, &range.1) {
-                output.extend(page);
-            } else {
-                merge(page, buffer.range(range), &mut output);
-            }
-            match end {
-                Some(end) if output.len() < limit => from = Bound::Excluded(end),
-                _ => break,
-            }
+        if !self.is_range_cached(&from, &to) {
+            return buffer.page(KeyRange::new(from, to), limit);
         }
-        output.truncate(limit);
-        Ok(output)
+        let pairs = buffer.cache.range::<[u8], _>((from, to)).take(limit);
+        let pairs = pairs.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
+        Ok(pairs.collect())
     }
 
     pub fn last(&self) -> io::Result<Option<Pair>> {
-        self.waiters.run(|| self.flush())??;
-        self.inner.last()
+        let is_plain = matches!(self.buffer()?.backing, Backing::Plain(_));
+        if is_plain {
+            self.waiters.run(|| self.flush())??;
+            return self.inner.last();
+        }
+        // Layers can only be scanned forward.
+        let mut last: Option<Pair> = None;
+        loop {
+            let after = last.as_ref().map(|(key, _)| &key[..]);
+            let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+            let Some(pair) = self.page(from, Bound::Unbounded, PAGE_SIZE)?.pop() else {
+                return Ok(last);
+            };
+            last = Some(pair);
+        }
     }
 
     /// Buffers a batch, and starts a flush if the buffer is large enough.
     pub fn apply(&self, batch: Batch) -> io::Result<()> {
         let mut flusher = self.flusher();
         let bytes = {
-            let mut buffer = self.buffer.write().expect("no panic while held");
+            let mut buffer = self.buffer_mut();
             for (key, write) in batch.writes {
                 buffer.bytes += key.len() + write.value.as_ref().map_or(0, Bytes::len);
                 if self.is_cached(&key) {
@@ -290,11 +367,19 @@ impl Tree {
                         None => buffer.cache.remove(&key),
                     };
                 }
+                if write.value.is_some() {
+                    buffer
+                        .gaps
+                        .get_mut()
+                        .expect("no panic while held")
+                        .fill(&key);
+                }
                 buffer.writes.add(key, write);
             }
             buffer.bytes
         };
-        if bytes >= FLUSH_THRESHOLD_BYTES && flusher.poll_flush(bytes >= MAX_BUFFERED_BYTES)? {
+        let threshold = FLUSH_THRESHOLD_BYTES.max(self.held_bytes.load(Ordering::Relaxed));
+        if bytes >= threshold && flusher.poll_flush(bytes >= MAX_BUFFERED_BYTES)? {
             self.start_flush(&mut flusher)?;
         }
         Ok(())
@@ -311,7 +396,7 @@ impl Tree {
     /// Hands the buffered writes to the flusher. The previous flush must have finished.
     fn start_flush(&self, flusher: &mut Flusher) -> io::Result<()> {
         let group = {
-            let mut buffer = self.buffer.write().expect("no panic while held");
+            let mut buffer = self.buffer_mut();
             if buffer.writes.is_empty() {
                 return Ok(());
             }
@@ -321,7 +406,7 @@ impl Tree {
             group
         };
         match flusher {
-            Flusher::Inline => flush_group(&self.inner, &self.buffer, &group),
+            Flusher::Inline => flush_group(&self.buffer, &group),
             Flusher::Thread {
                 groups,
                 is_flushing,
@@ -335,46 +420,77 @@ impl Tree {
 }
 
 impl Buffer {
-    /// Returns the latest unflushed write of each key in `range`, in key order.
-    fn range<'a>(
-        &'a self,
-        range: (Bound<&[u8]>, Bound<&[u8]>),
-    ) -> impl Iterator<Item = (&'a Vec<u8>, &'a Write)> {
-        let flushing = self
-            .flushing
-            .iter()
-            .flat_map(|flushing| flushing.range(range));
-        let mut writes: BTreeMap<_, _> = flushing.collect();
-        writes.extend(self.writes.range(range));
-        writes.into_iter()
+    fn new(backing: Backing, cached_prefixes: &[u8]) -> io::Result<Buffer> {
+        let mut cache = BTreeMap::new();
+        for prefix in cached_prefixes {
+            let (start, end) = (vec![*prefix], prefix_end(&[*prefix]));
+            let range = KeyRange { start, end };
+            for change in backing.scan(&range) {
+                if let (key, Some(value)) = change? {
+                    // A copy does not keep the value's block in memory.
+                    cache.insert(key.to_vec(), Bytes::copy_from_slice(&value));
+                }
+            }
+        }
+        Ok(Buffer {
+            backing,
+            writes: MergedWrites::default(),
+            bytes: 0,
+            flushing: None,
+            cache,
+            gaps: Mutex::default(),
+        })
     }
-}
 
-/// Appends `page` to `output` in key order, overlaid with the `writes` of the same range.
-fn merge<'a>(
-    page: Vec<Pair>,
-    writes: impl Iterator<Item = (&'a Vec<u8>, &'a Write)>,
-    output: &mut Vec<Pair>,
-) {
-    let mut page = page.into_iter().peekable();
-    for (key, Write { value, .. }) in writes {
-        while let Some(pair) = page.next_if(|(stored_key, _)| stored_key.as_ref() < key.as_slice())
-        {
-            output.push(pair);
-        }
-        page.next_if(|(stored_key, _)| stored_key.as_ref() == key.as_slice());
-        if let Some(value) = value {
-            output.push((Bytes::copy_from_slice(key), value.clone()));
-        }
+    fn gaps(&self) -> MutexGuard<'_, Gaps> {
+        self.gaps.lock().expect("no panic while held")
     }
-    output.extend(page);
+
+    /// Scans a range that is not inverted, including the unflushed writes.
+    fn scan<'a>(&'a self, range: &'a KeyRange) -> Scan<'a> {
+        let mut scan = self.backing.scan(range);
+        for writes in self.flushing.as_deref().into_iter().chain([&self.writes]) {
+            let changes = writes.range(range.bounds());
+            let changes =
+                changes.map(|(key, write)| Ok((Bytes::copy_from_slice(key), write.value.clone())));
+            scan = overlay(Box::new(changes), scan);
+        }
+        scan
+    }
+
+    /// Returns up to `limit` pairs of `range`. `limit` must not be 0.
+    fn page(&self, mut range: KeyRange, limit: usize) -> io::Result<Vec<Pair>> {
+        let after_gap = self.gaps().skip(&range.start).to_vec();
+        let start = std::mem::replace(&mut range.start, after_gap);
+        let mut page = Vec::new();
+        if !range.ends_after(&range.start) {
+            return Ok(page);
+        }
+        let (mut tombstones, mut last_tombstone) = (0, Bytes::new());
+        for change in self.scan(&range) {
+            match change? {
+                (key, Some(value)) => page.push((key, value)),
+                (key, None) if page.is_empty() => {
+                    tombstones += 1;
+                    last_tombstone = key;
+                }
+                _ => {}
+            }
+            if page.len() == limit {
+                break;
+            }
+        }
+        if tombstones >= MIN_GAP_TOMBSTONES {
+            self.gaps().record(start..successor(&last_tombstone));
+        }
+        Ok(page)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::db::kv::sled;
-    use crate::util::disk_io::may_block;
     use crate::util::tasks::Tasks;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -117,6 +117,13 @@ impl Store {
         })
     }
 
+    /// Returns whether the database in `dir` is neither in use nor marked as closed cleanly. Unlike
+    /// opening it, this takes no time.
+    pub fn was_abandoned(dir: &Path) -> bool {
+        !dir.join(CLEAN_SHUTDOWN_FILE).exists()
+            && File::open(dir.join(DB_FILE)).is_ok_and(|file| file.try_lock().is_ok())
+    }
+
     /// Deletes the database in `dir`, after waiting for sled to release it.
     pub fn delete(dir: &Path) -> io::Result<()> {
         if let Ok(file) = File::open(dir.join(DB_FILE)) {

@@ -1,0 +1,28 @@
+//! Opens a snapshot for lookups by key, and recreates its sidecar or repairs it if necessary.
+
+use std::io;
+use std::path::Path;
+
+use crate::consensus::snapshot::content;
+use crate::consensus::snapshot::file::SnapshotFile;
+use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
+
+/// Opens `file` with the sidecar at the path `sidecar`. Reads the whole file only if the sidecar is
+/// missing, corrupt or does not match. Fails with `InvalidData` if the file is beyond repair.
+pub fn open(file: &SnapshotFile, sidecar: &Path) -> io::Result<IndexedFile> {
+    let mismatched = match IndexedFile::open(&file.path, sidecar) {
+        Ok(opened) if opened.has_intact_ends() => return Ok(opened),
+        opened => opened.ok(),
+    };
+    tracing::info!(path = %file.path.display(), "indexing the metadata snapshot");
+    // Verifying comes before repairing, so that a stale sidecar never overwrites a valid file.
+    if let Err(error) = content::index(file, sidecar) {
+        let corrupt = mismatched.ok_or(error)?;
+        let mut group = 0;
+        while corrupt.repair(group)? != Checked::End {
+            group += 1;
+        }
+        content::index(file, sidecar)?;
+    }
+    IndexedFile::open(&file.path, sidecar)
+}

@@ -1,0 +1,162 @@
+//! Stores the replicated state as a layered tree whose base is the newest snapshot.
+//!
+//! A new snapshot is synced and named before readers switch to it, and the old one is deleted only
+//! afterwards. A crash at any point therefore leaves a snapshot from which the log continues.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crate::consensus::raft::log_store::purged;
+use crate::consensus::snapshot::file::{Reader, SnapshotFile};
+use crate::consensus::snapshot::{content, file, indexed, receive};
+use crate::consensus::state_machine::legacy;
+use crate::db::decode::invalid;
+use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
+use crate::db::kv::layered::tree::LayeredTree;
+use crate::db::kv::store::Kv;
+use crate::db::kv::tree::Tree;
+use crate::model::proto::state::v1 as pb;
+use crate::state::keys;
+use crate::state::machine::applied::last_applied;
+
+/// The state tree and its snapshot directory. The methods that change either of them block.
+pub struct StateStore {
+    tree: Tree,
+    snapshots: PathBuf,
+    /// Locked while the layers or the snapshot files change, which includes a whole build.
+    layered: Mutex<LayeredTree>,
+    /// The number of reasons to cancel builds: a waiting installation, or the seal.
+    cancellations: AtomicUsize,
+    changed_bytes: Arc<AtomicU64>,
+}
+
+fn applied_of(file: &SnapshotFile) -> io::Result<pb::Applied> {
+    Ok(Reader::open(file)?.header.applied.unwrap_or_default())
+}
+
+fn index_of(applied: &pb::Applied) -> Option<u64> {
+    applied.last.map(|last| last.index)
+}
+
+impl StateStore {
+    /// Opens the state as it was sealed, or else as of the newest valid snapshot, and deletes the
+    /// files that a crash left behind. Fails with `InvalidData` if the log does not continue from
+    /// that state.
+    pub fn open(kv: &Kv, snapshots: &Path) -> io::Result<StateStore> {
+        std::fs::create_dir_all(snapshots)?;
+        legacy::save_state(kv, snapshots)?;
+        let (mut base, mut base_index, mut unreadable) = (None, None, Vec::new());
+        for file in file::list(snapshots)? {
+            match indexed::open(&file, &file.sidecar()) {
+                Ok(opened) => {
+                    (base, base_index) = (Some(opened), index_of(&applied_of(&file)?));
+                    break;
+                }
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::warn!(path = %file.path.display(), %error, "failed to read a snapshot; skipping it");
+                    unreadable.push(file.path);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let layered = LayeredTree::open(kv, base, keys::SMALL_KINDS)?;
+        let store = StateStore {
+            tree: layered.handle(),
+            snapshots: snapshots.to_owned(),
+            changed_bytes: layered.changed_bytes(),
+            layered: Mutex::new(layered),
+            cancellations: AtomicUsize::new(0),
+        };
+        let (applied, purged) = (last_applied(&store.tree)?, purged(kv)?);
+        if let Some(index) = purged.filter(|_| index_of(&applied) < purged) {
+            return Err(invalid(format!(
+                "no snapshot covers the purged log entries up to entry {index}"
+            )));
+        }
+        // openraft would try to install a corrupt snapshot that is ahead of the state.
+        unreadable.iter().try_for_each(std::fs::remove_file)?;
+        receive::sweep(snapshots, &applied)?;
+        file::keep_newest(snapshots, true)?;
+        // openraft purges the log up to a state that is ahead of it, even without a snapshot.
+        if base_index < purged {
+            store.freeze()?;
+            store.build_snapshot()?;
+        }
+        Ok(store)
+    }
+
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    pub fn snapshots(&self) -> &Path {
+        &self.snapshots
+    }
+
+    /// Returns the approximate size of the changes since the last freeze or start.
+    pub fn changed_bytes(&self) -> u64 {
+        self.changed_bytes.load(Ordering::Relaxed)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LayeredTree> {
+        self.layered.lock().expect("no panic while held")
+    }
+
+    fn is_canceled(&self) -> bool {
+        self.cancellations.load(Ordering::Relaxed) > 0
+    }
+
+    /// Selects the current state for the next snapshot. Does nothing once the store is sealed.
+    pub fn freeze(&self) -> io::Result<()> {
+        let mut layered = self.lock();
+        if self.is_canceled() {
+            return Ok(());
+        }
+        layered.freeze()
+    }
+
+    /// Writes the frozen state as a snapshot, and makes that the base. Fails with `Interrupted` if
+    /// the build is canceled or has been overtaken by an installation.
+    pub fn build_snapshot(&self) -> io::Result<(pb::Applied, SnapshotFile)> {
+        let mut layered = self.lock();
+        let layers = layered.frozen().ok_or(io::ErrorKind::Interrupted)?;
+        let (applied, built) =
+            content::write_merged(&self.snapshots, layers, || self.is_canceled())?;
+        layered.replace_frozen(IndexedFile::open(&built.path, &built.sidecar())?)?;
+        file::keep_newest(&self.snapshots, false)?;
+        Ok((applied, built))
+    }
+
+    /// Verifies a snapshot, moves or copies it into the snapshot directory, and replaces the state
+    /// with it. Cancels a running build. An invalid snapshot changes nothing.
+    pub fn install(&self, received: &SnapshotFile) -> io::Result<()> {
+        self.cancellations.fetch_add(1, Ordering::Relaxed);
+        let mut layered = self.lock();
+        self.cancellations.fetch_sub(1, Ordering::Relaxed);
+        // The file can be in a backup, which must not be modified.
+        let sidecar = received.sidecar();
+        let sidecar = self.snapshots.join(sidecar.file_name().unwrap_or_default());
+        indexed::open(received, &sidecar)?;
+        let applied = applied_of(received)?;
+        let installed = SnapshotFile::named(&self.snapshots, &file::name(&applied));
+        std::fs::rename(sidecar, installed.sidecar())?;
+        file::adopt(&self.snapshots, received, &applied)?;
+        layered.replace_all(IndexedFile::open(&installed.path, &installed.sidecar())?)?;
+        file::keep_newest(&self.snapshots, false)
+    }
+
+    /// Repairs the corruption that a read has found in the snapshot, and then checks one of its
+    /// groups, if a number is given. Returns `None` while the snapshot is being replaced.
+    pub fn scrub(&self, group: Option<u64>) -> io::Result<Option<Checked>> {
+        let layered = self.layered.try_lock().ok();
+        layered.map(|layered| layered.scrub(group)).transpose()
+    }
+
+    /// Cancels all builds, and lets the next start reuse the state without replaying the log.
+    pub fn seal(&self) -> io::Result<()> {
+        self.cancellations.fetch_add(1, Ordering::Relaxed);
+        self.lock().seal()
+    }
+}
