@@ -17,6 +17,7 @@
 //! it stalls, and reads skip their writes.
 
 mod adopt_store;
+mod assembly;
 mod backend;
 mod blob;
 mod bucket;
@@ -55,6 +56,7 @@ mod ownership_tests;
 mod pins;
 mod probe;
 mod quarantine;
+mod range_set;
 mod reconcile;
 mod recover;
 mod repair;
@@ -73,6 +75,7 @@ mod upload_reader;
 mod verify;
 
 pub use adopt_store::{Adopted, adopt_store};
+pub(crate) use assembly::{Assembly, CopyError};
 pub use backend::{Access, Address, Backend};
 pub use bucket::Bucket;
 pub use checksums::has_digest;
@@ -90,6 +93,7 @@ pub(crate) use marker::Decision;
 pub(crate) use ownership::Ownership;
 pub use pins::Pins;
 pub use quarantine::Quarantined;
+pub(crate) use range_set::RangeSet;
 pub use staging::Staging;
 pub use store::{BadCopy, BlobStore, ByteStream};
 pub(crate) use store_error::{StoreError, classify};

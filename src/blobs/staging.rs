@@ -9,6 +9,7 @@ use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::blobs::assembly::Assembly;
 use crate::blobs::files::if_exists;
 use crate::blobs::lookup;
 use crate::blobs::space::SpaceManager;
@@ -83,6 +84,13 @@ impl Staging {
             Ok(Upload::new(path, file, 0, Hashers::new(algorithm), space))
         };
         self.space.volume().guarded_write(create).await
+    }
+
+    /// Like [`Self::create`], for a blob whose ranges arrive in any order.
+    pub(crate) async fn assemble(&self, algorithm: Algorithm) -> io::Result<Assembly> {
+        let upload = self.create(algorithm).await?;
+        let (dir, space) = (self.dir.clone(), self.space.clone());
+        Ok(Assembly::new(upload, algorithm, dir, space))
     }
 
     /// Stages an existing file by linking it instead of copying it. The caller must not append to

@@ -31,7 +31,7 @@ use crate::util::volume::WritePermit;
 const BATCH_BYTES: usize = 1 << 20;
 /// A background sync starts after this many new bytes, so that neither the final sync of a large
 /// upload nor unrelated syncs have to wait for all of its data.
-const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
+pub(super) const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// A staging file that is being written. Dropping the upload without finishing or parking it
 /// deletes the file in the background.
@@ -81,6 +81,11 @@ impl Hashers {
         }
     }
 
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.hasher.update(bytes);
+        self.checksums.update(bytes);
+    }
+
     /// Hashes `file` from its current position to the end. Also returns the number of bytes read.
     pub fn read(file: &File, algorithm: Algorithm) -> io::Result<(Hashers, u64)> {
         let (hasher, checksums, len) = checksums::hash_file(file, algorithm)?;
@@ -100,8 +105,7 @@ impl WriterState {
         let to_hash = chunks.clone();
         tokio::task::spawn_blocking(move || {
             for chunk in &to_hash {
-                hashers.hasher.update(chunk);
-                hashers.checksums.update(chunk);
+                hashers.update(chunk);
             }
             // The receiver is gone if the write has failed.
             let _ = hash_sender.send(hashers);
@@ -149,7 +153,7 @@ fn discard(path: PathBuf, file: &Arc<OpenFile>) {
     });
 }
 
-fn sync_data(file: &File) {
+pub(super) fn sync_data(file: &File) {
     if let Err(error) = file.sync_data() {
         durability::abort_on_sync_failure("upload", &error);
     }
@@ -184,6 +188,21 @@ impl Upload {
             progress: watch::Sender::new(Progress::Growing { len }),
             space,
         }
+    }
+
+    pub(super) fn file(&self) -> &Arc<OpenFile> {
+        &self.file
+    }
+
+    /// Records that `len` bytes with the given hash state were written directly to the file of an
+    /// empty upload. The upload can then only be finished.
+    pub(super) fn set_content(&mut self, len: u64, hashers: Hashers) {
+        self.accepted = len;
+        self.state = Some(WriterState {
+            file: self.file.clone(),
+            written: len,
+            hashers,
+        });
     }
 
     /// Returns the name of the staging file, by which the upload can be reopened.
