@@ -21,6 +21,7 @@ async fn nearly_full() -> Cluster {
     let reserve = ((free_bytes() - GIB) / 2).to_string();
     let env = [
         ("ROADSTEAD_TEST__REPAIR", "off"),
+        ("ROADSTEAD_CACHE__PREFETCH", "false"),
         ("ROADSTEAD_TEST__RESERVE", &reserve),
     ];
     Cluster::start_with(3, &env).await
@@ -109,7 +110,7 @@ async fn pull_continues_when_disk_fills() {
     let (_, _, non_holder) = push_to_two_holders(&cluster, &image).await;
     let client = cluster.client(non_holder);
     let bytes = &image.blobs[1].1;
-    cluster.links.limit(4 << 20);
+    cluster.links.limit_ingress(4 << 20);
     let full_response = client.blob(REPOSITORY, &image.blobs[1].0).await.unwrap();
     let part = client.request(Method::GET, &blob_path(&image, 1));
     let part = part.header("range", "bytes=1000-").send().await.unwrap();
@@ -118,7 +119,7 @@ async fn pull_continues_when_disk_fills() {
         0.0
     );
     let _filler = Filler::new(&cluster);
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     let (full_response, part) = tokio::join!(full_response.bytes(), part.bytes());
     assert!(full_response.unwrap() == bytes, "content differs");
     assert!(part.unwrap() == bytes.slice(1000..), "content differs");
@@ -134,7 +135,7 @@ async fn streamed_pull_survives_holder_loss() {
     let image = Image::new("two holders", vec![random_bytes(3, 24 * MIB)]);
     let (a, b, non_holder) = push_to_two_holders(&cluster, &image).await;
     let _filler = Filler::new(&cluster);
-    cluster.links.limit(4 << 20);
+    cluster.links.limit_ingress(4 << 20);
     let client = cluster.client(non_holder);
     let response = client.blob(REPOSITORY, &image.blobs[1].0).await.unwrap();
     let source = response.headers()["roadstead-source"].to_str().unwrap();
@@ -143,7 +144,7 @@ async fn streamed_pull_survives_holder_loss() {
     let mut body = response.bytes_stream();
     let mut received = body.next().await.expect("a first piece").unwrap().to_vec();
     cluster.kill(serving);
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     while let Some(chunk) = body.next().await {
         received.extend_from_slice(&chunk.expect("the body continues"));
     }

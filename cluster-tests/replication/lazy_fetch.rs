@@ -5,7 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use reqwest::Method;
+use serde_json::json;
 
+use crate::harness::admin::put_policy;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::replicas::{
@@ -13,8 +16,73 @@ use crate::harness::replicas::{
 };
 use crate::harness::wait::eventually;
 
+const NO_REPAIR: (&str, &str) = ("ROADSTEAD_TEST__REPAIR", "off");
+
+/// Starts three regions that fetch a blob only when a client reads it.
 async fn start_without_repair() -> Cluster {
-    Cluster::start_with(3, &[("ROADSTEAD_TEST__REPAIR", "off")]).await
+    Cluster::start_with(3, &[NO_REPAIR, ("ROADSTEAD_CACHE__PREFETCH", "false")]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manifest_get_prefetches_blobs_but_head_does_not() {
+    let cluster = Cluster::start_with(3, &[NO_REPAIR]).await;
+    cluster.wait_healthy(Duration::from_secs(60)).await;
+    let (client, image) = (cluster.client(0), Image::small("prefetched"));
+    put_policy(&client, "lazy", json!({"ack": 1, "copies": 1})).await;
+    assert_eq!(client.push(REPOSITORY, "v1", &image).await.unwrap(), 201);
+    let path = format!("/v2/{REPOSITORY}/manifests/v1");
+    for (i, method) in [(2, Method::HEAD), (1, Method::GET)] {
+        let response = cluster.client(i).request(method, &path).send().await;
+        assert_eq!(response.unwrap().status(), 200);
+    }
+    let stored_in = |i: usize| {
+        let files = image
+            .blobs
+            .iter()
+            .map(|(digest, _)| blob_file(&cluster, i, digest.hex()));
+        files.filter(|file| file.exists()).count()
+    };
+    eventually(
+        "the blobs are prefetched",
+        Duration::from_secs(30),
+        || async { (stored_in(1) == image.blobs.len()).then_some(()) },
+    )
+    .await;
+    assert_eq!(stored_in(2), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_overtakes_the_rest_which_survives_a_hung_holder() {
+    let cluster = start_without_repair().await;
+    let image = Image::new("footer", vec![random_bytes(8, 16 * MIB)]);
+    let (a, b, non_holder) = push_to_two_holders(&cluster, &image).await;
+    let (client, (digest, bytes)) = (cluster.client(non_holder), &image.blobs[1]);
+    // The whole layer would take two minutes.
+    for holder in [a, b] {
+        cluster.slow_link(non_holder, holder, 64 << 10);
+    }
+    let whole = client.blob(REPOSITORY, digest).await.unwrap();
+    let footer = client.request(Method::GET, &format!("/v2/{REPOSITORY}/blobs/{digest}"));
+    let footer = footer.header("range", "bytes=-51").send().await.unwrap();
+    assert_eq!(
+        footer.bytes().await.unwrap(),
+        bytes.slice(bytes.len() - 51..)
+    );
+    let mut fetched = 0.0;
+    for holder in [a, b] {
+        let (from, to) = (cluster.name(holder), cluster.name(non_holder));
+        let labels = format!("from=\"{from}\",to=\"{to}\",kind=\"fetch\"");
+        let name = format!("roadstead_region_bytes_total{{{labels}}}");
+        fetched += cluster.metric(non_holder, &name).await;
+    }
+    assert!(
+        fetched < bytes.len() as f64,
+        "the range waited for the layer"
+    );
+    cluster.pause(a);
+    cluster.heal();
+    assert!(whole.bytes().await.unwrap() == *bytes, "content mismatch");
+    cluster.resume(a);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,7 +90,7 @@ async fn first_byte_is_served_before_fetch_completes() {
     let cluster = start_without_repair().await;
     let image = Image::new("first byte", vec![random_bytes(1, 24 * MIB)]);
     let (_, _, non_holder) = push_to_two_holders(&cluster, &image).await;
-    cluster.links.limit(4 << 20);
+    cluster.links.limit_ingress(4 << 20);
     let response = cluster
         .client(non_holder)
         .blob(REPOSITORY, &image.blobs[1].0)
@@ -56,7 +124,7 @@ async fn pull_survives_loss_of_source_region() {
     let mut cluster = start_without_repair().await;
     let image = Image::new("two holders", vec![random_bytes(2, 24 * MIB)]);
     let (a, b, non_holder) = push_to_two_holders(&cluster, &image).await;
-    cluster.links.limit(4 << 20);
+    cluster.links.limit_ingress(4 << 20);
     let response = cluster
         .client(non_holder)
         .blob(REPOSITORY, &image.blobs[1].0)
@@ -73,7 +141,7 @@ async fn pull_survives_loss_of_source_region() {
     let mut body = response.bytes_stream();
     let mut received = body.next().await.expect("a first chunk").unwrap().to_vec();
     cluster.kill(serving);
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     while let Some(chunk) = body.next().await {
         received.extend_from_slice(&chunk.expect("the stream continues"));
     }
@@ -94,7 +162,7 @@ async fn concurrent_pulls_share_one_transfer() {
     let cluster = start_without_repair().await;
     let image = Image::new("200 clients", vec![random_bytes(3, 2 * MIB)]);
     let (_, _, non_holder) = push_to_two_holders(&cluster, &image).await;
-    cluster.links.limit(2 << 20);
+    cluster.links.limit_ingress(2 << 20);
     // Use one connection per client, as 200 separate machines would.
     let pulls = (0..200).map(|_| async {
         let client = cluster.client(non_holder);
@@ -182,10 +250,7 @@ async fn range_requests_for_remote_blob_are_exact() {
     ] {
         let response = cluster
             .client(non_holder)
-            .request(
-                reqwest::Method::GET,
-                &format!("/v2/{REPOSITORY}/blobs/{digest}"),
-            )
+            .request(Method::GET, &format!("/v2/{REPOSITORY}/blobs/{digest}"))
             .header("range", &range)
             .send()
             .await

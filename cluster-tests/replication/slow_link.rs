@@ -18,7 +18,7 @@ async fn large_layer_over_slow_link_is_acknowledged() {
     // CI uses a smaller layer and a slower link. The transfer still exceeds the request budget.
     let rate: u64 = if mib >= 2048 { 20_000_000 } else { 6_000_000 };
     let cluster = Cluster::start_with(3, &[("ROADSTEAD_TEST__REPAIR", "off")]).await;
-    cluster.links.limit(rate);
+    cluster.links.limit_ingress(rate);
     let image = Image::new("slow link", vec![random_bytes(7, mib << 20)]);
     let client = cluster.client(0);
     let started = Instant::now();
@@ -27,7 +27,7 @@ async fn large_layer_over_slow_link_is_acknowledged() {
     let manifest = put_manifest(&client, "slow/app", &image).await;
     println!("slow_link: {mib} MiB over {rate} B/s: blobs {uploaded:?}, manifest {manifest:?}");
     assert!(manifest < Duration::from_secs(10), "replication lagged");
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     for i in 0..3 {
         cluster
             .client(i)
@@ -98,7 +98,7 @@ fn receiver(cluster: &Cluster) -> Option<usize> {
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_receiver_is_replaced_during_upload() {
     let cluster = Cluster::start(3).await;
-    cluster.links.limit(8_000_000);
+    cluster.links.limit_ingress(8_000_000);
     let image = Image::new("stuck receiver", vec![random_bytes(11, 64 << 20)]);
     let client = cluster.client(0);
     let push = client.push("stuck/app", "v1", &image);
@@ -114,7 +114,7 @@ async fn hung_receiver_is_replaced_during_upload() {
     let (pushed, hung) = tokio::join!(push, hang);
     assert_eq!(pushed.unwrap(), 201);
     let other = 3 - hung;
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     let pulled = cluster.client(other).pull("stuck/app", "v1", &image).await;
     pulled.unwrap();
     let copied = cluster.metric(0, "roadstead_blob_copies_total{result=\"ok\"}");
@@ -129,7 +129,7 @@ async fn blob_deleted_during_replication_stays_deleted() {
     let bytes = random_bytes(13, 3 << 20);
     let digest = sha256(&bytes);
     let client = cluster.client(0);
-    cluster.links.limit(500_000);
+    cluster.links.limit_ingress(500_000);
     let pushed = client.push_blob("deleted/app", &digest, bytes).await;
     assert_eq!(pushed.unwrap(), 201);
     let path = format!("/v2/deleted/app/blobs/{digest}");
@@ -151,7 +151,7 @@ async fn blob_deleted_during_replication_stays_deleted() {
     })
     .await;
     assert!(has_copy(1) || has_copy(2));
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     for i in 0..3 {
         let found = cluster.client(i).blob("deleted/app", &digest).await;
         assert_eq!(found.unwrap().status(), 404, "{}", cluster.name(i));

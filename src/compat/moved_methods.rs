@@ -105,7 +105,7 @@ impl Registry {
         digest: &Digest,
         offset: u64,
     ) -> Result<(u64, ByteStream), Error> {
-        self.fetcher().read_for_peer(digest, offset).await
+        self.fetcher().read_for_peer(digest, offset..u64::MAX).await
     }
 
     pub fn bucket_of(&self) -> Option<NodeId> {

@@ -434,6 +434,7 @@ async fn start_registry(
         repair_bytes_per_second: config.repair_rate,
         scrub_bytes_per_second: config.scrub_rate,
         cache_bytes: config.cache_max,
+        prefetch: config.prefetch,
         has_accounts: config.accounts,
     });
     registry.map_err(NodeError::State)

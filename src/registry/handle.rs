@@ -18,6 +18,7 @@ use crate::registry::placement::drain::Drain;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::repair::Repairer;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::registry::pull::prefetch::Prefetcher;
 use crate::registry::pull::tracker::PullTracker;
 use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
@@ -43,6 +44,7 @@ pub(super) struct Inner {
     pub links: Arc<Links>,
     pub claims: Arc<Claims>,
     pub fetcher: Arc<BlobFetcher>,
+    pub prefetcher: Arc<Prefetcher>,
     pub pull_tracker: Arc<PullTracker>,
     pub inventory: Arc<Inventory>,
     pub replicator: Arc<Replicator>,
@@ -77,6 +79,7 @@ impl Registry {
         links: Links,
         claims: Claims,
         fetcher: BlobFetcher,
+        prefetcher: Prefetcher,
         inventory: Inventory,
         replicator: Replicator,
         manifest_writer: ManifestWriter,

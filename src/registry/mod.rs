@@ -7,7 +7,8 @@
 //! |---|---|---|
 //! | `local` | `LocalNode`, `LocalBlobs` | This node's role, files and receipts |
 //! | `links` | `Links` | Which repository may read which blob |
-//! | `pull` | `BlobFetcher`, `PullTracker` | Blob reads from any region; last-pull times |
+//! | `engine` | `Pacers` | Pacing and scheduling of range transfers between regions |
+//! | `pull` | `BlobFetcher`, `Prefetcher`, `PullTracker` | Blob reads from any region; last-pull times |
 //! | `push` | `Replicator`, `ManifestWriter` | Replication of pushed blobs; manifest commits |
 //! | `uploads` | `Uploads` | Upload sessions |
 //! | `upstream` | `UpstreamCache`, `Claims` | The pull-through cache |
@@ -30,6 +31,7 @@
 //! its client disconnects.
 
 mod admission;
+mod engine;
 mod error;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;

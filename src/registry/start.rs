@@ -11,6 +11,7 @@ use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
 use crate::net::peers::Peers;
 use crate::registry::admission::cache::AdmissionCaches;
+use crate::registry::engine::warm_up::keep_connections_warm;
 use crate::registry::gc::collector::GarbageCollector;
 use crate::registry::handle::{Inner, Registry};
 use crate::registry::links::table::Links;
@@ -22,6 +23,7 @@ use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::queue::RepairQueue;
 use crate::registry::placement::repair::Repairer;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::registry::pull::prefetch::Prefetcher;
 use crate::registry::pull::tracker::PullTracker;
 use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
@@ -58,6 +60,8 @@ pub struct Parts {
     pub scrub_bytes_per_second: u64,
     /// The size above which cached copies are evicted. A nearly full disk also causes eviction.
     pub cache_bytes: Option<u64>,
+    /// Whether reading a manifest starts fetching its missing blobs.
+    pub prefetch: bool,
     /// If false, every client may do everything.
     pub has_accounts: bool,
 }
@@ -87,6 +91,7 @@ impl Registry {
         let local = LocalBlobs::new(&node);
         let claims = Claims::new(&node);
         let fetcher = BlobFetcher::new(&node, &local, &links, &claims, &repairs, repair_rate);
+        let prefetcher = Prefetcher::start(&fetcher, parts.prefetch, parts.cache_bytes);
         let replicator = Replicator::new(&node, &local, &links, &fetcher);
         let uploads = Uploads::new(&node, &local, &links, &replicator, sessions);
         let manifests = Arc::new(ManifestWriter {
@@ -117,6 +122,7 @@ impl Registry {
             links: links.clone(),
             inventory: inventory.clone(),
             gc: gc.clone(),
+            prefetcher: prefetcher.clone(),
         });
         let repairer = Arc::new(Repairer {
             node: node.clone(),
@@ -139,6 +145,7 @@ impl Registry {
             links,
             claims,
             fetcher,
+            prefetcher,
             inventory,
             replicator,
             manifest_writer: manifests,
@@ -160,6 +167,7 @@ impl Registry {
         let (storage, scrubber, repairer) = (&inner.storage, &inner.scrubber, &inner.repairer);
         node.blobs.volume().start_monitor(tasks);
         tasks.spawn_until_stop(remove_expired(inner.clone()));
+        tasks.spawn_until_stop(keep_connections_warm(node.clone()));
         tasks.spawn_until_stop(node.blobs.clone().probe_bucket());
         tasks.spawn_until_stop(storage.clone().track_health());
         tasks.spawn_until_stop(inner.drain.clone().run());

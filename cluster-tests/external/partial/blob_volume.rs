@@ -80,7 +80,8 @@ async fn add_upstream(cluster: &Cluster, image: &Image) -> (Cluster, MockUpstrea
 
 #[tokio::test(flavor = "multi_thread")]
 async fn region_with_a_frozen_blob_volume_serves_pulls_and_is_avoided() {
-    let mut cluster = Cluster::start_on_volumes(3, &[]).await;
+    let env = [("ROADSTEAD_CACHE__PREFETCH", "false")];
+    let mut cluster = Cluster::start_on_volumes(3, &env).await;
     cluster.wait_healthy(TIMEOUT).await;
     put_policy(&cluster.client(0), "lazy", json!({"copies": 2})).await;
     let remote = Image::new("remote", vec![random_bytes(1, 24 * MIB)]);
@@ -97,12 +98,12 @@ async fn region_with_a_frozen_blob_volume_serves_pulls_and_is_avoided() {
     let patch = |bytes| client.request(Method::PATCH, &location).body(bytes);
     let first_chunk = patch(upload.slice(..1000)).send().await;
     assert_eq!(first_chunk.unwrap().status(), 202);
-    cluster.links.limit(2 << 20);
+    cluster.links.limit_ingress(2 << 20);
     let download = client.blob(REPOSITORY, &remote.blobs[1].0).await.unwrap();
     let frozen = cluster.freeze_blobs(stalled);
     let frozen_at = Instant::now();
     origin.pause(0);
-    cluster.links.limit(0);
+    cluster.links.limit_ingress(0);
     let before_detection = async {
         let pull = timeout(PROMPT, client.pull("all/app", "local", &local));
         pull.await.expect("local blobs are served").unwrap();

@@ -211,6 +211,10 @@ pub(super) async fn get_manifest(
     let mut response = if headers::is_not_modified(&request.headers, &manifest.digest) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
+        if request.method == Method::GET {
+            let prefetcher = repository.registry.prefetcher();
+            prefetcher.offer(repository.name(), &manifest.digest);
+        }
         let length = manifest.bytes.len().to_string();
         let mut response = Response::new(Body::from(manifest.bytes));
         // Leave room for the headers that are added to every response.

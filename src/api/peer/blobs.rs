@@ -33,7 +33,10 @@ pub fn routes(registry: Registry) -> Router {
     Router::new()
         .route("/blobs/{digest}", get(read))
         .route("/blobs/{digest}/check", post(check))
-        .route("/copies/{id}", post(receive).delete(cancel))
+        .route(
+            "/copies/{id}",
+            post(append).put(receive_range).delete(cancel),
+        )
         .route("/copies/{id}/finish", post(finish))
         .with_state(registry)
 }
@@ -74,20 +77,29 @@ fn offset(headers: &HeaderMap) -> u64 {
     start.and_then(|start| start.parse().ok()).unwrap_or(0)
 }
 
-/// Streams a local blob from the requested offset, with its total size in a header.
+#[derive(Deserialize)]
+struct ReadQuery {
+    /// The offset after the last byte to send. An earlier release does not send this.
+    end: Option<u64>,
+}
+
+/// Streams the requested range of a local blob, with its total size in a header.
 async fn read(
     State(registry): State<Registry>,
     Path(digest): Path<String>,
+    Query(query): Query<ReadQuery>,
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, ErrorResponse> {
     let digest: Digest = parse(&digest)?;
-    let blob = registry
-        .fetcher()
-        .read_for_peer(&digest, offset(&headers))
-        .await;
+    let (start, end) = (offset(&headers), query.end.unwrap_or(u64::MAX));
+    let blob = registry.fetcher().read_for_peer(&digest, start..end).await;
     let (size, body) = blob.map_err(error_response)?;
-    let size = [(HeaderName::from_static(SIZE_HEADER), size.to_string())];
-    Ok((size, Body::from_stream(body)))
+    let length = end.min(size).saturating_sub(start);
+    let headers = [
+        (HeaderName::from_static(SIZE_HEADER), size.to_string()),
+        (header::CONTENT_LENGTH, length.to_string()),
+    ];
+    Ok((headers, Body::from_stream(body)))
 }
 
 /// Verifies a local blob against its digest. Responds with 404 if it is missing or was corrupt.
@@ -107,37 +119,47 @@ async fn check(
 #[derive(Deserialize)]
 struct ReceiveQuery {
     offset: u64,
-    /// Whether the sender wants progress reports. An earlier release does not send this.
+    /// Whether this node has already confirmed data of the transfer. Sent only with ranges.
     #[serde(default)]
-    progress: bool,
+    exists: bool,
 }
 
-/// Appends the body to the incoming transfer `id`, and responds with the transfer's length.
-///
-/// With `progress`, the response starts as soon as data is accepted, and reports the length
-/// repeatedly while the body arrives. The sender paces its transfers by these reports.
-async fn receive(
+/// Appends the body to the incoming transfer `id`, and responds with the transfer's length. An
+/// earlier release sends a whole blob this way.
+async fn append(
     State(registry): State<Registry>,
     Path(id): Path<String>,
-    Query(ReceiveQuery { offset, progress }): Query<ReceiveQuery>,
+    Query(query): Query<ReceiveQuery>,
+    body: Body,
+) -> Result<String, ErrorResponse> {
+    let (replicator, body) = (registry.replicator(), with_idle_timeout(body));
+    let received = replicator.receive_replica(&id, query.offset, body).await;
+    Ok(received.map_err(error_response)?.to_string())
+}
+
+/// Writes the body to the incoming transfer `id` at any offset.
+///
+/// The response starts as soon as data is accepted, and repeatedly reports how much of the body has
+/// arrived. The sender paces its transfers by these reports.
+async fn receive_range(
+    State(registry): State<Registry>,
+    Path(id): Path<String>,
+    Query(ReceiveQuery { offset, exists }): Query<ReceiveQuery>,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
-    let (counter, mut length) = watch::channel(offset);
+    let (counter, mut length) = watch::channel(0_u64);
     let body = Box::pin(with_idle_timeout(body).inspect_ok(move |chunk| {
         counter.send_modify(|length| *length = length.saturating_add(chunk.len() as u64));
     }));
     let mut receiving = async move {
         let replicator = registry.replicator();
-        let received = replicator.receive_replica(&id, offset, body).await;
+        let received = replicator.receive_range(&id, offset, exists, body).await;
         received.map_err(error_response)
     }
     .boxed();
     tokio::select! {
-        received = &mut receiving => {
-            let end_of_line = if progress { "\n" } else { "" };
-            return Ok(format!("{}{end_of_line}", received?).into_response());
-        }
-        Ok(()) = length.changed(), if progress => {}
+        received = &mut receiving => return Ok(format!("{}\n", received?).into_response()),
+        Ok(()) = length.changed() => {}
     }
     length.mark_changed();
     Ok(progress_lines(receiving, length).into_response())

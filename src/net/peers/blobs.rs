@@ -1,24 +1,33 @@
 //! Client side of blob transfers between nodes.
 //!
 //! Blob data uses plain HTTP on the peer listener instead of gRPC, which provides ranges,
-//! resumption and streaming.
+//! resumption and streaming. Each request has a pooled HTTP/1.1 connection to itself.
 
+use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::stream;
+use futures_util::stream::BoxStream;
 use reqwest::Method;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
+use crate::net::peers::connect::CONNECT_TIMEOUT;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::http::{decode, response_error};
+use crate::net::peers::http::{PeerRequest, decode, response_error};
+use crate::net::peers::link::Link;
 use crate::util::http_client::describe_chain;
 
 /// Time for a peer to sync a blob that it has received, or to verify a stored blob.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The slowest rate, in bytes per second, at which a receiver may write a blob to its bucket.
 const MIN_STORE_RATE: u64 = 256 << 10;
+/// The deadline of a request that carries data. Its caller monitors progress instead.
+const DATA_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The longest line in a progress response that is accepted.
 const MAX_PROGRESS_LINE_BYTES: usize = 64 << 10;
 /// Response header with the total size of the blob, also when only a range is returned.
@@ -32,7 +41,48 @@ impl Peers {
         digest: &Digest,
         offset: u64,
     ) -> Result<(u64, reqwest::Response), PeerError> {
-        let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}"))?;
+        self.request_blob(from, digest, offset, None).await
+    }
+
+    /// Reads a range of a blob. Returns the blob's total size and a stream that never exceeds the
+    /// range, even if the holder runs an earlier release, which ignores the end.
+    pub(crate) async fn read_range(
+        &self,
+        from: NodeId,
+        digest: &Digest,
+        range: Range<u64>,
+    ) -> Result<(u64, BoxStream<'static, io::Result<Bytes>>), PeerError> {
+        let request = self.request_blob(from, digest, range.start, Some(range.end));
+        let (size, response) = tokio::select! {
+            response = request => response?,
+            () = self.wait_until_silent(from) => {
+                return Err(PeerError::Unclear(from, "its link is silent".to_owned()));
+            }
+        };
+        Ok((size, truncated(response, range.end - range.start)))
+    }
+
+    /// Waits until neither pings nor other data arrive from `node`. A request on a pooled connection
+    /// then fails as quickly as a new connection would.
+    async fn wait_until_silent(&self, node: NodeId) {
+        let is_alive =
+            |link: &Link| link.may_be_reachable() || link.route.received_within(CONNECT_TIMEOUT);
+        tokio::time::sleep(CONNECT_TIMEOUT).await;
+        while self.link(node, is_alive).unwrap_or(false) {
+            tokio::time::sleep(CONNECT_TIMEOUT / 4).await;
+        }
+    }
+
+    async fn request_blob(
+        &self,
+        from: NodeId,
+        digest: &Digest,
+        offset: u64,
+        end: Option<u64>,
+    ) -> Result<(u64, reqwest::Response), PeerError> {
+        // The end is not in the header, because an earlier release would then start at offset 0.
+        let query = end.map(|end| format!("?end={end}")).unwrap_or_default();
+        let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}{query}"))?;
         let request = request.header("range", format!("bytes={offset}-"));
         let response = request.send().await?;
         match response.status().as_u16() {
@@ -68,19 +118,28 @@ impl Peers {
         offset: u64,
         body: reqwest::Body,
     ) -> Result<(), PeerError> {
-        self.post_copy(to, id, offset, false, body).await.map(drop)
+        let request = self.http_request(to, Method::POST, &format!("/copies/{id}"))?;
+        let request = request.query(&[("offset", offset)]);
+        send_data(to, request, body).await.map(drop)
     }
 
-    /// Like [`Self::send_copy`] from offset 0. Calls `confirm` with the number of bytes that have
-    /// arrived whenever the receiver reports it. An earlier release reports nothing.
-    pub(crate) async fn send_copy_with_progress(
+    /// Sends one range of the transfer `id`, and waits until the receiver has written it. Calls
+    /// `confirm` with the bytes of the range that have arrived, whenever the receiver reports them.
+    /// `exists` tells the receiver that it has already confirmed data of this transfer.
+    ///
+    /// An earlier release rejects the request.
+    pub(crate) async fn send_range(
         &self,
         to: NodeId,
         id: &str,
+        offset: u64,
+        exists: bool,
         body: reqwest::Body,
-        confirm: impl Fn(u64),
+        mut confirm: impl FnMut(u64),
     ) -> Result<(), PeerError> {
-        let mut response = self.post_copy(to, id, 0, true, body).await?;
+        let path = format!("/copies/{id}?offset={offset}&exists={exists}");
+        let request = self.http_request(to, Method::PUT, &path)?;
+        let mut response = send_data(to, request, body).await?;
         let broken = |error: reqwest::Error| PeerError::Unclear(to, describe_chain(&error));
         let mut pending = Vec::new();
         while let Some(bytes) = response.chunk().await.map_err(broken)? {
@@ -93,26 +152,10 @@ impl Peers {
         Ok(())
     }
 
-    /// Starts the data request of a transfer, and returns its response if that is a success.
-    async fn post_copy(
-        &self,
-        to: NodeId,
-        id: &str,
-        offset: u64,
-        progress: bool,
-        body: reqwest::Body,
-    ) -> Result<reqwest::Response, PeerError> {
-        let request = self.http_request(to, Method::POST, &format!("/copies/{id}"))?;
-        // The response ends only after the body does, so the caller monitors progress instead.
-        let request = request
-            .query(&[("offset", offset)])
-            .query(&[("progress", progress)])
-            .timeout(Duration::from_secs(24 * 3600));
-        let response = request.body(body).send().await?;
-        if response.status().is_success() {
-            Ok(response)
-        } else {
-            Err(response_error(to, response).await)
+    /// Leaves an open connection to `to` in the pool. No release has a handler for the request.
+    pub(crate) async fn warm_up(&self, to: NodeId) {
+        if let Ok(request) = self.http_request(to, Method::OPTIONS, "/copies/none") {
+            let _ = request.timeout(CONNECT_TIMEOUT * 2).send().await;
         }
     }
 
@@ -146,6 +189,38 @@ impl Peers {
             let _ = request.timeout(Duration::from_secs(2)).send().await;
         }
     }
+}
+
+/// Sends a request that carries blob data, and returns its response if that is a success.
+async fn send_data(
+    to: NodeId,
+    request: PeerRequest,
+    body: reqwest::Body,
+) -> Result<reqwest::Response, PeerError> {
+    let response = request.timeout(DATA_TIMEOUT).body(body).send().await?;
+    if response.status().is_success() {
+        Ok(response)
+    } else {
+        Err(response_error(to, response).await)
+    }
+}
+
+/// Returns the first `len` bytes of a response. It reads once more after them, because only a
+/// response that has ended returns its connection to the pool.
+fn truncated(response: reqwest::Response, len: u64) -> BoxStream<'static, io::Result<Bytes>> {
+    let start = (response, len);
+    Box::pin(stream::try_unfold(
+        start,
+        |(mut response, left)| async move {
+            let chunk = response.chunk().await.map_err(io::Error::other)?;
+            let Some(mut chunk) = chunk.filter(|_| left > 0) else {
+                return Ok::<_, io::Error>(None);
+            };
+            chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            let left = left - chunk.len() as u64;
+            Ok(Some((chunk, (response, left))))
+        },
+    ))
 }
 
 /// Removes the complete lines of a progress response from `pending`, and returns the last byte

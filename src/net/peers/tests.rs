@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -118,6 +119,30 @@ async fn blob_requests_time_out() {
     let error = peers.check_blob(PEER, &digest).await.unwrap_err();
     assert!(matches!(error, PeerError::Unclear(PEER, _)), "{error}");
     assert_eq!(start.elapsed().as_secs(), 130);
+    tasks.stop_and_wait().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_is_truncated_if_the_holder_ignores_its_end() {
+    let tasks = Tasks::new();
+    let head = b"HTTP/1.1 200 OK\r\nroadstead-blob-size: 9\r\ncontent-length: 6\r\n\r\ndefghi";
+    let peers = peers_with_stalling_peer(head, &tasks);
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let (size, mut bytes) = peers.read_range(PEER, &digest, 3..5).await.unwrap();
+    assert_eq!(size, 9);
+    assert_eq!(bytes.next().await.unwrap().unwrap(), "de");
+    assert!(bytes.next().await.is_none());
+    tasks.stop_and_wait().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_request_to_a_silent_peer_fails_before_the_read_timeout() {
+    let tasks = Tasks::new();
+    let peers = peers_with_stalling_peer(b"", &tasks);
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let start = Instant::now();
+    assert!(peers.read_range(PEER, &digest, 0..1).await.is_err());
+    assert_eq!(start.elapsed().as_secs(), 3);
     tasks.stop_and_wait().await;
 }
 

@@ -158,6 +158,7 @@ impl Draft {
             repair_rate: self.repair_rate.unwrap_or(DEFAULT_REPAIR_RATE),
             scrub_rate: self.scrub_rate.unwrap_or(DEFAULT_SCRUB_RATE),
             cache_max: self.cache_max,
+            prefetch: self.prefetch.unwrap_or(true),
             store,
             bucket_access,
             longest_drill: self

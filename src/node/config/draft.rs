@@ -55,6 +55,7 @@ pub struct Draft {
     pub scrub_rate: Option<u64>,
     /// Bytes.
     pub cache_max: Option<u64>,
+    pub prefetch: Option<bool>,
     /// Where blobs are stored: a directory or a bucket.
     pub store: Option<Backend>,
     pub store_endpoint: Option<Url>,

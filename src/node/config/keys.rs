@@ -318,6 +318,13 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.cache_max, bytes(v, 1 << 30, 0, 1 << 20)),
     ),
     key(
+        "cache",
+        "prefetch",
+        default("true"),
+        "Start fetching an image's missing layers from other regions when a client reads its manifest.",
+        |d, v| put(&mut d.prefetch, boolean(v)),
+    ),
+    key(
         "meta",
         "cache_mib",
         default("256"),

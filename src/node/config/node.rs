@@ -55,6 +55,8 @@ pub struct Config {
     /// The maximum size in bytes of the blobs that are cached for pulls and are not replicas. With
     /// `None`, only disk space limits them.
     pub cache_max: Option<u64>,
+    /// Whether reading a manifest starts fetching its missing blobs.
+    pub prefetch: bool,
     /// Where blobs are stored. `None` uses the data directory.
     pub store: Option<Backend>,
     /// Bucket connection settings. Also used for a bucket that blobs are migrated to at run time.

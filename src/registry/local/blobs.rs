@@ -11,6 +11,7 @@
 //! garbage collector writes it later, so a file may be kept longer but never shorter.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
@@ -85,9 +86,19 @@ impl LocalBlobs {
 
     /// Returns the size of a local blob and its content from `offset` on.
     pub async fn open(&self, digest: &Digest, offset: u64) -> Result<(u64, ByteStream), Error> {
+        self.open_range(digest, offset..u64::MAX).await
+    }
+
+    /// Returns the size of a local blob and the part of its content that lies within `range`.
+    pub async fn open_range(
+        &self,
+        digest: &Digest,
+        range: Range<u64>,
+    ) -> Result<(u64, ByteStream), Error> {
         let blobs = &self.node.blobs;
         let size = blobs.stat(digest).await?.ok_or(Error::BlobUnknown)?;
-        match blobs.open_blob(digest, offset.min(size)..size).await {
+        let end = range.end.min(size);
+        match blobs.open_blob(digest, range.start.min(end)..end).await {
             Ok(bytes) => {
                 self.last_read.record(digest);
                 Ok((size, bytes))

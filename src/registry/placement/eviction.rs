@@ -31,6 +31,7 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::local::replicas::HeldCursor;
 use crate::registry::placement::inventory::Inventory;
+use crate::registry::pull::prefetch::Prefetcher;
 use crate::state::query::{Blob, Holder, NodeInfo};
 use crate::util::test_overrides;
 
@@ -116,6 +117,7 @@ pub(crate) struct Evictor {
     pub(in crate::registry) links: Arc<Links>,
     pub(in crate::registry) inventory: Arc<Inventory>,
     pub(in crate::registry) gc: Arc<GarbageCollector>,
+    pub(in crate::registry) prefetcher: Arc<Prefetcher>,
 }
 
 impl Evictor {
@@ -198,7 +200,7 @@ impl Evictor {
 
     /// Collects this node's cached copies with the time of their last use.
     async fn candidates(&self) -> Result<Candidates, Error> {
-        let mut candidates = Candidates::default();
+        let (mut candidates, unread) = (Candidates::default(), self.prefetcher.unread_blobs());
         let mut cursor = HeldCursor::default();
         while let Some(page) = self.node.next_held_page(&mut cursor)? {
             for (digest, _) in page.iter().filter(|(_, counted)| !counted) {
@@ -207,6 +209,8 @@ impl Evictor {
                 };
                 let last_use = match self.local.last_read.get(digest) {
                     Some(at) => Some(at),
+                    // A prefetched blob that no client has read must not displace others.
+                    None if unread.contains(digest) => Some(0),
                     None => self.node.blobs.last_used_ms(digest).await?,
                 };
                 if let Some(last_use_ms) = last_use {

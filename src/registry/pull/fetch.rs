@@ -1,31 +1,30 @@
 //! Fetches a blob from other regions or an upstream registry, and stores it on this node.
 //!
-//! One background task runs per digest. If a source fails, the next one resumes at the same offset.
+//! One background task runs per digest. Current peers deliver ranges in parallel. Suspect nodes,
+//! earlier releases and upstreams deliver one at a time, each from the first missing byte.
 //!
 //! Holders, the nodes that are recorded as storing the blob, are tried before the upstream. So that
 //! the upstream sends a blob only once, one node claims that download and the others read from it.
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use crate::blobs::{ByteStream, Upload};
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
+use crate::registry::pull::download::Download;
 use crate::registry::pull::fetcher::{
     BlobFetcher, Fetch, FetchStatus, MAX_UPSTREAM_ATTEMPTS, RETRY_INTERVAL, not_cached,
 };
+use crate::registry::pull::parallel::read_in_parallel;
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
 
-/// How long received data may stay buffered before it is flushed for readers.
-const FLUSH_INTERVAL: Duration = Duration::from_millis(5);
 /// How long other regions read a blob from the node that claimed its upstream fetch.
 const CLAIM_TTL: Duration = Duration::from_secs(600);
 
@@ -34,6 +33,8 @@ const CLAIM_TTL: Duration = Duration::from_secs(600);
 pub(super) enum Purpose {
     /// A client is waiting. The blob becomes a cached copy.
     Read,
+    /// A client will probably ask for the blob. Throttled until then, and otherwise like `Read`.
+    Prefetch,
     /// A background repair, which is throttled. The blob becomes a replica.
     Repair,
 }
@@ -58,7 +59,7 @@ enum StoredAs {
 
 impl BlobFetcher {
     /// Joins the running fetch of `digest`, or starts one. Returns `None` if the blob was missing
-    /// and has been stored since.
+    /// and has been stored since. The `wanted` range has priority until the caller drops it.
     pub(super) async fn start_or_join(
         self: &Arc<Self>,
         digest: &Digest,
@@ -66,11 +67,15 @@ impl BlobFetcher {
         purpose: Purpose,
         origin: Option<&Origin>,
         local_copy: LocalCopy,
+        wanted: Option<&Arc<Range<u64>>>,
     ) -> io::Result<Option<Arc<Fetch>>> {
         let _starting = self.fetches.start_locks.lock(digest).await;
         if let Some(fetch) = self.fetches.get(digest) {
             if purpose == Purpose::Read {
                 fetch.has_reader.store(true, Ordering::Relaxed);
+            }
+            if let Some(range) = wanted {
+                fetch.want(range);
             }
             return Ok(Some(fetch));
         }
@@ -80,11 +85,13 @@ impl BlobFetcher {
         }
         let staging = self.node.blobs.staging();
         staging.make_space_for(size).await?;
-        let upload = staging.create(digest.algorithm()).await?;
+        let assembly = staging.assemble(digest.algorithm()).await?;
         let (source, source_rx) = watch::channel(None);
         let (status, status_rx) = watch::channel(FetchStatus::Running);
         let fetch = Arc::new(Fetch {
-            growing: upload.follow(),
+            growing: assembly.follow(),
+            written: assembly.written(),
+            wanted: watch::Sender::new(wanted.into_iter().map(Arc::downgrade).collect()),
             has_reader: AtomicBool::new(purpose == Purpose::Read),
             size,
             origin: origin.cloned(),
@@ -93,11 +100,21 @@ impl BlobFetcher {
             failure: OnceLock::new(),
         });
         self.fetches.add(digest, fetch.clone());
+        let download = Arc::new(Download {
+            fetcher: self.clone(),
+            digest: digest.clone(),
+            fetch: fetch.clone(),
+            assembly,
+            source,
+            kind: match purpose {
+                Purpose::Read | Purpose::Prefetch => "fetch",
+                Purpose::Repair => "repair",
+            },
+            senders: Mutex::default(),
+        });
         let (fetcher, digest, running) = (self.clone(), digest.clone(), fetch.clone());
         self.node.tasks.spawn(async move {
-            let result = fetcher
-                .transfer(upload, &digest, purpose, &running, &source)
-                .await;
+            let result = fetcher.transfer(download).await;
             fetcher.fetches.remove(&digest);
             fetcher.count_fetch(match &result {
                 Ok(_) => "ok",
@@ -114,7 +131,7 @@ impl BlobFetcher {
                 Err(_) if fetcher.node.blobs.volume().is_stalled() => FetchStatus::Stalled,
                 Err(_) => FetchStatus::Failed,
             });
-            if purpose == Purpose::Read && matches!(result, Ok(StoredAs::Cached)) {
+            if purpose != Purpose::Repair && matches!(result, Ok(StoredAs::Cached)) {
                 fetcher.repairs.register_cached(&digest);
             }
         });
@@ -122,28 +139,24 @@ impl BlobFetcher {
     }
 
     /// Downloads a blob from its holders and then from the upstream, if any, and stores it.
-    async fn transfer(
-        self: &Arc<Self>,
-        mut upload: Upload,
-        digest: &Digest,
-        purpose: Purpose,
-        fetch: &Fetch,
-        source: &watch::Sender<Option<Source>>,
-    ) -> Result<StoredAs, Error> {
-        let (size, origin) = (fetch.size, fetch.origin.as_ref());
-        let mut sources = Vec::new();
+    async fn transfer(self: &Arc<Self>, download: Arc<Download>) -> Result<StoredAs, Error> {
+        let (digest, size) = (&download.digest, download.fetch.size);
+        let origin = download.fetch.origin.as_ref();
         let is_new = origin.is_some() && self.node.view().blob(digest)?.is_none();
         if !is_new {
-            self.transfer_from_holders(&mut upload, digest, purpose, fetch, source, &mut sources)
-                .await?;
+            // Shutdown does not wait for a throttled fetch.
+            tokio::select! {
+                result = self.transfer_from_holders(&download) => result?,
+                () = self.node.tasks.stopped() => {
+                    return Err(Error::Unavailable("this node is stopping".to_owned()));
+                }
+            }
         }
         let mut is_from_upstream = false;
-        if let Some(origin) = origin.filter(|_| upload.len() < size) {
-            let transfer =
-                self.transfer_from_upstream(&mut upload, digest, (fetch, origin), source);
-            is_from_upstream = transfer.await?;
+        if let Some(origin) = origin {
+            is_from_upstream = self.transfer_from_upstream(&download, origin).await?;
         }
-        if upload.len() < size {
+        if !download.rest().is_empty() {
             if let Some(origin) = origin.filter(|_| is_new) {
                 return Err(not_cached(digest, origin));
             }
@@ -151,9 +164,10 @@ impl BlobFetcher {
                 "no reachable region has a complete replica of {digest}"
             )));
         }
+        let upload = download.assembly.complete(size).await?;
         let stored = self.local.store(upload, digest).await.map(|_| ());
         if let Err(Error::DigestMismatch(_)) = &stored {
-            self.mark_suspect(sources, digest);
+            self.mark_suspect(download.senders(), digest);
         }
         stored?;
         // The blob may have come from holders that store it for another repository.
@@ -168,101 +182,76 @@ impl BlobFetcher {
         Ok(StoredAs::Cached)
     }
 
-    /// Appends data from each holder in turn until `upload` is complete. Adds the nodes that
-    /// responded to `sources`.
-    async fn transfer_from_holders(
-        &self,
-        upload: &mut Upload,
-        digest: &Digest,
-        purpose: Purpose,
-        fetch: &Fetch,
-        source: &watch::Sender<Option<Source>>,
-        sources: &mut Vec<NodeId>,
-    ) -> Result<(), Error> {
-        let size = fetch.size;
-        let holders = match purpose {
-            Purpose::Read => self.read_sources(digest).await?,
-            Purpose::Repair => self.repair_sources(digest).await?,
-        };
-        for (attempt, node) in holders.into_iter().enumerate() {
-            let offset = upload.flush().await?;
-            if offset == size && size > 0 {
-                break;
-            }
-            let Ok((_, response)) = self.node.peers.read_blob(node, digest, offset).await else {
-                continue;
-            };
-            if attempt > 0 && offset > 0 {
-                self.count_fetch("next_holder");
-            }
-            let mut bytes: ByteStream = Box::pin(response.bytes_stream().map_err(io::Error::other));
-            if let Some((region, _)) = self.node.peers.address(node) {
-                let kind = match purpose {
-                    Purpose::Read => "fetch",
-                    Purpose::Repair => "repair",
-                };
-                bytes = self.node.count_received(bytes, &region, kind);
-                source.send_replace(Some(Source::Peer(region)));
-            }
-            sources.push(node);
-            let throttle = (fetch, node);
-            self.receive(upload, bytes, size, Some(throttle)).await?;
-            if upload.len() == size {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Appends `bytes` to `upload` until the stream ends, fails or exceeds `size`. With `throttle`,
-    /// the transfer from that node is throttled until the fetch has a reader.
-    async fn receive(
-        &self,
-        upload: &mut Upload,
-        mut bytes: ByteStream,
-        size: u64,
-        throttle: Option<(&Fetch, NodeId)>,
-    ) -> Result<(), Error> {
-        let mut flushed_at = Instant::now();
+    /// Tries all nodes that have the blob, in rounds, until it is complete or a round delivers nothing.
+    async fn transfer_from_holders(&self, download: &Arc<Download>) -> Result<(), Error> {
         loop {
-            let chunk =
-                match tokio::time::timeout_at(flushed_at + FLUSH_INTERVAL, bytes.next()).await {
-                    Ok(chunk) => chunk,
-                    Err(_) => {
-                        // Let readers see the buffered data while the source is slow.
-                        upload.flush().await?;
-                        flushed_at = Instant::now();
-                        bytes.next().await
-                    }
-                };
-            match chunk {
-                Some(Ok(chunk)) if upload.len() + chunk.len() as u64 <= size => {
-                    if let Some((fetch, from)) = throttle
-                        && !fetch.has_reader.load(Ordering::Relaxed)
-                    {
-                        self.throttle(from, chunk.len() as u64).await;
-                    }
-                    let is_first = upload.is_empty();
-                    upload.append(chunk).await?;
-                    // Otherwise a reader's first byte would wait for two write batches.
-                    if is_first {
-                        upload.flush().await?;
-                    }
-                }
-                _ => break,
+            let before = download.assembly.bytes();
+            let nearest = self.nearest_holders(&download.digest)?;
+            self.transfer_from(download, &nearest).await?;
+            if !download.is_complete() {
+                let others = self.other_sources(&download.digest, &nearest).await?;
+                self.transfer_from(download, &others).await?;
+            }
+            if download.is_complete() || download.assembly.bytes() == before {
+                return Ok(());
             }
         }
-        upload.flush().await?;
+    }
+
+    /// Fetches from `nodes` until the blob is complete or each of them has failed.
+    async fn transfer_from(&self, download: &Arc<Download>, nodes: &[NodeId]) -> Result<(), Error> {
+        let (mut parallel, mut sequential) = (Vec::new(), Vec::new());
+        for node in nodes {
+            // The releases that report their health also serve bounded ranges. A node that has yet
+            // to answer its first ping is assumed to, which at worst transfers some bytes twice.
+            let peers = &self.node.peers;
+            let is_new = peers.may_be_reachable(*node) && !peers.is_reachable(*node);
+            let serves_ranges =
+                download.fetch.size > 0 && (is_new || peers.health(*node).is_some());
+            // Data from a suspect is not mixed with that of others, so that a retry can succeed.
+            if serves_ranges && self.fetches.suspected_at(*node, &download.digest).is_none() {
+                parallel.push(*node);
+            } else {
+                sequential.push(*node);
+            }
+        }
+        read_in_parallel(download.clone(), parallel).await?;
+        for node in sequential {
+            if !download.is_complete() {
+                download.read_sequentially(node).await?;
+            }
+        }
         Ok(())
     }
 
-    /// Fetches a blob at background priority, and waits until it is stored.
+    /// Fetches a blob as a replica at background priority, and waits until it is stored.
     pub async fn fetch_for_repair(
         self: &Arc<Self>,
         digest: &Digest,
         size: u64,
     ) -> Result<(), Error> {
-        let fetch = self.start_or_join(digest, size, Purpose::Repair, None, LocalCopy::Missing);
+        self.fetch_and_wait(digest, size, Purpose::Repair, None)
+            .await
+    }
+
+    /// Like [`Self::fetch_for_repair`], for a cached copy.
+    pub(super) async fn prefetch_blob(
+        self: &Arc<Self>,
+        digest: &Digest,
+        size: u64,
+    ) -> Result<(), Error> {
+        self.fetch_and_wait(digest, size, Purpose::Prefetch, None)
+            .await
+    }
+
+    async fn fetch_and_wait(
+        self: &Arc<Self>,
+        digest: &Digest,
+        size: u64,
+        purpose: Purpose,
+        origin: Option<&Origin>,
+    ) -> Result<(), Error> {
+        let fetch = self.start_or_join(digest, size, purpose, origin, LocalCopy::Missing, None);
         match fetch.await? {
             Some(fetch) => fetch.finished().await,
             None => Ok(()),
@@ -282,61 +271,48 @@ impl BlobFetcher {
         let Some(size) = origin.blob_size(digest).await? else {
             return Ok(false);
         };
-        let fetch = self.start_or_join(
-            digest,
-            size,
-            Purpose::Read,
-            Some(origin),
-            LocalCopy::Missing,
-        );
-        if let Some(fetch) = fetch.await? {
-            fetch.finished().await?;
-        }
+        self.fetch_and_wait(digest, size, Purpose::Read, Some(origin))
+            .await?;
         self.links.create(&origin.repository, digest, index).await?;
         Ok(true)
     }
 
-    /// Appends the rest of a blob from the upstream, or from the node that claimed its fetch.
+    /// Fetches the rest of a blob from the upstream, or from the node that claimed its fetch.
     /// Returns whether this node completed it from the upstream itself.
     async fn transfer_from_upstream(
         &self,
-        upload: &mut Upload,
-        digest: &Digest,
-        (fetch, origin): (&Fetch, &Origin),
-        source: &watch::Sender<Option<Source>>,
+        download: &Download,
+        origin: &Origin,
     ) -> Result<bool, Error> {
-        let size = fetch.size;
+        let digest = &download.digest;
         let (own_id, mut failed_node, mut attempts) = (self.node.id(), None, 0);
-        while upload.len() < size && attempts < MAX_UPSTREAM_ATTEMPTS {
-            let offset = upload.len();
+        while !download.rest().is_empty() && attempts < MAX_UPSTREAM_ATTEMPTS {
+            let rest = download.rest();
             let key = format!("{} {digest}", origin.repository);
             let node = self.claims.claim(key, CLAIM_TTL, failed_node).await;
-            let (from, bytes) = if node == own_id {
-                let bytes = origin.read_blob(digest, offset, &self.node.metrics).await?;
-                (Source::Upstream(origin.upstream.name.clone()), bytes)
-            } else if let Ok((_, response)) = self.node.peers.read_blob(node, digest, offset).await
-            {
-                let region = self.node.peers.address(node).map(|(region, _)| region);
-                let region = region.unwrap_or_else(|| self.node.region().clone());
-                let bytes = response.bytes_stream().map_err(io::Error::other);
-                let bytes = self.node.count_received(Box::pin(bytes), &region, "fetch");
-                (Source::Peer(region), bytes)
+            let bytes = if node == own_id {
+                let bytes = origin
+                    .read_blob(digest, rest.start, &self.node.metrics)
+                    .await?;
+                let source = Source::Upstream(origin.upstream.name.clone());
+                download.source.send_replace(Some(source));
+                bytes
+            } else if let Some(bytes) = download.open(node, rest.clone()).await {
+                bytes
             } else {
                 failed_node = Some(node);
                 attempts += 1;
                 continue;
             };
-            source.send_replace(Some(from));
-            fetch.has_reader.store(true, Ordering::Relaxed);
-            self.receive(upload, bytes, size, None).await?;
-            if upload.len() == offset {
+            download.write(rest.clone(), bytes).await?;
+            if download.rest() == rest {
                 failed_node = (node != own_id).then_some(node);
                 attempts += 1;
                 tokio::time::sleep(RETRY_INTERVAL * attempts).await;
             } else {
                 attempts = 0;
             }
-            if upload.len() == size {
+            if download.rest().is_empty() {
                 return Ok(node == own_id);
             }
         }

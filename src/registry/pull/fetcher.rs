@@ -8,17 +8,19 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use crate::blobs::{DigestLocks, UploadReader};
+use crate::blobs::{DigestLocks, RangeSet, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
+use crate::registry::engine::pacer::Pacers;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
@@ -44,6 +46,9 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const SUSPECT_TTL: Duration = Duration::from_secs(600);
 /// Limits concurrent pass-throughs. Each uses a connection and up to 64 KiB of memory.
 const MAX_PASS_THROUGHS: usize = 256;
+/// The window of a link that has not been measured. It is larger than for pushes, because a client
+/// waits for every round trip of the ramp-up.
+const INITIAL_WINDOW_BYTES: u64 = 2 << 20;
 
 /// Reads blobs from this node, from other regions or from an upstream registry.
 pub(crate) struct BlobFetcher {
@@ -53,6 +58,7 @@ pub(crate) struct BlobFetcher {
     pub(super) claims: Arc<Claims>,
     pub(super) repairs: Arc<RepairQueue>,
     pub(super) fetches: Fetches,
+    pub(super) pacers: Pacers,
     /// The bandwidth limit that all background fetches share.
     repair_rate: RateLimit,
 }
@@ -73,6 +79,7 @@ impl BlobFetcher {
             claims: claims.clone(),
             repairs: repairs.clone(),
             fetches: Fetches::default(),
+            pacers: Pacers::new(INITIAL_WINDOW_BYTES),
             repair_rate,
         })
     }
@@ -111,53 +118,56 @@ impl BlobFetcher {
         }
     }
 
-    /// Returns the recorded holders: replicas before cached copies, each group nearest first.
+    /// Returns the recorded holders, nearest first. Those in this region come before all others.
     fn holders_by_distance(&self, digest: &Digest) -> io::Result<Vec<NodeId>> {
-        let recorded = self.node.holders(digest)?;
-        let by_distance = self.node.peers.by_distance();
-        let mut nodes: Vec<NodeId> = Vec::new();
-        for counted in [true, false] {
-            let is_holder = |id| {
-                recorded
-                    .iter()
-                    .any(|holder| holder.node == id && holder.counted == counted)
+        let (recorded, peers) = (self.node.holders(digest)?, &self.node.peers);
+        let mut nodes = peers.by_distance();
+        nodes.retain(|node| recorded.iter().any(|holder| holder.node == *node));
+        nodes.sort_by_cached_key(|node| {
+            let region = peers.address(*node).map(|(region, _)| region);
+            let is_local = region.as_ref() == Some(self.node.region());
+            (
+                !peers.is_responsive(*node),
+                !peers.can_store(*node),
+                !is_local,
+            )
+        });
+        Ok(nodes)
+    }
+
+    /// Returns the first nodes to fetch from: the recorded holders that are reachable and not suspect.
+    pub(super) fn nearest_holders(&self, digest: &Digest) -> io::Result<Vec<NodeId>> {
+        let mut nodes = self.holders_by_distance(digest)?;
+        nodes.retain(|node| {
+            self.node.peers.is_reachable(*node)
+                && self.fetches.suspected_at(*node, digest).is_none()
+        });
+        Ok(nodes)
+    }
+
+    /// Returns the nodes to fetch from if those in `tried` have failed: peers that report having the
+    /// blob, and then the remaining holders. Suspects come last, the most recent one at the end.
+    pub(super) async fn other_sources(
+        &self,
+        digest: &Digest,
+        tried: &[NodeId],
+    ) -> Result<Vec<NodeId>, Error> {
+        let holders = self.holders_by_distance(digest)?;
+        let mut others = self.node.peers.by_distance();
+        others.retain(|node| !holders.contains(node) && !tried.contains(node));
+        let others = others.into_iter().map(|node| async move {
+            let request = peer::StatRequest {
+                repository: String::new(),
+                digest: digest.to_string(),
+                further: Vec::new(),
             };
-            nodes.extend(by_distance.iter().filter(|id| is_holder(**id)));
-        }
-        Ok(nodes)
-    }
-
-    /// Returns the reachable recorded holders, or else the result of [`Self::read_sources`].
-    pub(super) async fn repair_sources(&self, digest: &Digest) -> Result<Vec<NodeId>, Error> {
-        let mut nodes = self.holders_by_distance(digest)?;
-        nodes.retain(|node| self.node.peers.is_reachable(*node));
-        if nodes.is_empty() {
-            return self.read_sources(digest).await;
-        }
-        nodes.sort_by_key(|node| self.fetches.is_suspect(*node, digest));
-        Ok(nodes)
-    }
-
-    /// Returns the nodes to fetch from: recorded holders, then other peers that report having the
-    /// blob. Suspect nodes come last.
-    pub(super) async fn read_sources(&self, digest: &Digest) -> Result<Vec<NodeId>, Error> {
-        let mut nodes = self.holders_by_distance(digest)?;
-        let by_distance = self.node.peers.by_distance();
-        let others = by_distance
-            .into_iter()
-            .filter(|node| !nodes.contains(node))
-            .map(|node| async move {
-                let request = peer::StatRequest {
-                    repository: String::new(),
-                    digest: digest.to_string(),
-                    further: Vec::new(),
-                };
-                let stat = self.node.peers.stat(node, request, STAT_TIMEOUT).await;
-                stat.is_ok_and(|stat| stat.has_file).then_some(node)
-            });
+            let stat = self.node.peers.stat(node, request, STAT_TIMEOUT).await;
+            stat.is_ok_and(|stat| stat.has_file).then_some(node)
+        });
         let others: Vec<_> = futures_util::future::join_all(others).await;
-        nodes.extend(others.into_iter().flatten());
-        nodes.sort_by_key(|node| self.fetches.is_suspect(*node, digest));
+        let mut nodes: Vec<NodeId> = others.into_iter().flatten().collect();
+        nodes.extend(holders.into_iter().filter(|node| !tried.contains(node)));
+        nodes.sort_by_cached_key(|node| self.fetches.suspected_at(*node, digest));
         Ok(nodes)
     }
 
@@ -200,6 +210,10 @@ pub(crate) struct Fetches {
 pub(crate) struct Fetch {
     /// The staging file, which can be read while it is written.
     pub growing: UploadReader,
+    /// The ranges that the staging file contains.
+    pub written: watch::Receiver<RangeSet>,
+    /// The ranges that clients are reading. An entry expires when its response ends.
+    pub wanted: watch::Sender<Vec<Weak<Range<u64>>>>,
     /// Whether a client is waiting for the blob, in which case the fetch is not throttled.
     pub has_reader: AtomicBool,
     pub size: u64,
@@ -213,6 +227,25 @@ pub(crate) struct Fetch {
 }
 
 impl Fetch {
+    /// Returns whether no client has asked for the blob yet.
+    pub(super) fn is_background(&self) -> bool {
+        !self.has_reader.load(Ordering::Relaxed)
+    }
+
+    /// Gives priority to `range` until the caller drops it.
+    pub(super) fn want(&self, range: &Arc<Range<u64>>) {
+        self.wanted.send_modify(|wanted| {
+            wanted.retain(|range| range.strong_count() > 0);
+            wanted.push(Arc::downgrade(range));
+        });
+    }
+
+    pub(super) fn wanted_ranges(&self) -> Vec<Range<u64>> {
+        let wanted = self.wanted.borrow();
+        let live = wanted.iter().filter_map(Weak::upgrade);
+        live.map(|range| range.start..range.end).collect()
+    }
+
     /// Waits until the blob is stored or the fetch has failed.
     pub async fn finished(&self) -> Result<(), Error> {
         let mut status = self.status.clone();
@@ -313,9 +346,17 @@ impl Fetches {
         suspects.remove(&(node, digest.clone()));
     }
 
-    pub(super) fn is_suspect(&self, node: NodeId, digest: &Digest) -> bool {
+    /// Returns since when `node` has been suspect, or `None` if it is not.
+    pub(super) fn suspected_at(&self, node: NodeId, digest: &Digest) -> Option<Instant> {
         let suspects = self.suspects.lock().expect("no panic while held");
-        let since = suspects.get(&(node, digest.clone()));
-        since.is_some_and(|since| since.elapsed() < SUSPECT_TTL)
+        let since = suspects.get(&(node, digest.clone())).copied();
+        since.filter(|since| since.elapsed() < SUSPECT_TTL)
+    }
+
+    /// Returns whether a node may have sent corrupt data for the blob, and has not been cleared.
+    pub(super) fn has_suspect(&self, digest: &Digest) -> bool {
+        let suspects = self.suspects.lock().expect("no panic while held");
+        let mut entries = suspects.iter();
+        entries.any(|((_, blob), since)| blob == digest && since.elapsed() < SUSPECT_TTL)
     }
 }

@@ -1,11 +1,15 @@
 //! The pull path: reads blobs from this node or another region, and tracks pull times.
 //!
 //! Start with `replica`, which chooses the source. `fetch` stores a remote blob while `read`
-//! streams it to clients, and `pass_through` proxies a blob that cannot be stored.
+//! streams it to clients, and `pass_through` proxies a blob that cannot be stored. `parallel` spreads
+//! a fetch over several connections and holders, and `prefetch` starts fetches ahead of clients.
 
+mod download;
 mod fetch;
 pub(super) mod fetcher;
+mod parallel;
 mod pass_through;
+pub(super) mod prefetch;
 mod read;
 mod replica;
 pub(super) mod tracker;

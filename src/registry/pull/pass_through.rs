@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::blobs::ByteStream;
@@ -50,6 +50,8 @@ struct PassThrough {
     sources: Vec<NodeId>,
     /// The nodes that have not been tried in this round.
     holders: VecDeque<NodeId>,
+    /// The nearest holders of this round, until other sources have been listed.
+    nearest: Option<Vec<NodeId>>,
     /// Whether data arrived since the holders were last listed. Initially `true`.
     made_progress: bool,
     /// The upstream is tried once after each round of holders.
@@ -87,6 +89,7 @@ impl PassThrough {
             origin,
             sources: Vec::new(),
             holders: VecDeque::new(),
+            nearest: None,
             made_progress: true,
             may_try_origin: false,
         }
@@ -98,8 +101,15 @@ impl PassThrough {
         let peers = &self.fetcher.node.peers;
         loop {
             let Some(node) = self.holders.pop_front() else {
+                if let Some(tried) = self.nearest.take() {
+                    let others = self.fetcher.other_sources(&self.digest, &tried).await?;
+                    self.holders = others.into();
+                    continue;
+                }
                 if std::mem::take(&mut self.made_progress) {
-                    self.holders = self.fetcher.read_sources(&self.digest).await?.into();
+                    let nearest = self.fetcher.nearest_holders(&self.digest)?;
+                    self.holders = nearest.clone().into();
+                    self.nearest = Some(nearest);
                     self.may_try_origin = true;
                     continue;
                 }
@@ -111,8 +121,8 @@ impl PassThrough {
                 self.source = Some(Source::Upstream(origin.upstream.name.clone()));
                 return Ok(());
             };
-            let Ok((size, response)) = peers.read_blob(node, &self.digest, self.offset).await
-            else {
+            let rest = self.offset..self.end;
+            let Ok((size, mut bytes)) = peers.read_range(node, &self.digest, rest).await else {
                 continue;
             };
             if size != self.size {
@@ -123,7 +133,6 @@ impl PassThrough {
             }
             let region = peers.address(node).map(|(region, _)| region);
             self.sources.push(node);
-            let mut bytes: ByteStream = Box::pin(response.bytes_stream().map_err(io::Error::other));
             if let Some(from) = &region {
                 bytes = self.fetcher.node.count_received(bytes, from, "fetch");
             }

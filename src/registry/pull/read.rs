@@ -1,9 +1,12 @@
-//! Streams a blob to readers while it is being fetched. Each reader follows the growing file at its
-//! own pace, from any offset.
+//! Streams a blob to readers while it is being fetched. Each reader follows the staging file at its
+//! own pace, from any offset, and its range is fetched first.
 //!
-//! Invariant (P8): the last 64 KiB of a blob are withheld until its digest is verified. A blob that
-//! cannot be stored here because of a full or stalled disk or a policy is passed through instead:
-//! proxied without being stored. A `Budget` is the total time that one request may spend waiting.
+//! Invariant (P8): a response that could complete a client's copy of a blob withholds the last 64
+//! KiB until the digest is verified. Other ranges rely on the holder's block checksums.
+//!
+//! A blob that cannot be stored here because of a full or stalled disk or a policy is passed through
+//! instead: proxied without being stored. A `Budget` is the total time that one request may spend
+//! waiting.
 
 use std::io;
 use std::ops::Range;
@@ -25,6 +28,13 @@ use crate::util::durability;
 use crate::util::volume::Stalled;
 
 const MAX_CHUNK_BYTES: u64 = 256 << 10;
+
+/// One response that is served from a fetch.
+struct Reader {
+    fetch: Arc<Fetch>,
+    range: Arc<Range<u64>>,
+    withholds_tail: bool,
+}
 
 /// Returns whether a write failed because the disk is full or stalled.
 fn is_unwritable(error: &io::Error) -> bool {
@@ -48,8 +58,22 @@ impl BlobFetcher {
             return self.pass_through(digest, range, size, origin, budget).await;
         }
         let (mut waiting, mut failures) = (None, 0);
+        let shared_range = Arc::new(range.clone());
+        // A small blob is needed in full before any range of it is sent.
+        let wanted = if size <= HELD_BACK_BYTES {
+            Arc::new(0..size)
+        } else {
+            shared_range.clone()
+        };
         loop {
-            let fetch = self.start_or_join(digest, size, Purpose::Read, origin, local_copy);
+            let fetch = self.start_or_join(
+                digest,
+                size,
+                Purpose::Read,
+                origin,
+                local_copy,
+                Some(&wanted),
+            );
             let fetch = match fetch.await {
                 Ok(Some(fetch)) => fetch,
                 Ok(None) => {
@@ -64,6 +88,12 @@ impl BlobFetcher {
                 }
                 Err(error) => return Err(error.into()),
             };
+            // A client that resumes a download asks for everything after the data that has arrived,
+            // or does so after a digest mismatch. A failed local read continues such a response.
+            let prefix_len = fetch.written.borrow().next_missing(0);
+            let withholds_tail = (range.start <= prefix_len && range.end == size)
+                || local_copy == LocalCopy::Unreadable
+                || self.fetches.has_suspect(digest);
             let mut source = fetch.source.clone();
             let mut status = fetch.status.clone();
             let first_response = async {
@@ -90,7 +120,12 @@ impl BlobFetcher {
             };
             if let Ok(Some(from)) = tokio::time::timeout_at(budget.deadline(), first_response).await
             {
-                return Ok((from, self.follow(fetch, digest, range, size)));
+                let reader = Reader {
+                    fetch,
+                    range: shared_range,
+                    withholds_tail,
+                };
+                return Ok((from, self.follow(reader, digest)));
             }
             // Fail at once if the upstream's circuit breaker is open.
             if let Some(error) = origin.and_then(|origin| origin.remote.suspended_by()) {
@@ -106,21 +141,15 @@ impl BlobFetcher {
         }
     }
 
-    /// Streams `range` of a fetch as it arrives. If the disk fills up or stalls, passes the rest
+    /// Streams a range of a fetch as it arrives. If the disk fills up or stalls, passes the rest
     /// through.
-    pub(super) fn follow(
-        self: &Arc<Self>,
-        fetch: Arc<Fetch>,
-        digest: &Digest,
-        range: Range<u64>,
-        size: u64,
-    ) -> ByteStream {
-        let (fetcher, digest) = (self.clone(), digest.clone());
-        let start = (range.start, None::<ByteStream>);
+    fn follow(self: &Arc<Self>, reader: Reader, digest: &Digest) -> ByteStream {
+        let (fetcher, digest, reader) = (self.clone(), digest.clone(), Arc::new(reader));
+        let start = (reader.range.start, None::<ByteStream>);
         Box::pin(stream::unfold(start, move |(offset, mut pass_through)| {
-            let (fetcher, digest) = (fetcher.clone(), digest.clone());
-            let (fetch, range) = (fetch.clone(), range.clone());
+            let (fetcher, digest, reader) = (fetcher.clone(), digest.clone(), reader.clone());
             async move {
+                let (fetch, range) = (&reader.fetch, reader.range.start..reader.range.end);
                 if let Some(rest) = &mut pass_through {
                     let chunk = rest.next().await?;
                     return Some((chunk, (offset, pass_through)));
@@ -128,13 +157,14 @@ impl BlobFetcher {
                 if offset >= range.end {
                     return None;
                 }
-                match next_chunk(&fetch, offset, range.end, size).await {
+                match reader.next_chunk(offset).await {
                     Ok(chunk) => {
                         let next = offset + chunk.len() as u64;
                         Some((Ok(chunk), (next, None)))
                     }
                     Err(error) if is_unwritable(&error) => {
-                        let rest = fetcher.pass_through_rest(&fetch, &digest, offset, range, size);
+                        let rest =
+                            fetcher.pass_through_rest(fetch, &digest, offset, range, fetch.size);
                         let mut rest = rest.await;
                         let chunk = rest.next().await?;
                         Some((chunk, (offset, Some(rest))))
@@ -190,59 +220,77 @@ impl BlobFetcher {
         ))
     }
 
-    /// Returns a blob's size and content for a peer, from a local file or a running upstream fetch.
+    /// Returns a blob's size and a range of it for a peer, from a local file or a running upstream
+    /// fetch. The range may exceed the blob.
     pub async fn read_for_peer(
         self: &Arc<Self>,
         digest: &Digest,
-        offset: u64,
+        range: Range<u64>,
     ) -> Result<(u64, ByteStream), Error> {
-        match self.local.open(digest, offset).await {
+        match self.local.open_range(digest, range.clone()).await {
             Err(Error::BlobUnknown) => {
                 let fetch = self.fetches.get(digest);
                 let Some(fetch) = fetch.filter(|fetch| fetch.origin.is_some()) else {
                     // A fetch may have stored the blob and ended since the first attempt.
-                    return self.local.open(digest, offset).await;
+                    return self.local.open_range(digest, range).await;
                 };
-                let (size, offset) = (fetch.size, offset.min(fetch.size));
-                Ok((size, self.follow(fetch, digest, offset..size, size)))
+                let (size, end) = (fetch.size, range.end.min(fetch.size));
+                let reader = Reader {
+                    fetch,
+                    range: Arc::new(range.start.min(end)..end),
+                    withholds_tail: true,
+                };
+                Ok((size, self.follow(reader, digest)))
             }
             result => result,
         }
     }
 }
 
-/// Waits until data at `offset` may be sent, and reads one chunk of it.
-async fn next_chunk(
-    fetch: &Fetch,
-    offset: u64,
-    range_end: u64,
-    size: u64,
-) -> io::Result<bytes::Bytes> {
-    let mut progress = fetch.growing.progress();
-    loop {
-        let readable = match *progress.borrow_and_update() {
-            Progress::Growing { len } => len.min(size.saturating_sub(HELD_BACK_BYTES)),
-            // The digest is verified, so the reader need not wait for the file to be stored.
-            Progress::Done { len } => len,
-            Progress::Failed => break,
-        };
-        let limit = readable.min(range_end);
-        if offset < limit {
-            let len =
-                usize::try_from((limit - offset).min(MAX_CHUNK_BYTES)).map_err(io::Error::other)?;
-            return fetch.growing.read_at(offset, len).await;
-        }
-        if progress.changed().await.is_err() {
-            break;
+impl Reader {
+    /// Returns the offset up to which data may be sent before the digest is verified.
+    fn unverified_limit(&self) -> u64 {
+        // An upstream's data has no block checksums.
+        let is_from_upstream = matches!(*self.fetch.source.borrow(), Some(Source::Upstream(_)));
+        if self.withholds_tail || is_from_upstream {
+            self.fetch.size.saturating_sub(HELD_BACK_BYTES)
+        } else {
+            self.fetch.size
         }
     }
-    let mut status = fetch.status.clone();
-    let ended = status
-        .wait_for(|status| *status != FetchStatus::Running)
-        .await;
-    Err(match ended.map(|status| *status) {
-        Ok(FetchStatus::DiskFull) => io::ErrorKind::StorageFull.into(),
-        Ok(FetchStatus::Stalled) => Stalled.into(),
-        _ => io::Error::other("the transfer from another region failed"),
-    })
+
+    /// Waits until data at `offset` may be sent, and reads one chunk of it.
+    async fn next_chunk(&self, offset: u64) -> io::Result<bytes::Bytes> {
+        let fetch = &self.fetch;
+        let (mut progress, mut written) = (fetch.growing.progress(), fetch.written.clone());
+        loop {
+            let arrived = written.borrow_and_update().next_missing(offset);
+            let state = *progress.borrow_and_update();
+            let readable = match state {
+                Progress::Growing { .. } => arrived.min(self.unverified_limit()),
+                // The digest is verified, so the reader need not wait for the file to be stored.
+                Progress::Done { len } => len,
+                Progress::Failed => break,
+            };
+            let limit = readable.min(self.range.end);
+            if offset < limit {
+                let len = (limit - offset).min(MAX_CHUNK_BYTES);
+                let len = usize::try_from(len).map_err(io::Error::other)?;
+                return fetch.growing.read_at(offset, len).await;
+            }
+            tokio::select! {
+                changed = progress.changed() => if changed.is_err() { break },
+                Ok(()) = written.changed() => {}
+            }
+        }
+        let mut status = fetch.status.clone();
+        let ended = status
+            .wait_for(|status| *status != FetchStatus::Running)
+            .await;
+        Err(match ended.map(|status| *status) {
+            Ok(FetchStatus::DiskFull) => io::ErrorKind::StorageFull.into(),
+            Ok(FetchStatus::Stalled) => Stalled.into(),
+            _ => io::Error::other("the transfer from another region failed"),
+        })
+    }
 }

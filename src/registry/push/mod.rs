@@ -7,9 +7,7 @@ mod incoming;
 pub(super) mod late_blobs;
 pub(super) mod manifest;
 pub(super) mod outgoing;
-mod pacer;
-#[cfg(test)]
-mod pacer_tests;
+mod parts;
 pub(super) mod receipts;
 mod receivers;
 pub(super) mod replicator;

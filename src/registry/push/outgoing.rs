@@ -16,7 +16,7 @@ use crate::blobs::UploadReader;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
-use crate::registry::push::pacer::Pacer;
+use crate::registry::engine::pacer::{Pacer, Pacers};
 use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
 
 /// Backpressure never slows a client below this rate, in bytes per second.
@@ -28,25 +28,35 @@ const RECEIPT_RETENTION: Duration = Duration::from_secs(60);
 /// Limits the transfers that manifests start. It is per node, so that a stalled receiver does not
 /// delay transfers to others.
 const MAX_TRANSFERS_PER_NODE: usize = 8;
+/// The window of a link that has not been measured.
+const INITIAL_WINDOW_BYTES: u64 = 512 << 10;
 
 pub(super) fn is_finished(watch: &TransferWatch) -> bool {
     watch.borrow().is_finished()
 }
 
 /// The outgoing transfers of blobs whose digest is known.
-#[derive(Default)]
 pub(crate) struct Transfers {
     /// The running and recently finished transfers.
     by_digest: Mutex<HashMap<Digest, Vec<TransferWatch>>>,
     permits: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
-    pacers: Mutex<HashMap<NodeId, Pacer>>,
+    pacers: Pacers,
+}
+
+impl Default for Transfers {
+    fn default() -> Transfers {
+        Transfers {
+            by_digest: Mutex::default(),
+            permits: Mutex::default(),
+            pacers: Pacers::new(INITIAL_WINDOW_BYTES),
+        }
+    }
 }
 
 impl Transfers {
     /// Returns the pacer of the link to node `to`.
     pub(super) fn pacer(&self, to: NodeId) -> Pacer {
-        let mut pacers = self.pacers.lock().expect("no panic while held");
-        pacers.entry(to).or_default().clone()
+        self.pacers.get(to)
     }
 
     /// Waits for a permit to send a blob to node `to`.

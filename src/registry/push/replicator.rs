@@ -14,10 +14,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use tokio::sync::watch;
 
-use crate::blobs::ByteStream;
+use crate::blobs::{Assembly, ByteStream, CopyError};
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
 use crate::registry::error::Error;
@@ -34,6 +33,13 @@ use crate::util::budget::Budget;
 
 /// The delay between attempts to find a receiver for a blob that this node does not store.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+fn copy_error(error: CopyError) -> Error {
+    match error {
+        CopyError::Source(error) => Error::ClientGone(error),
+        CopyError::Disk(error) => error.into(),
+    }
+}
 
 /// Sends blobs to other regions, receives theirs, and collects receipts for pushes.
 pub(crate) struct Replicator {
@@ -181,40 +187,51 @@ impl Replicator {
         Err(Error::Unavailable(reason))
     }
 
+    /// Creates the staging file of an incoming replica.
+    async fn create_assembly(&self) -> Result<Arc<Assembly>, Error> {
+        if !self.node.is_active() {
+            let reason = "this node does not currently store its region's blobs";
+            return Err(Error::Unavailable(reason.to_owned()));
+        }
+        // The sender can then try another region before it has sent the whole blob.
+        self.node.blobs.check_writable()?;
+        self.check_not_stalled()?;
+        let staging = self.node.blobs.staging();
+        Ok(Arc::new(staging.assemble(Algorithm::Sha256).await?))
+    }
+
     /// Appends data from a peer to an incoming replica at `offset`, and returns the new length.
     pub async fn receive_replica(
         &self,
         id: &str,
         offset: u64,
-        mut body: ByteStream,
+        body: ByteStream,
     ) -> Result<u64, Error> {
-        let replica = match self.incoming.get(id) {
-            Some(replica) => replica,
-            None if !self.node.is_active() => {
-                let reason = "this node does not currently store its region's blobs";
-                return Err(Error::Unavailable(reason.to_owned()));
-            }
-            None if offset == 0 => {
-                // The sender can then try another region before it has sent the whole blob.
-                self.node.blobs.check_writable()?;
-                self.check_not_stalled()?;
-                let upload = self.node.blobs.staging().create(Algorithm::Sha256).await?;
-                self.incoming.add(id, upload)?
-            }
-            None => return Err(Error::UploadUnknown),
-        };
-        let mut upload = replica.upload.lock().await;
-        let upload = upload.as_mut().ok_or(Error::UploadUnknown)?;
-        if upload.len() != offset {
-            let expected = upload.len();
+        let request = self.incoming.begin(id, offset == 0)?;
+        let create = || self.create_assembly();
+        let assembly = request.assembly.get_or_try_init(create).await?;
+        let expected = assembly.prefix_len();
+        if expected != offset {
             return Err(Error::UploadOffset { expected });
         }
-        while let Some(bytes) = body.next().await {
-            upload.append(bytes.map_err(Error::ClientGone)?).await?;
-        }
-        let received = upload.flush().await?;
-        self.incoming.mark_complete(id);
-        Ok(received)
+        let written = assembly.write_stream(offset, body).await;
+        written.map_err(copy_error)
+    }
+
+    /// Writes a range of an incoming replica at any `offset`, and returns the range's length. Fails
+    /// if the sender claims that the replica `exists`, but this node has lost it.
+    pub async fn receive_range(
+        &self,
+        id: &str,
+        offset: u64,
+        exists: bool,
+        body: ByteStream,
+    ) -> Result<u64, Error> {
+        let request = self.incoming.begin(id, !exists)?;
+        let create = || self.create_assembly();
+        let assembly = request.assembly.get_or_try_init(create).await?;
+        let end = assembly.write_stream(offset, body).await;
+        Ok(end.map_err(copy_error)? - offset)
     }
 
     /// Waits for the rest of a replica's data, verifies and stores it, links it at log index

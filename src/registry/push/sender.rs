@@ -1,22 +1,32 @@
 //! Runs the transfers that send a growing upload or a stored blob to a receiver.
 //!
+//! Each part of the data is sent in its own request, and several run concurrently. A receiver of an
+//! earlier release gets one sequential body instead.
+//!
 //! Invariant: a transfer is abandoned when its receiver stalls or reports a storage failure, but
 //! never for being slow. An upload is then sent to another region from the beginning (A12).
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
 use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
+use crate::net::peers::PeerError;
+use crate::registry::engine::pacer::Flow;
 use crate::registry::push::outgoing::StreamedUpload;
-use crate::registry::push::pacer::Flow;
+use crate::registry::push::parts::{Part, sequential, split};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{
-    LinkedBlob, Transfer, follow, paced, wait_for_drain_timeout, wait_until_all_sent,
+    LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
 };
 use crate::util::budget::Budget;
 use crate::util::telemetry::CopyResult;
@@ -26,6 +36,11 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces `STALL_TIMEOUT` if pings show that the connection is lost, and there is an alternative.
 const LOST_LINK_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+fn chunk_stream(chunks: &[Bytes]) -> ByteStream {
+    let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
+    Box::pin(stream::iter(chunks))
+}
 
 impl Replicator {
     /// Streams an upload to one region after another, until one issues a receipt.
@@ -176,29 +191,79 @@ impl Replicator {
         transfer: &watch::Sender<Transfer>,
     ) -> Result<(), String> {
         let (peers, is_local) = (&self.node.peers, to == self.node.id());
-        // The releases that report their health also confirm progress.
-        let receiver_confirms = !is_local && peers.health(to).is_some();
-        let bytes = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
+        // The releases that report their health also accept ranges.
+        if !is_local && peers.health(to).is_some() {
+            return self.send_parts(to, id, bytes, flow, transfer).await;
+        }
+        let bytes = sequential(bytes, flow.clone(), transfer.clone());
         if is_local {
             let received = self.receive_replica(id, 0, bytes).await;
             return received.map(drop).map_err(|error| error.to_string());
         }
-        let body = reqwest::Body::wrap_stream(match peers.address(to) {
-            Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
-            None => bytes,
-        });
-        let send = async {
-            if receiver_confirms {
-                let confirm = |offset| flow.confirm(offset);
-                peers.send_copy_with_progress(to, id, body, confirm).await
-            } else {
-                peers.send_copy(to, id, 0, body).await
-            }
-        };
+        let send = peers.send_copy(to, id, 0, self.metered_body(to, bytes));
         tokio::select! {
             sent = send => sent.map_err(|error| error.to_string()),
             () = wait_for_drain_timeout(transfer.subscribe()) => {
                 Err("the receiver did not acknowledge the end of the data".to_owned())
+            }
+        }
+    }
+
+    fn metered_body(&self, to: NodeId, bytes: ByteStream) -> reqwest::Body {
+        reqwest::Body::wrap_stream(match self.node.peers.address(to) {
+            Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
+            None => bytes,
+        })
+    }
+
+    /// Sends the data in concurrent requests, as many as the link's pacer allows.
+    async fn send_parts(
+        &self,
+        to: NodeId,
+        id: &str,
+        bytes: ByteStream,
+        flow: &Flow,
+        transfer: &watch::Sender<Transfer>,
+    ) -> Result<(), String> {
+        let mut parts = split(bytes, u64::MAX, flow.clone(), transfer.clone());
+        let mut requests = FuturesUnordered::<BoxFuture<'_, Result<(), String>>>::new();
+        loop {
+            tokio::select! {
+                part = parts.next() => match part {
+                    Some(Ok(part)) => requests.push(Box::pin(self.send_part(to, id, part, flow))),
+                    Some(Err(error)) => return Err(error.to_string()),
+                    None => break,
+                },
+                Some(sent) = requests.next() => sent?,
+            }
+        }
+        while let Some(sent) = requests.next().await {
+            sent?;
+        }
+        Ok(())
+    }
+
+    /// Sends one part, and repeats it once if its connection breaks.
+    async fn send_part(&self, to: NodeId, id: &str, part: Part, flow: &Flow) -> Result<(), String> {
+        let (offset, mut ticket, mut may_retry) = (part.offset, part.ticket, true);
+        // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
+        let last = ticket.bytes().saturating_sub(1);
+        loop {
+            let activity = flow.activity().unwrap_or_default();
+            let exists = activity.confirmed_at.is_some();
+            let body = self.metered_body(to, chunk_stream(&part.chunks));
+            let confirm = |received: u64| ticket.confirm(received.min(last));
+            let peers = &self.node.peers;
+            let sent = peers
+                .send_range(to, id, offset, exists, body, confirm)
+                .await;
+            match sent {
+                Ok(()) => {
+                    ticket.confirm(u64::MAX);
+                    return Ok(());
+                }
+                Err(PeerError::Unclear(..)) if may_retry => may_retry = false,
+                Err(error) => return Err(error.to_string()),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The state of one transfer of a blob to another region, and the streams that feed it.
+//! The state of one transfer of a blob to another region, and the stream that feeds it.
 //!
 //! Invariant: progress is judged by the bytes that the receiver has confirmed. A transfer waits for
 //! its receiver only while sent bytes are unconfirmed or the blob is being stored, so the client's
@@ -7,8 +7,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -16,7 +15,7 @@ use crate::blobs::{ByteStream, Progress, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
-use crate::registry::push::pacer::Flow;
+use crate::registry::engine::pacer::Flow;
 
 /// A transfer ends if its upload delivers no data for this long.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,7 +24,7 @@ const MAX_CHUNK_BYTES: usize = 256 << 10;
 const ADVANCING_WITHIN: Duration = Duration::from_secs(2);
 /// How long a data request may stay open after its last byte counts as confirmed. For a receiver
 /// that confirms nothing, this includes the time that buffered bytes take to cross the link.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The blob that a receiver is to verify, and to link: to make readable for the repository.
@@ -71,6 +70,11 @@ impl Transfer {
         self.all_sent_at = None;
     }
 
+    /// Records that the last byte has been handed to a request.
+    pub(super) fn mark_all_sent(&mut self) {
+        self.all_sent_at = Some(Instant::now());
+    }
+
     pub fn is_finished(&self) -> bool {
         self.finished_at.is_some()
     }
@@ -108,40 +112,6 @@ impl Transfer {
 }
 
 pub(super) type TransferWatch = watch::Receiver<Transfer>;
-
-/// Forwards `bytes` as the window of `flow` allows, and records in `transfer` when they end.
-///
-/// Unless `receiver_confirms`, a chunk counts as confirmed when the next one is requested.
-pub(super) fn paced(
-    bytes: ByteStream,
-    flow: Flow,
-    receiver_confirms: bool,
-    transfer: watch::Sender<Transfer>,
-) -> ByteStream {
-    let start = (bytes, Bytes::new(), 0u64);
-    let chunks = stream::try_unfold(start, move |(mut bytes, mut pending, offset)| {
-        let (flow, transfer) = (flow.clone(), transfer.clone());
-        async move {
-            if !receiver_confirms {
-                flow.confirm(offset);
-            }
-            let closed = || io::Error::other("the transfer has ended");
-            while pending.is_empty() {
-                let Some(chunk) = bytes.next().await else {
-                    // After this flow has closed, `transfer` may describe another receiver.
-                    flow.activity().ok_or_else(closed)?;
-                    transfer.send_modify(|transfer| transfer.all_sent_at = Some(Instant::now()));
-                    return Ok(None);
-                };
-                pending = chunk?;
-            }
-            let len = flow.reserve(pending.len()).await.ok_or_else(closed)?;
-            let chunk = pending.split_to(len);
-            Ok::<_, io::Error>(Some((chunk, (bytes, pending, offset + len as u64))))
-        }
-    });
-    Box::pin(chunks)
-}
 
 /// Waits until the last chunk has been sent, or the transfer's task has ended.
 pub(super) async fn wait_until_all_sent(mut transfer: TransferWatch) {
@@ -208,8 +178,10 @@ pub(super) fn follow(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use futures_util::StreamExt;
+
     use super::*;
-    use crate::registry::push::pacer::Pacer;
 
     #[tokio::test(start_paused = true)]
     async fn idle_upload_ends_its_transfers() {
@@ -231,56 +203,5 @@ mod tests {
         assert!(bytes.next().await.unwrap().is_err());
         assert!(transfer.borrow().is_paused);
         assert!(bytes.next().await.is_none());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_unconfirmed_bytes_and_storing_count_as_waiting() {
-        let pause = Duration::from_secs(7);
-        for receiver_confirms in [true, false] {
-            let transfer = watch::Sender::new(Transfer::default());
-            let open = Pacer::default().open(Duration::ZERO, None);
-            let flow = open.0.clone();
-            transfer.send_modify(|transfer| transfer.start(NodeId(2), flow.clone()));
-            let bytes = Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))]));
-            let mut chunks = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
-            tokio::time::sleep(pause).await;
-            assert_eq!(transfer.borrow().waited(), Duration::ZERO);
-            assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
-            tokio::time::sleep(pause).await;
-            assert_eq!(transfer.borrow().waited(), pause);
-            assert!(chunks.next().await.is_none());
-            if receiver_confirms {
-                assert_eq!(transfer.borrow().waited(), pause, "only buffered");
-                flow.confirm(2);
-                assert!(transfer.borrow().is_advancing() && !transfer.borrow().is_storing());
-                flow.confirm(3);
-            }
-            tokio::time::sleep(pause).await;
-            assert!(transfer.borrow().is_storing() && !transfer.borrow().is_advancing());
-            assert_eq!(transfer.borrow().waited(), pause);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn drain_timeout_starts_when_every_byte_counts_as_confirmed() {
-        for receiver_confirms in [true, false] {
-            let transfer = watch::Sender::new(Transfer::default());
-            let open = Pacer::default().open(Duration::ZERO, None);
-            let flow = open.0.clone();
-            transfer.send_modify(|transfer| transfer.start(NodeId(2), flow.clone()));
-            let expires_within =
-                |time| tokio::time::timeout(time, wait_for_drain_timeout(transfer.subscribe()));
-            let bytes = Box::pin(stream::iter([Ok(Bytes::from_static(b"abc"))]));
-            let mut chunks = paced(bytes, flow.clone(), receiver_confirms, transfer.clone());
-            assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
-            assert!(expires_within(DRAIN_TIMEOUT * 2).await.is_err());
-            assert!(chunks.next().await.is_none());
-            if receiver_confirms {
-                assert!(expires_within(DRAIN_TIMEOUT * 2).await.is_err());
-                flow.confirm(3);
-            }
-            assert!(expires_within(DRAIN_TIMEOUT / 2).await.is_err());
-            assert!(expires_within(DRAIN_TIMEOUT).await.is_ok());
-        }
     }
 }

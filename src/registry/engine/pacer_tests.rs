@@ -9,11 +9,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::blobs::Progress;
-use crate::registry::push::pacer::Pacer;
+use crate::model::topology::NodeId;
+use crate::registry::engine::pacer::{Flow, Pacer, Pacers, Ticket};
 
 const MB: u64 = 1_000_000;
 const ROUND_TRIP: Duration = Duration::from_millis(80);
 const CHUNK_BYTES: u64 = 64 << 10;
+const INITIAL_WINDOW_BYTES: u64 = 512 << 10;
+
+/// The times at which a receiver reports its progress, with the bytes received until then.
+type Reports = Vec<(Instant, u64)>;
 
 /// A link that accepts any amount of data at once, as a relay with deep buffers does.
 struct TestLink {
@@ -25,10 +30,22 @@ struct TestLink {
     max_queue_delay: Cell<Duration>,
 }
 
+fn length(progress: &Progress) -> u64 {
+    match progress {
+        Progress::Growing { len } | Progress::Done { len } => *len,
+        Progress::Failed => 0,
+    }
+}
+
+/// Returns all tickets that a flow can get without waiting.
+fn reserve_all(flow: &Flow) -> Vec<Ticket> {
+    std::iter::from_fn(|| flow.try_reserve(u64::MAX)).collect()
+}
+
 impl TestLink {
     fn new(rate: u64) -> TestLink {
         TestLink {
-            pacer: Pacer::default(),
+            pacer: Pacers::new(INITIAL_WINDOW_BYTES).get(NodeId(2)),
             rate: Cell::new(rate),
             free_at: Cell::new(Instant::now()),
             max_queue_delay: Cell::default(),
@@ -66,27 +83,30 @@ impl TestLink {
             uploaded();
             Instant::now()
         };
-        let (wire, mut arrivals) = mpsc::channel(1 << 20);
+        let (wire, mut arrivals) = mpsc::channel::<(Ticket, Reports)>(1 << 20);
         let sender = async move {
             let mut sent = 0;
             while sent < size {
-                let end = size.min(sent + CHUNK_BYTES);
-                let has_chunk = |progress: &Progress| matches!(progress, Progress::Growing { len } if *len >= end);
-                readable.wait_for(has_chunk).await.unwrap();
-                let len = flow.reserve((end - sent) as usize).await.unwrap() as u64;
-                // A receiver reports its progress every 10 ms, also in the middle of a chunk.
-                let end = sent + len;
-                while sent < end {
-                    let part = (end - sent).min(self.rate.get() / 100);
-                    sent += part;
-                    wire.try_send((self.enqueue(part), sent)).unwrap();
+                let has_data = |progress: &Progress| length(progress) > sent;
+                let uploaded = length(&readable.wait_for(has_data).await.unwrap());
+                let ticket = flow.reserve(uploaded - sent).await.unwrap();
+                sent += ticket.bytes();
+                // A receiver reports its progress every 10 ms, also in the middle of a range.
+                let (mut reports, mut received) = (Reports::new(), 0);
+                while received < ticket.bytes() {
+                    let part = (ticket.bytes() - received).min(self.rate.get() / 100);
+                    received += part;
+                    reports.push((self.enqueue(part), received));
                 }
+                assert!(wire.try_send((ticket, reports)).is_ok());
             }
         };
         let receiver = async {
-            while let Some((at, offset)) = arrivals.recv().await {
-                sleep_until(at).await;
-                flow.confirm(offset);
+            while let Some((mut ticket, reports)) = arrivals.recv().await {
+                for (at, received) in reports {
+                    sleep_until(at).await;
+                    ticket.confirm(received);
+                }
             }
         };
         let (uploaded_at, (), ()) = tokio::join!(client, sender, receiver);
@@ -176,11 +196,43 @@ async fn stuck_flow_does_not_block_others() {
     let (_upload, progress) = watch::channel(Progress::Done { len: 1000 * MB });
     let stuck = link.pacer.open(ROUND_TRIP, Some(progress));
     let flow = stuck.0.clone();
-    while flow.reserve(1 << 20).now_or_never().is_some() {}
+    let _unconfirmed = reserve_all(&flow);
     assert!(flow.wait_until_within_lead().now_or_never().is_none());
     let (elapsed, _) = link.push_all(1, 1, 50 * MB).await;
     assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
     drop(stuck);
-    assert_eq!(flow.reserve(1).await, None);
+    assert!(flow.reserve(1).await.is_none());
     flow.wait_until_within_lead().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_flow_yields_until_it_is_promoted() {
+    let window = 12 * MB;
+    let pacer = Pacers::new(window).get(NodeId(2));
+    let bytes = |tickets: &[Ticket]| tickets.iter().map(Ticket::bytes).sum::<u64>();
+    let (repair, read) = (pacer.open(ROUND_TRIP, None), pacer.open(ROUND_TRIP, None));
+    repair.0.set_background(true);
+    let (alone, reading) = (reserve_all(&repair.0), reserve_all(&read.0));
+    assert_eq!((bytes(&alone), bytes(&reading)), (window, window));
+    drop(alone);
+    let yielding = bytes(&reserve_all(&repair.0));
+    assert!((1..=window / 8).contains(&yielding), "{yielding}");
+    repair.0.set_background(false);
+    assert_eq!(bytes(&reserve_all(&repair.0)), window / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn window_grows_although_pings_report_a_shorter_round_trip() {
+    let open = Pacers::new(INITIAL_WINDOW_BYTES)
+        .get(NodeId(2))
+        .open(Duration::ZERO, None);
+    let initial = open.0.range_len();
+    for _ in 0..3 {
+        let tickets = reserve_all(&open.0);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        for mut ticket in tickets {
+            ticket.confirm(u64::MAX);
+        }
+    }
+    assert!(open.0.range_len() > initial);
 }

@@ -1,0 +1,41 @@
+//! Keeps a few connections to each storing peer open, so that the first requests of a transfer need
+//! no TCP and TLS handshake.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::model::topology::NodeId;
+use crate::registry::local::node::LocalNode;
+
+/// Enough for a push to send its first two ranges and request its receipt.
+const WARM_CONNECTIONS: usize = 3;
+/// Half of the time after which an idle connection is closed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(45);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Opens the connections when a peer becomes reachable, and uses them periodically.
+pub(crate) async fn keep_connections_warm(node: Arc<LocalNode>) {
+    let mut warmed_at: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let peers = &node.peers;
+        warmed_at.retain(|peer, at| peers.is_reachable(*peer) && at.elapsed() < REFRESH_INTERVAL);
+        let (members, mut requests) = (node.view().nodes().unwrap_or_default(), Vec::new());
+        for peer in members {
+            if peer.keeps_blobs()
+                && peers.is_reachable(peer.id)
+                && !warmed_at.contains_key(&peer.id)
+            {
+                warmed_at.insert(peer.id, Instant::now());
+                for _ in 0..WARM_CONNECTIONS {
+                    requests.push(peers.warm_up(peer.id));
+                }
+            }
+        }
+        join_all(requests).await;
+    }
+}

@@ -1,0 +1,324 @@
+//! Fetches the ranges of a blob concurrently from several holders.
+//!
+//! The nearest holder gets as many ranges as its link's window allows, and further holders get the
+//! overflow. A holder that fails a request is dropped. If a request is late while another holder is
+//! on time, its missing bytes are requested again and its holder is avoided for a while.
+//!
+//! Invariant: a late request keeps running until its range is complete, so that two slow holders
+//! cannot take a range from each other forever.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{AbortHandle, Abortable, BoxFuture};
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use crate::blobs::ByteStream;
+use crate::model::topology::NodeId;
+use crate::registry::engine::pacer::{Flow, OpenFlow, Ticket};
+use crate::registry::engine::schedule::Schedule;
+use crate::registry::error::Error;
+use crate::registry::pull::download::Download;
+
+const MAX_CONCURRENT_HOLDERS: usize = 3;
+const MAX_URGENT_REQUESTS: usize = 8;
+/// How often the fetch checks for space in the windows, for late requests and for a new reader.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A request's progress is judged once per period, which is this plus four round trips.
+const MIN_PROGRESS_PERIOD: Duration = Duration::from_millis(500);
+/// A request is late if it needs more than this many further periods at its current rate.
+const MAX_REMAINING_PERIODS: u64 = 3;
+/// How long a holder gets no new ranges after one was taken from it.
+const AVOID_DURATION: Duration = Duration::from_secs(5);
+
+/// The ID of a request, and whether it delivered its whole range.
+type Outcome = (u64, Result<bool, Error>);
+
+struct Holder {
+    node: NodeId,
+    flow: OpenFlow,
+    avoided_until: Instant,
+}
+
+struct Request {
+    node: NodeId,
+    range: Range<u64>,
+    is_urgent: bool,
+    received: Arc<AtomicU64>,
+    /// The start of the current progress period, and `received` at that time.
+    period_start: (Instant, u64),
+    is_late: bool,
+    /// Whether the range is also offered to other holders.
+    is_reassigned: bool,
+    abort: AbortHandle,
+}
+
+impl Request {
+    /// Updates `is_late` if the current period has ended.
+    fn judge(&mut self, period: Duration) {
+        let (since, before) = self.period_start;
+        if since.elapsed() >= period {
+            let received = self.received.load(Ordering::Relaxed);
+            let remaining = self.range.end - self.range.start - received;
+            self.is_late = remaining > (received - before) * MAX_REMAINING_PERIODS;
+            self.period_start = (Instant::now(), received);
+        }
+    }
+}
+
+/// Dropping a request cancels it.
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.abort.abort();
+    }
+}
+
+struct ParallelFetch {
+    download: Arc<Download>,
+    /// Nearest first.
+    holders: Vec<Holder>,
+    requests: BTreeMap<u64, Request>,
+    next_id: u64,
+    running: FuturesUnordered<BoxFuture<'static, Outcome>>,
+    /// The bytes that the rate limit has granted to a background fetch, and that it has not used.
+    credit: u64,
+    /// The wait for more credit, if there is one.
+    throttling: FuturesUnordered<BoxFuture<'static, u64>>,
+}
+
+/// Fetches from `holders`, nearest first, until the blob is complete or all of them have failed.
+pub(super) async fn read_in_parallel(
+    download: Arc<Download>,
+    holders: Vec<NodeId>,
+) -> Result<(), Error> {
+    let mut wanted = download.fetch.wanted.subscribe();
+    let mut fetch = ParallelFetch::new(download, holders);
+    while !fetch.holders.is_empty() && !fetch.download.is_complete() {
+        fetch.reassign_late_requests();
+        fetch.start_requests();
+        tokio::select! {
+            Some((id, result)) = fetch.running.next() => fetch.end_request(id, result?),
+            Some(bytes) = fetch.throttling.next() => fetch.credit += bytes,
+            Ok(()) = wanted.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+    Ok(())
+}
+
+impl ParallelFetch {
+    fn new(download: Arc<Download>, nodes: Vec<NodeId>) -> ParallelFetch {
+        let fetcher = &download.fetcher;
+        let holders = nodes.into_iter().map(|node| {
+            let round_trip = fetcher.node.peers.min_round_trip(node).unwrap_or_default();
+            Holder {
+                node,
+                flow: fetcher.pacers.get(node).open(round_trip, None),
+                avoided_until: Instant::now(),
+            }
+        });
+        let holders = holders.collect();
+        ParallelFetch {
+            download,
+            holders,
+            requests: BTreeMap::new(),
+            next_id: 0,
+            running: FuturesUnordered::new(),
+            credit: 0,
+            throttling: FuturesUnordered::new(),
+        }
+    }
+
+    fn end_request(&mut self, id: u64, is_delivered: bool) {
+        // A canceled request has already been removed.
+        let Some(node) = self.requests.remove(&id).map(|request| request.node) else {
+            return;
+        };
+        if !is_delivered {
+            self.holders.retain(|holder| holder.node != node);
+            self.requests.retain(|_, request| request.node != node);
+            if !self.holders.is_empty() && self.download.senders().contains(&node) {
+                self.download.fetcher.count_fetch("next_holder");
+            }
+        }
+    }
+
+    fn is_healthy(&self, holder: &Holder) -> bool {
+        let peers = &self.download.fetcher.node.peers;
+        holder.avoided_until <= Instant::now() && peers.is_responsive(holder.node)
+    }
+
+    /// Offers the ranges of late requests to other holders, if one of them is on time.
+    fn reassign_late_requests(&mut self) {
+        let download = self.download.clone();
+        let arrived = download.fetch.written.borrow().clone();
+        self.requests.retain(|_, request| {
+            !request.is_reassigned || arrived.first_gap(request.range.clone()).is_some()
+        });
+        for request in self.requests.values_mut() {
+            let round_trip = download.fetcher.node.peers.round_trip(request.node);
+            request.judge(MIN_PROGRESS_PERIOD + round_trip.unwrap_or_default() * 4);
+        }
+        let is_on_time = |holder: &Holder| {
+            let is_late = |request: &Request| request.node == holder.node && request.is_late;
+            self.is_healthy(holder) && !self.requests.values().any(is_late)
+        };
+        if !self.holders.iter().any(is_on_time) {
+            return;
+        }
+        let now = Instant::now();
+        for holder in &mut self.holders {
+            for request in self.requests.values_mut() {
+                if request.node == holder.node && request.is_late && !request.is_reassigned {
+                    request.is_reassigned = true;
+                    if holder.avoided_until <= now {
+                        download.fetcher.count_fetch("next_holder");
+                    }
+                    holder.avoided_until = now + AVOID_DURATION;
+                }
+            }
+        }
+    }
+
+    /// Returns the holders that get new ranges: the healthy ones, unless there are none.
+    fn active_holders(&self) -> Vec<(NodeId, Flow)> {
+        let has_healthy = self.holders.iter().any(|holder| self.is_healthy(holder));
+        let holders = self.holders.iter();
+        let active = holders.filter(|holder| !has_healthy || self.is_healthy(holder));
+        let active = active.take(MAX_CONCURRENT_HOLDERS);
+        active
+            .map(|holder| (holder.node, holder.flow.0.clone()))
+            .collect()
+    }
+
+    fn schedule(&self) -> Schedule {
+        let fetch = &self.download.fetch;
+        let arrived = fetch.written.borrow().clone();
+        let mut schedule = Schedule::new(fetch.size, arrived, fetch.wanted_ranges());
+        for request in self.requests.values() {
+            if !request.is_reassigned {
+                schedule.claim(request.range.clone(), request.is_urgent);
+            }
+        }
+        schedule
+    }
+
+    fn urgent_requests(&self) -> usize {
+        let is_urgent = |request: &&Request| request.is_urgent && !request.is_reassigned;
+        self.requests.values().filter(is_urgent).count()
+    }
+
+    /// Starts all requests that the windows and the rate limit allow.
+    fn start_requests(&mut self) {
+        let (download, holders) = (self.download.clone(), self.active_holders());
+        let Some((nearest, nearest_flow)) = holders.first() else {
+            return;
+        };
+        let is_background = download.fetch.is_background();
+        for holder in &self.holders {
+            holder.flow.0.set_background(is_background);
+        }
+        let mut schedule = self.schedule();
+        while self.urgent_requests() < MAX_URGENT_REQUESTS
+            && let Some(range) = schedule.next_urgent()
+        {
+            let ticket = nearest_flow.force(range.end - range.start);
+            schedule.claim(self.start(*nearest, range.start, ticket, true), true);
+        }
+        let peers = &download.fetcher.node.peers;
+        let round_trip = |node: NodeId| peers.round_trip(node).unwrap_or_default();
+        for (node, flow) in &holders {
+            // A farther holder would only delay the bytes that the nearest one delivers this soon.
+            let detour = round_trip(*node).saturating_sub(round_trip(*nearest));
+            let reserved = nearest_flow.bytes_in(detour * 2);
+            while schedule.unclaimed() > reserved
+                && let Some(gap) = schedule.next_bulk()
+            {
+                let mut len = gap.end - gap.start;
+                if is_background {
+                    len = len.min(flow.range_len());
+                    if self.credit < len {
+                        self.request_credit(*node, len - self.credit);
+                        return;
+                    }
+                }
+                let Some(ticket) = flow.try_reserve(len) else {
+                    break;
+                };
+                self.credit = self.credit.saturating_sub(ticket.bytes());
+                schedule.claim(self.start(*node, gap.start, ticket, false), false);
+            }
+        }
+    }
+
+    /// Throttles before a request, because a delayed response would shrink the link's window.
+    fn request_credit(&mut self, from: NodeId, bytes: u64) {
+        if self.throttling.is_empty() {
+            let fetcher = self.download.fetcher.clone();
+            self.throttling.push(Box::pin(async move {
+                fetcher.throttle(from, bytes).await;
+                bytes
+            }));
+        }
+    }
+
+    /// Requests the bytes of `ticket` at `offset`, and returns their range.
+    fn start(&mut self, node: NodeId, offset: u64, ticket: Ticket, is_urgent: bool) -> Range<u64> {
+        let (id, range) = (self.next_id, offset..offset + ticket.bytes());
+        self.next_id += 1;
+        let (abort, registration) = AbortHandle::new_pair();
+        let request = Request {
+            node,
+            range: range.clone(),
+            is_urgent,
+            received: Arc::default(),
+            period_start: (Instant::now(), 0),
+            is_late: false,
+            is_reassigned: false,
+            abort,
+        };
+        let (download, received) = (self.download.clone(), request.received.clone());
+        let read = read_range(download, node, range.clone(), ticket, received);
+        self.running.push(Box::pin(async move {
+            let result = Abortable::new(read, registration).await;
+            (id, result.unwrap_or(Ok(false)))
+        }));
+        self.requests.insert(id, request);
+        range
+    }
+}
+
+/// Fetches one range, and returns whether all of it has arrived.
+async fn read_range(
+    download: Arc<Download>,
+    node: NodeId,
+    range: Range<u64>,
+    ticket: Ticket,
+    received: Arc<AtomicU64>,
+) -> Result<bool, Error> {
+    let Some(bytes) = download.open(node, range.clone()).await else {
+        return Ok(false);
+    };
+    // The ticket is held until the data is written, so that a slow disk limits further requests.
+    let ticket = Arc::new(Mutex::new(ticket));
+    let bytes = confirming(bytes, ticket.clone(), received);
+    download.write(range, bytes).await
+}
+
+/// Reports the progress of `bytes` to `ticket` and `received`.
+fn confirming(
+    bytes: ByteStream,
+    ticket: Arc<Mutex<Ticket>>,
+    received: Arc<AtomicU64>,
+) -> ByteStream {
+    Box::pin(bytes.inspect(move |chunk| {
+        let len = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        let total = received.fetch_add(len, Ordering::Relaxed) + len;
+        ticket.lock().expect("no panic while held").confirm(total);
+    }))
+}
