@@ -176,6 +176,10 @@ impl Prefetcher {
             return Ok(blobs);
         }
         let view = node.view();
+        // A client that joined the prefetch could not continue from the upstream if holders fail.
+        if view.upstream_of(repository)?.is_some() {
+            return Ok(blobs);
+        }
         for blob in view.manifest_record(manifest)?.unwrap_or_default().blobs {
             let Ok(digest) = blob.digest.parse::<Digest>() else {
                 continue;
