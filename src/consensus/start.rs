@@ -103,7 +103,11 @@ impl Metadata {
         tree.hold_writes(REPLAY_BUFFER_BYTES)?;
         let raft = Raft::new(id, Arc::new(raft_config), network, log.clone(), machine)
             .await
-            .map_err(|error| StartError::Raft(error.to_string()))?;
+            .map_err(|error| match kv.corruption() {
+                // Replaying the log can be the first read of a corrupt part of the snapshot.
+                Some(damaged) => StartError::Kv(damaged),
+                None => StartError::Raft(error.to_string()),
+            })?;
         may_block(|| tree.hold_writes(0))?;
 
         let local = kv.tree(identity::TREE)?;

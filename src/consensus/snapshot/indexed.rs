@@ -6,6 +6,7 @@ use std::path::Path;
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
+use crate::util::durability;
 
 /// Opens `file` with the sidecar at the path `sidecar`. Reads the whole file only if the sidecar is
 /// missing, corrupt or does not match. Fails with `InvalidData` if the file is beyond repair.
@@ -17,6 +18,10 @@ pub fn open(file: &SnapshotFile, sidecar: &Path) -> io::Result<IndexedFile> {
     tracing::info!(path = %file.path.display(), "indexing the metadata snapshot");
     // Verifying comes before repairing, so that a stale sidecar never overwrites a valid file.
     if let Err(error) = content::index(file, sidecar) {
+        // A full disk says nothing about the file.
+        if durability::is_full(&error) {
+            return Err(error);
+        }
         let corrupt = mismatched.ok_or(error)?;
         let mut group = 0;
         while corrupt.repair(group)? != Checked::End {
