@@ -12,8 +12,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use bytes::Bytes;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{OFlags, SeekFrom};
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 use crate::blobs::checksums;
 use crate::blobs::checksums::{BLOCK_BYTES, corruption_error};
@@ -175,9 +176,7 @@ impl Blob {
         let aligned = self.align_to_blocks(&range);
         let len =
             usize::try_from(aligned.end.saturating_sub(aligned.start)).map_err(io::Error::other)?;
-        let mut bytes = vec![0; len];
-        self.file
-            .read_exact_at(&mut bytes, aligned.start)
+        let bytes = read_exact(&self.file, aligned.start, len)
             .map_err(|_| corruption_error("blob is truncated or unreadable"))?;
         self.verify_blocks(aligned.start, &bytes)?;
         let from = usize::try_from(range.start - aligned.start).map_err(io::Error::other)?;
@@ -195,6 +194,22 @@ impl Blob {
             tracing::warn!(%error, "failed to cache data read from the bucket");
         }
     }
+}
+
+/// Reads `len` bytes at `offset` into a new buffer. Unlike [`FileExt::read_exact_at`], it needs no
+/// zeroed buffer, which costs more than verifying the checksums.
+fn read_exact(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::<u8>::with_capacity(len);
+    while bytes.len() < len {
+        let position = offset + bytes.len() as u64;
+        match pread(file, spare_capacity(&mut bytes), position) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    bytes.truncate(len);
+    Ok(bytes)
 }
 
 fn open_for_filling(path: &Path, volume: &Volume) -> io::Result<OpenFile> {
@@ -232,13 +247,15 @@ pub fn adopt(staged: Staged, path: &Path, mode: Durability) -> io::Result<u64> {
     let mut crc_file = File::create(&crc)?;
     crc_file.write_all(&checksums.encode(size))?;
     if mode == Durability::Synced {
-        for (what, synced) in [
-            ("blob", file.sync_all()),
-            ("block checksums", crc_file.sync_all()),
-        ] {
-            if let Err(error) = synced {
-                durability::abort_on_sync_failure(what, &error);
-            }
+        if let Err(error) = file.sync_all() {
+            durability::abort_on_sync_failure("blob", &error);
+        }
+        // `Blob::open` rebuilds checksums that a power failure has damaged. For a single block,
+        // that is cheaper than a sync.
+        if size > BLOCK_BYTES as u64
+            && let Err(error) = crc_file.sync_all()
+        {
+            durability::abort_on_sync_failure("block checksums", &error);
         }
     }
     fs::rename(&crc, checksums_path(path))?;

@@ -104,6 +104,33 @@ async fn rebuilds_missing_checksums_and_rejects_truncated_file() {
 }
 
 #[tokio::test]
+async fn small_blob_survives_loss_of_unsynced_checksums() {
+    let (_dir, store) = new_store().await;
+    let bytes = some_bytes(2000);
+    let digest = put(&store, Algorithm::Sha256, &bytes).await;
+    let path = store.path(&digest);
+    let intact = std::fs::read(files::checksums_path(&path)).unwrap();
+    for damaged in [Vec::new(), vec![0; intact.len()]] {
+        std::fs::write(files::checksums_path(&path), damaged).unwrap();
+        let (opened, rebuilt) = blob::Blob::open(&path, &digest, store.volume()).unwrap();
+        assert_eq!(rebuilt.as_ref(), Some(&intact));
+        assert!(opened.read(0..2000).unwrap() == bytes);
+        assert_eq!(store.stat(&digest).await.unwrap(), Some(2000));
+    }
+}
+
+#[tokio::test]
+async fn read_fails_if_open_file_is_truncated() {
+    let (_dir, store) = new_store().await;
+    let digest = put(&store, Algorithm::Sha256, &some_bytes(200_000)).await;
+    let (opened, _) = blob::Blob::open(&store.path(&digest), &digest, store.volume()).unwrap();
+    // At a block boundary, every remaining block still matches its checksum.
+    blob_file(&store, &digest).set_len(65_536).unwrap();
+    let error = opened.read(0..200_000).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+}
+
+#[tokio::test]
 async fn truncated_file_is_absent_and_reported_once() {
     let dir = tempfile::tempdir().unwrap();
     let opened = BlobStore::open(dir.path(), NodeId(1), Metrics::new()).await;

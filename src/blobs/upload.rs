@@ -29,6 +29,9 @@ use crate::util::volume::WritePermit;
 
 /// Appended data is buffered up to this size. One more batch may be in the middle of being written.
 const BATCH_BYTES: usize = 1 << 20;
+/// A batch up to this size is hashed by the thread that writes it, which is faster than waking a
+/// second thread.
+const MAX_SINGLE_THREAD_BYTES: usize = 32 << 10;
 /// A background sync starts after this many new bytes, so that neither the final sync of a large
 /// upload nor unrelated syncs have to wait for all of its data.
 pub(super) const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
@@ -94,7 +97,8 @@ impl Hashers {
 }
 
 impl WriterState {
-    /// Writes and hashes a batch on two separate threads, because both take significant time.
+    /// Writes and hashes a batch. A large batch uses two threads, because both take significant
+    /// time.
     fn write(self, chunks: Vec<Bytes>, permit: WritePermit) -> JoinHandle<io::Result<WriterState>> {
         let WriterState {
             file,
@@ -103,17 +107,27 @@ impl WriterState {
         } = self;
         let (hash_sender, hash_receiver) = oneshot::channel();
         let to_hash = chunks.clone();
-        tokio::task::spawn_blocking(move || {
+        let hash = move || {
             for chunk in &to_hash {
                 hashers.update(chunk);
             }
             // The receiver is gone if the write has failed.
             let _ = hash_sender.send(hashers);
-        });
+        };
+        let hash_after_write =
+            if chunks.iter().map(Bytes::len).sum::<usize>() > MAX_SINGLE_THREAD_BYTES {
+                tokio::task::spawn_blocking(hash);
+                None
+            } else {
+                Some(hash)
+            };
         permit.spawn(move || {
             for chunk in &chunks {
                 (&**file).write_all(chunk)?;
                 written += chunk.len() as u64;
+            }
+            if let Some(hash) = hash_after_write {
+                hash();
             }
             let hashers = hash_receiver.blocking_recv().map_err(io::Error::other)?;
             Ok(WriterState {
