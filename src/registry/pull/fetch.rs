@@ -208,7 +208,7 @@ impl BlobFetcher {
             let is_new = peers.may_be_reachable(*node) && !peers.is_reachable(*node);
             let serves_ranges =
                 download.fetch.size > 0 && (is_new || peers.health(*node).is_some());
-            // Data from a suspect is not mixed with that of others, so that a retry can succeed.
+            // A holder suspected of corruption is read alone, so it cannot spoil a parallel fetch.
             if serves_ranges && self.fetches.suspected_at(*node, &download.digest).is_none() {
                 parallel.push(*node);
             } else {
