@@ -68,6 +68,7 @@ async fn request_id_appears_in_logs_of_every_involved_region() {
     // receipts left from streaming them, so another one pushes the manifest again.
     let image = Image::small("log");
     assert_eq!(first.push("log/app", "v1", &image).await.unwrap(), 201);
+    cluster.wait_for_pings(1).await;
     let again = second.put_manifest("log/app", "v1", image.manifest.clone());
     let put = id(&again.await.unwrap());
     lines(&cluster, 1, &put, "status=201").await;

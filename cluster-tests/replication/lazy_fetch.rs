@@ -28,11 +28,7 @@ async fn manifest_get_prefetches_blobs_but_head_does_not() {
     let cluster = Cluster::start_with(3, &[NO_REPAIR]).await;
     cluster.wait_healthy(Duration::from_secs(60)).await;
     // Blobs are prefetched only from holders that have answered a ping.
-    let has_pinged_peers = || async {
-        let log = std::fs::read_to_string(cluster.log_file(1)).unwrap();
-        (log.matches("peer became reachable").count() >= 2).then_some(())
-    };
-    eventually("pings succeed", Duration::from_secs(60), has_pinged_peers).await;
+    cluster.wait_for_pings(1).await;
     let (client, image) = (cluster.client(0), Image::small("prefetched"));
     put_policy(&client, "lazy", json!({"ack": 1, "copies": 1})).await;
     assert_eq!(client.push(REPOSITORY, "v1", &image).await.unwrap(), 201);

@@ -121,6 +121,18 @@ impl Cluster {
             .any(|account| account["name"] == "admin")
     }
 
+    /// Waits until every other region has responded to a ping from region `i`.
+    pub async fn wait_for_pings(&self, i: usize) {
+        eventually("pings succeed", Duration::from_secs(60), || async {
+            let status = self.status(i).await?;
+            let mut regions = status["regions"].as_array()?.iter();
+            let own_status = regions.find(|region| region["name"] == self.name(i))?;
+            let peers = own_status["round_trips_ms"].as_object()?.len();
+            (peers + 1 == self.nodes.len()).then_some(())
+        })
+        .await;
+    }
+
     /// Waits until `roadstead status` reports a healthy cluster.
     pub async fn wait_healthy(&self, timeout: Duration) {
         eventually("the cluster is healthy", timeout, || async {

@@ -34,6 +34,8 @@ pub(super) struct Inner {
     /// One permit for each tunnel that this node relays.
     pub tunnels: Arc<Semaphore>,
     pub tasks: Tasks,
+    /// Signals that a peer was added to `links`, so that it is pinged immediately.
+    pub link_added: watch::Sender<()>,
     /// Set when a member reports that this node was removed from the cluster.
     pub removed: watch::Sender<bool>,
     /// Whether a failure drill (a simulated outage) currently blocks all calls to peers.
@@ -105,7 +107,10 @@ impl Peers {
         let mut links = self.inner.links.write().expect("no panic while held");
         let link = links.entry(node);
         link.and_modify(|link| link.set_recorded_address(region, address))
-            .or_insert_with(|| Link::new(region.clone(), address.to_owned()));
+            .or_insert_with(|| {
+                self.inner.link_added.send_replace(());
+                Link::new(region.clone(), address.to_owned())
+            });
     }
 
     pub fn address(&self, node: NodeId) -> Option<(RegionName, String)> {

@@ -54,6 +54,7 @@ impl Peers {
             storage_check: OnceLock::new(),
             tunnels: Arc::new(Semaphore::new(MAX_TUNNELS)),
             tasks: tasks.clone(),
+            link_added: watch::Sender::new(()),
             removed: watch::Sender::new(false),
             isolation: Isolation::default(),
             new_address_confirmed: AtomicBool::default(),
@@ -77,8 +78,11 @@ impl Peers {
         let mut in_flight = BTreeSet::new();
         let mut pings = FuturesUnordered::new();
         let mut was_reachable = BTreeMap::new();
+        let mut link_added = self.inner.link_added.subscribe();
         loop {
             tokio::select! {
+                // Pushes and prefetches avoid a peer until it has responded.
+                Ok(()) = link_added.changed() => tick.reset_immediately(),
                 _ = tick.tick() => {
                     if channel == Channel::Calls {
                         self.log_reachability_changes(&mut was_reachable);
