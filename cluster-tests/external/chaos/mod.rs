@@ -119,7 +119,7 @@ async fn run_cluster(
     for line in cluster.unexpected_errors() {
         report.violation(format!("unexpected error in the log of {line}"));
     }
-    assert_eq!(report.violations(), 0, "violations");
+    report.assert_no_violations();
 }
 
 async fn run_round(cluster: &mut Cluster, faults: &[Fault], workload: &Workload, report: &Report) {

@@ -55,7 +55,7 @@ pub struct Report {
     started_wall_ms: u64,
     /// The start and description of each round.
     rounds: Mutex<Vec<(Duration, String)>>,
-    violations: AtomicUsize,
+    violations: Mutex<Vec<String>>,
     summary: Arc<Summary>,
 }
 
@@ -68,7 +68,7 @@ impl Report {
             started: Instant::now(),
             started_wall_ms: wall_ms(),
             rounds: Mutex::new(vec![(Duration::ZERO, "setup".to_owned())]),
-            violations: AtomicUsize::new(0),
+            violations: Mutex::default(),
             summary,
         }
     }
@@ -115,16 +115,19 @@ impl Report {
     }
 
     pub fn violation_at(&self, time: Duration, text: impl Display) {
-        self.violations.fetch_add(1, Ordering::Relaxed);
         self.summary.violations.fetch_add(1, Ordering::Relaxed);
         self.log(format_args!("VIOLATION: {text}"));
         let rounds = self.rounds.lock().unwrap();
         let (_, round) = rounds.iter().rfind(|(start, _)| *start <= time).unwrap();
         let (time, name, dir) = (self.time_of_day(time), &self.name, self.dir.display());
         println!("VIOLATION at {time}: {text}\n  {name}, {round}\n  logs: {dir}");
+        let violation = format!("{round}: {text}");
+        self.violations.lock().unwrap().push(violation);
     }
 
-    pub fn violations(&self) -> usize {
-        self.violations.load(Ordering::Relaxed)
+    /// Panics with the text of every violation, because CI may keep only the panic message.
+    pub fn assert_no_violations(&self) {
+        let violations = self.violations.lock().unwrap().join("\n");
+        assert!(violations.is_empty(), "{violations}");
     }
 }
