@@ -147,6 +147,14 @@ impl Workload {
     /// Checks every acknowledged image and both tag histories. The cluster must be healthy, and the
     /// clients stopped.
     pub async fn audit(&self) {
+        // An earlier run with an unknown outcome may have deleted every image that was due.
+        for class in [Class::PullRequest; KEPT_PULL_REQUESTS + 1] {
+            let push = self.images.push(&self.clients[0], class, SMALL_LAYER_BYTES);
+            if let Err(error) = push.await {
+                self.report
+                    .violation(format!("a final push failed: {error}"));
+            }
+        }
         if let Err(error) = self.run_retention(0).await {
             self.report
                 .violation(format!("the final retention run failed: {error}"));
