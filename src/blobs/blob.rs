@@ -9,6 +9,7 @@ use std::io::{IoSliceMut, Write};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -236,13 +237,23 @@ pub enum Durability {
 }
 
 /// Moves a verified staging file to `path`, writes its checksum file and returns its size.
-pub fn adopt(staged: Staged, path: &Path, mode: Durability) -> io::Result<u64> {
+///
+/// `is_shard_synced` records whether the entry of the directory that contains `path` is durable.
+/// That the directory exists does not prove this, because a concurrent call may just have created it.
+pub fn adopt(
+    staged: Staged,
+    path: &Path,
+    mode: Durability,
+    is_shard_synced: &AtomicBool,
+) -> io::Result<u64> {
     let (file, staging, checksums, size) = staged.into_parts();
     let parent = path
         .parent()
         .ok_or_else(|| corruption_error("blob path has no parent directory"))?;
-    let is_new_dir = !parent.exists();
-    create_dir(parent)?;
+    if !parent.exists() {
+        is_shard_synced.store(false, Ordering::SeqCst);
+        create_dir(parent)?;
+    }
     let crc = staging.with_extension("crc");
     let mut crc_file = File::create(&crc)?;
     crc_file.write_all(&checksums.encode(size))?;
@@ -266,8 +277,9 @@ pub fn adopt(staged: Staged, path: &Path, mode: Durability) -> io::Result<u64> {
         return Ok(size);
     }
     let mut synced = sync_parent(path);
-    if is_new_dir {
+    if !is_shard_synced.load(Ordering::SeqCst) {
         synced = synced.and_then(|()| sync_parent(parent));
+        is_shard_synced.store(synced.is_ok(), Ordering::SeqCst);
     }
     if let Err(error) = synced {
         durability::abort_on_sync_failure("blob directory", &error);

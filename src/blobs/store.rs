@@ -27,7 +27,7 @@ use crate::blobs::bucket::Bucket;
 use crate::blobs::claim::{BucketState, Claim, Startup, claim, is_migrating_to_disk};
 use crate::blobs::error::{OpenError, ReadError};
 use crate::blobs::failure::Failure;
-use crate::blobs::files::StoredBlob;
+use crate::blobs::files::{SHARD_COUNT, StoredBlob};
 use crate::blobs::location::{Migration, MigrationDirection, StorageLocation};
 use crate::blobs::locks::DigestLocks;
 use crate::blobs::lookup::Presence;
@@ -79,6 +79,8 @@ pub(super) struct Inner {
     delete_count: AtomicU64,
     /// Whether every object in the bucket has a cache file.
     is_reconciled: AtomicBool,
+    /// For each shard, whether this process has synced the entry of the shard's directory.
+    pub(super) synced_shards: [AtomicBool; SHARD_COUNT],
     fill_locks: Vec<Arc<Mutex<()>>>,
     /// Limits the downloaded chunks that are held in memory.
     pub(super) buffer_permits: Arc<Semaphore>,
@@ -176,6 +178,7 @@ impl BlobStore {
             location: StorageLocation::new(bucket, migration, role != Claim::Reads),
             delete_count: AtomicU64::new(0),
             is_reconciled: AtomicBool::new(false),
+            synced_shards: std::array::from_fn(|_| AtomicBool::new(false)),
             fill_locks: (0..FILL_LOCK_COUNT).map(|_| Arc::default()).collect(),
             buffer_permits: Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS)),
             staging: Staging::new(root.join("staging"), &volume),
@@ -549,9 +552,10 @@ impl BlobStore {
     ) -> io::Result<u64> {
         let digest = staged.digest().clone();
         let path = self.path(&digest);
+        let (inner, shard) = (self.inner.clone(), files::shard_of(&digest));
         let write = move || {
             let _lock = lock;
-            blob::adopt(staged, &path, mode)
+            blob::adopt(staged, &path, mode, &inner.synced_shards[shard])
         };
         self.write_blob_files(&digest, write).await
     }
@@ -601,8 +605,8 @@ impl BlobStore {
         blocking(move || files::list(&root)).await
     }
 
-    /// Returns the sorted digests in one of the [`SHARD_COUNT`](super::SHARD_COUNT) shards. Shards
-    /// are in digest order too, so callers can scan the store without listing all of it at once.
+    /// Returns the sorted digests in one of the [`SHARD_COUNT`] shards. Shards are in digest order
+    /// too, so callers can scan the store without listing all of it at once.
     pub async fn list_shard(&self, shard: usize) -> io::Result<Vec<Digest>> {
         let root = self.inner.root.clone();
         blocking(move || files::list_shard_digests(&root, shard)).await

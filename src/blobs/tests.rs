@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -182,6 +183,18 @@ async fn digest_mismatch_leaves_no_files() {
     let staged = std::fs::read_dir(dir.path().join("staging")).unwrap();
     assert_eq!(staged.count(), 0);
     assert!(store.list().await.unwrap().is_empty());
+}
+
+/// D2: the directory may come from a concurrent push that has not synced its entry yet.
+#[tokio::test]
+async fn existing_shard_directory_is_synced_with_its_first_blob() {
+    let (_dir, store) = new_store().await;
+    let digest = Digest::of(Algorithm::Sha256, b"abc");
+    std::fs::create_dir(store.path(&digest).parent().unwrap()).unwrap();
+    let is_synced = &store.inner.synced_shards[BlobStore::shard_of(&digest)];
+    assert!(!is_synced.load(Ordering::SeqCst));
+    put(&store, Algorithm::Sha256, b"abc").await;
+    assert!(is_synced.load(Ordering::SeqCst));
 }
 
 #[tokio::test]
