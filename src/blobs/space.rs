@@ -12,7 +12,7 @@ use crate::util::durability::WriteKind;
 use crate::util::volume::Volume;
 
 /// Eviction starts this early, because an upload writes a few batches between two checks.
-const HEADROOM_BYTES: u64 = 4 << 20;
+pub(super) const HEADROOM_BYTES: u64 = 4 << 20;
 
 /// Tries to free space for the given number of bytes.
 type Evict = Box<dyn Fn(u64) -> BoxFuture<'static, ()> + Send + Sync>;

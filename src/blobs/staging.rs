@@ -12,7 +12,7 @@ use std::{fs, io};
 use crate::blobs::assembly::Assembly;
 use crate::blobs::files::if_exists;
 use crate::blobs::lookup;
-use crate::blobs::space::SpaceManager;
+use crate::blobs::space::{HEADROOM_BYTES, SpaceManager};
 use crate::blobs::upload::{Hashers, Upload};
 use crate::model::oci::Algorithm;
 use crate::util::durability;
@@ -76,10 +76,20 @@ impl Staging {
     /// The data is hashed with `algorithm` as it arrives. Finishing the upload with a digest of
     /// another algorithm reads the file again.
     pub async fn create(&self, algorithm: Algorithm) -> io::Result<Upload> {
+        match self.create_if_free(algorithm, HEADROOM_BYTES).await {
+            Err(error) if durability::is_full(&error) => {}
+            created => return created,
+        }
         self.make_space_for(0).await?;
-        let (path, space) = (self.new_path(), self.space.clone());
+        self.create_if_free(algorithm, 0).await
+    }
+
+    /// Starts an upload if the volume has `bytes` free beyond its reserve. Does not evict.
+    async fn create_if_free(&self, algorithm: Algorithm, bytes: u64) -> io::Result<Upload> {
+        let (dir, path, space) = (self.dir.clone(), self.new_path(), self.space.clone());
         // The upload is built on the thread, so that it deletes its file if the caller is gone.
         let create = move || {
+            durability::check_free_space_for(&dir, WriteKind::Blobs, bytes)?;
             let file = File::create_new(&path)?;
             Ok(Upload::new(path, file, 0, Hashers::new(algorithm), space))
         };

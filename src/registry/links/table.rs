@@ -82,16 +82,21 @@ impl Links {
         }))
     }
 
-    /// Writes a link with a full lifetime, without syncing it or lowering its log index. The caller
-    /// must hold the digest's lock.
-    fn write(&self, repository: &RepositoryName, digest: &Digest, index: u64) -> io::Result<()> {
+    /// Writes `batch` and a link with a full lifetime, without syncing the link or lowering its log
+    /// index. The caller must hold the digest's lock.
+    fn write(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        index: u64,
+        mut batch: Batch,
+    ) -> io::Result<()> {
         self.node.metadata.metadata_volume().check()?;
         let previous = self.stored_link(repository, digest)?;
         let link = LinkRecord {
             expires_at_ms: self.node.view().log_time_ms()? + ttl_ms(self.grace_ms),
             index: previous.map_or(index, |previous| previous.index.max(index)),
         };
-        let mut batch = Batch::default();
         batch.put(key(repository, digest), link.encode_to_vec());
         self.node.metadata.local().apply(batch)
     }
@@ -104,10 +109,22 @@ impl Links {
         digest: &Digest,
         index: u64,
     ) -> io::Result<()> {
-        let lock = self.node.blobs.lock_unless_stalled(digest).await?;
-        self.write(repository, digest, index)?;
-        drop(lock);
+        self.create_unsynced(repository, digest, index, Batch::default())
+            .await?;
         self.node.metadata.sync().await
+    }
+
+    /// Like [`Self::create`], but the caller must sync the metadata store. `batch` is written to the
+    /// local tree in the same journal entry.
+    pub async fn create_unsynced(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        index: u64,
+        batch: Batch,
+    ) -> io::Result<()> {
+        let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
+        self.write(repository, digest, index, batch)
     }
 
     fn stored_link(
@@ -186,7 +203,7 @@ impl Links {
         if link.is_none_or(|link| link.expires_at_ms < renew_before_ms) {
             // Keep the old index, because a delete may have been applied since the check.
             let index = link.map_or(index, |link| link.index);
-            self.write(repository, digest, index)?;
+            self.write(repository, digest, index, Batch::default())?;
         }
         Ok(Some(size))
     }
@@ -220,7 +237,7 @@ impl Links {
             return Ok(());
         };
         if self.node.blobs.stat(digest).await?.is_some() {
-            let written = self.write(repository, digest, 0);
+            let written = self.write(repository, digest, 0, Batch::default());
             return written.or_else(|error| Stalled::is(&error).then_some(()).ok_or(error));
         }
         Ok(())

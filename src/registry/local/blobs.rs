@@ -32,6 +32,13 @@ pub(crate) fn stored_key(digest: &Digest) -> Vec<u8> {
     format!("stored/{digest}").into_bytes()
 }
 
+/// Returns the write that records a file's arrival at log time `at_ms`.
+fn arrival_record(digest: &Digest, at_ms: u64) -> Batch {
+    let mut batch = Batch::default();
+    batch.put(stored_key(digest), at_ms.to_be_bytes().to_vec());
+    batch
+}
+
 /// Verifies the digest of an upload. Dropping the result deletes the staged file.
 pub(crate) async fn verify_upload(upload: Upload, digest: &Digest) -> Result<Staged, Error> {
     upload.finish(digest).await.map_err(|error| match error {
@@ -63,18 +70,24 @@ impl LocalBlobs {
     /// Verifies an upload, moves it into the blob store and returns its size. The file is pinned,
     /// because the caller links it or issues a receipt only afterwards.
     pub async fn store(&self, upload: Upload, digest: &Digest) -> Result<u64, Error> {
+        let (staged, arrival) = self.prepare(upload, digest).await?;
+        self.node.metadata.local().apply(arrival)?;
+        Ok(self.node.blobs.adopt(staged).await?)
+    }
+
+    /// Verifies an upload and pins its digest. Also returns the record of its arrival time, which
+    /// the caller must write to the local tree before it stores the file.
+    pub async fn prepare(&self, upload: Upload, digest: &Digest) -> Result<(Staged, Batch), Error> {
         let staged = verify_upload(upload, digest).await?;
         let (pins, now_ms) = (self.node.blobs.pins(), self.node.view().log_time_ms()?);
         pins.pin(digest, now_ms + pins.ttl_ms());
-        self.set_stored_ms(digest, now_ms)?;
-        Ok(self.node.blobs.adopt(staged).await?)
+        Ok((staged, arrival_record(digest, now_ms)))
     }
 
     /// Records a file's arrival in log time, without syncing. Creating its link syncs the record.
     pub fn set_stored_ms(&self, digest: &Digest, at_ms: u64) -> io::Result<()> {
-        let mut batch = Batch::default();
-        batch.put(stored_key(digest), at_ms.to_be_bytes().to_vec());
-        self.node.metadata.local().apply(batch)
+        let arrival = arrival_record(digest, at_ms);
+        self.node.metadata.local().apply(arrival)
     }
 
     /// Returns the log time at which a file arrived, if it was recorded.

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A session's data is appended in order, by one request at a time, and is streamed to other
 //!   regions as it arrives.
-//! - An acknowledged chunk is on disk, and a rejected chunk leaves the session unchanged.
+//! - An acknowledged chunk is synced, and so is its session's record. A rejected chunk leaves the
+//!   session unchanged.
 //! - An upload is acknowledged only after the blob is stored, synced and linked, on this node or in
 //!   a region that may store it (D2).
 //!
@@ -19,7 +20,7 @@ use std::sync::atomic::Ordering;
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::blobs::ByteStream;
+use crate::blobs::{ByteStream, Upload};
 use crate::model::access::Principal;
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::registry::error::Error;
@@ -78,8 +79,11 @@ impl Uploads {
         })
     }
 
-    /// Opens a session, and returns its ID once the session is durable. `algorithm` is a hint for
-    /// the final digest, and `client` is the address whose session limit applies.
+    /// Opens a session and returns its ID. `algorithm` is a hint for the final digest, and `client`
+    /// is the address whose session limit applies.
+    ///
+    /// The session survives a crash of the process. It survives a power failure once a chunk has
+    /// been acknowledged.
     pub async fn start(
         &self,
         name: &RepositoryName,
@@ -89,11 +93,10 @@ impl Uploads {
     ) -> Result<UploadId, Error> {
         let algorithm = algorithm.unwrap_or(Algorithm::Sha256);
         self.sessions.check_capacity(client)?;
+        self.node.metadata.metadata_volume().check()?;
         let upload = self.node.blobs.staging().create(algorithm).await?;
         let (sessions, open) = (&self.sessions, OpenUpload::new(name, upload));
-        let id = sessions.add(name, principal, algorithm, client, open)?;
-        self.node.metadata.sync().await?;
-        Ok(id)
+        sessions.add(name, principal, algorithm, client, open)
     }
 
     /// Receives a whole blob without a session, and returns its size once it is durable.
@@ -192,7 +195,9 @@ impl Uploads {
             (_, Step::Append(chunk, body)) => {
                 self.append(name, &session, &mut state, chunk, body).await?;
                 let open = self.open(name, &session, &mut state).await?;
-                let length = open.upload.sync().await?;
+                let (length, recorded) =
+                    tokio::join!(open.upload.sync(), self.sync_record(&session));
+                let length = recorded.and(length)?;
                 open.interrupted_at = None;
                 Ok(length)
             }
@@ -216,6 +221,15 @@ impl Uploads {
                 Ok(0)
             }
         }
+    }
+
+    /// Makes the session's record durable, unless it already is.
+    async fn sync_record(&self, session: &Session) -> io::Result<()> {
+        if !session.is_record_synced.load(Ordering::Relaxed) {
+            self.node.metadata.sync().await?;
+            session.is_record_synced.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Returns the number of bytes received, without waiting for a running request.
@@ -369,9 +383,7 @@ impl Uploads {
         let name = name.clone();
         self.replicator.finish_streaming(transfers, &digest, size)?;
         let store = async move {
-            let size = uploads.local.store(upload, &digest).await?;
-            let index = uploads.node.view().applied_index()?;
-            uploads.links.create(&name, &digest, index).await?;
+            let size = uploads.store_and_link(&name, upload, &digest).await?;
             uploads
                 .replicator
                 .transfers
@@ -380,6 +392,38 @@ impl Uploads {
             Ok(size)
         };
         self.node.tasks.run_to_completion(store).await
+    }
+
+    /// Verifies and stores an upload, and returns its size once its file and link are durable (D2).
+    ///
+    /// On disk, the link is synced concurrently with the file. A failure can therefore leave a link
+    /// without a file, which is not valid. Buckets are slower and fail more often, so there the
+    /// link is written last.
+    async fn store_and_link(
+        &self,
+        name: &RepositoryName,
+        upload: Upload,
+        digest: &Digest,
+    ) -> Result<u64, Error> {
+        let (node, links) = (&self.node, &self.links);
+        let size = if node.blobs.location().is_in_bucket() {
+            self.local.store(upload, digest).await?
+        } else {
+            let (staged, arrival) = self.local.prepare(upload, digest).await?;
+            let index = node.view().applied_index()?;
+            links.create_unsynced(name, digest, index, arrival).await?;
+            let adopt = Box::pin(node.blobs.adopt(staged));
+            let (size, synced) = tokio::join!(adopt, node.metadata.sync());
+            let size = synced.and(size)?;
+            // A delete or a handover may have ended the link while the file was being stored.
+            if links.live_link(name, digest)?.is_some() {
+                return Ok(size);
+            }
+            size
+        };
+        let index = node.view().applied_index()?;
+        links.create(name, digest, index).await?;
+        Ok(size)
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) struct Session {
     pub length: AtomicU64,
     /// Whether the client queried the offset during the running request.
     pub is_offset_known: AtomicBool,
+    /// Whether the session's record is known to be durable.
+    pub is_record_synced: AtomicBool,
 }
 
 /// The state of a session's staging file.
@@ -102,6 +104,7 @@ impl Session {
             waiting: AtomicUsize::new(0),
             length: AtomicU64::new(0),
             is_offset_known: AtomicBool::new(false),
+            is_record_synced: AtomicBool::new(false),
         }
     }
 

@@ -2,8 +2,9 @@
 //!
 //! A session ID is signed and bound to one repository and principal.
 //!
-//! Invariants: an ID is returned to the client only after its record is synced. An ended session is
-//! unknown, except that recently completed ones are remembered for clients that retry.
+//! Invariants: an ID is returned to the client only after its record is written. An ended session
+//! is unknown, except that recently completed ones are remembered for clients that retry. A record
+//! without a staging file is deleted at startup.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -48,6 +49,9 @@ pub(crate) struct Sessions {
 pub(super) struct Table {
     pub live: HashMap<String, Arc<Session>>,
     completed: VecDeque<(String, Completed)>,
+    /// Deletes the records of completed sessions. It is written with the next session's record,
+    /// which saves a journal write per upload and limits it to `MAX_SESSIONS` keys.
+    pending_deletes: Batch,
 }
 
 pub(super) fn record_key(id: &str) -> Vec<u8> {
@@ -114,7 +118,7 @@ impl Sessions {
             staging,
             table: Mutex::new(Table {
                 live,
-                completed: VecDeque::new(),
+                ..Table::default()
             }),
         })
     }
@@ -135,7 +139,7 @@ impl Sessions {
         table.check_capacity(client)
     }
 
-    /// Adds a session and returns its ID. The caller must sync the metadata store.
+    /// Adds a session and returns its ID. Does not sync its record.
     pub fn add(
         &self,
         repository: &RepositoryName,
@@ -152,14 +156,22 @@ impl Sessions {
             algorithm: algorithm.as_str().to_owned(),
             began_ms: wall_ms(),
         };
-        let mut table = self.table.lock().expect("no panic while held");
-        table.check_capacity(client)?;
-        let mut batch = Batch::default();
-        batch.put(record_key(&id), record.encode_to_vec());
-        self.tree.apply(batch)?;
+        let encoded = record.encode_to_vec();
         let mut session = Session::new(id.clone(), record.file, algorithm, State::Open(open));
         session.client = client;
-        table.live.insert(id.clone(), Arc::new(session));
+        let mut batch = {
+            let mut table = self.table.lock().expect("no panic while held");
+            table.check_capacity(client)?;
+            table.live.insert(id.clone(), Arc::new(session));
+            std::mem::take(&mut table.pending_deletes)
+        };
+        // The write can hang, so the table is not locked during it.
+        batch.put(record_key(&id), encoded);
+        if let Err(error) = self.tree.apply(batch) {
+            let mut table = self.table.lock().expect("no panic while held");
+            table.live.remove(&id);
+            return Err(error.into());
+        }
         Ok(id)
     }
 
@@ -207,7 +219,10 @@ impl Sessions {
                 table.completed.pop_front();
             }
             table.completed.push_back((session.id.clone(), done));
+            table.pending_deletes.delete(record_key(&session.id));
+            return Ok(());
         }
+        drop(table);
         let mut batch = Batch::default();
         batch.delete(record_key(&session.id));
         self.tree.apply(batch)

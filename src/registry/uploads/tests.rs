@@ -13,7 +13,9 @@ use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::proto::state::v1::UploadRecord;
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
-use crate::registry::uploads::session::{Completed, IDLE_TIMEOUT, Session, SessionLookup, State};
+use crate::registry::uploads::session::{
+    Completed, IDLE_TIMEOUT, OpenUpload, Session, SessionLookup, State,
+};
 use crate::registry::uploads::table::{
     MAX_COMPLETED, MAX_SESSIONS, MAX_SESSIONS_PER_CLIENT, RECORD_PREFIX, Sessions, Table,
     record_key,
@@ -65,6 +67,18 @@ impl Fixture {
         self.tree.apply(batch).unwrap();
         std::fs::write(self.dir.path().join("staging").join(file), b"12345").unwrap();
         id
+    }
+
+    /// Opens a session and returns its ID.
+    async fn add_session(&self, sessions: &Sessions, repository: &RepositoryName) -> String {
+        let upload = self.staging.create(Algorithm::Sha256).await.unwrap();
+        let open = OpenUpload::new(repository, upload);
+        let added = sessions.add(repository, &anonymous(), Algorithm::Sha256, None, open);
+        added.unwrap()
+    }
+
+    fn has_record(&self, id: &str) -> bool {
+        self.tree.get(&record_key(id)).unwrap().is_some()
     }
 
     fn files(&self) -> Vec<String> {
@@ -161,6 +175,27 @@ fn limits_sessions_per_client() {
     }
     let result = table.check_capacity(address(2));
     assert!(matches!(result, Err(Error::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn record_of_completed_session_is_deleted_by_next_session_or_restart() {
+    let fixture = Fixture::new().await;
+    let repository: RepositoryName = "team/app".parse().unwrap();
+    let sessions = fixture.start();
+    let complete = |id: &str| {
+        let session = live(&sessions, &repository, id).unwrap();
+        let digest = Digest::of(Algorithm::Sha256, b"");
+        let done = Completed { digest, size: 0 };
+        sessions.end(&session, Some(done)).unwrap();
+    };
+    let first = fixture.add_session(&sessions, &repository).await;
+    complete(&first);
+    let second = fixture.add_session(&sessions, &repository).await;
+    assert!(!fixture.has_record(&first) && fixture.has_record(&second));
+    complete(&second);
+    assert!(fixture.files().is_empty());
+    assert_eq!(fixture.start().count(), 0);
+    assert!(!fixture.has_record(&second));
 }
 
 #[tokio::test]
