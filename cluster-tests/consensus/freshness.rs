@@ -61,7 +61,9 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unmarked_reads_are_never_stale() {
-    let writes = rounds(200);
+    let writes = rounds(80);
+    // Even a short run has five faults. Stale reads are most likely when a fault starts or ends.
+    let phase_writes = (writes / 10).clamp(1, 20);
     let mut rng = rand::rngs::StdRng::seed_from_u64(seed("freshness"));
     let cluster = Cluster::start(3).await;
     let images: Vec<Image> = (0..4)
@@ -96,14 +98,14 @@ async fn unmarked_reads_are_never_stale() {
     let (mut current, mut marked, mut unanswered, mut not_acknowledged) = (0, 0, 0, 0);
     let mut fault = Fault::None;
     for write in 0..writes {
-        // Switch every twenty writes, alternating between a fault and normal operation.
-        if write % 20 == 0 {
+        // Phases alternate between a fault and normal operation.
+        if write % phase_writes == 0 {
             match fault {
                 Fault::Paused(i) => cluster.resume(i),
                 Fault::Partitioned(_) => cluster.heal(),
                 Fault::None => {}
             }
-            fault = match (write / 20) % 4 {
+            fault = match (write / phase_writes) % 4 {
                 1 => Fault::Paused(rng.random_range(0..3)),
                 3 => Fault::Partitioned(rng.random_range(0..3)),
                 _ => Fault::None,

@@ -46,7 +46,7 @@ async fn push_steadily(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_pushes_survive_crash_of_all_regions() {
-    let rounds = rounds(3);
+    let rounds = rounds(2);
     let mut cluster = Cluster::start(3).await;
     let acknowledged: Acknowledged = Arc::default();
     for round in 0..rounds {

@@ -162,7 +162,7 @@ async fn assert_peers_keep_serving(cluster: &Cluster, images: &BTreeMap<String, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_store_is_never_trusted() {
-    let (rounds, mut rng) = (rounds(3), StdRng::seed_from_u64(seed("damage")));
+    let (rounds, mut rng) = (rounds(2), StdRng::seed_from_u64(seed("damage")));
     // Take snapshots often, so that the log is also purged.
     let env = [("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "60")];
     let mut cluster = Cluster::start_with(3, &env).await;

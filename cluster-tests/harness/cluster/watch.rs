@@ -104,7 +104,7 @@ impl Cluster {
         if !self.has_accounts {
             return self.client(i);
         }
-        let http = reqwest::Client::builder().no_proxy();
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
         let http = http.unix_socket(self.data_dir(i).join("admin.sock"));
         let base = format!("http://{}", self.registry(i));
         Client::with_http_client(base, http.build().expect("build client"))
@@ -153,8 +153,9 @@ impl Cluster {
     /// Returns a metric of region `i`, or 0 if it is absent. `name` includes the labels in
     /// Prometheus text format.
     pub async fn metric(&self, i: usize, name: &str) -> f64 {
-        let url = format!("http://{}/metrics", self.nodes[i].ops);
-        let text = reqwest::get(url)
+        let client = Client::new(&self.nodes[i].ops.to_string());
+        let text = client
+            .get("/metrics")
             .await
             .expect("scrape")
             .text()
