@@ -39,6 +39,8 @@ faults! {
     SkipsRequestDeduplication: "state::machine::tests::requests::duplicate_request_returns_first_outcome",
     AcknowledgesBeforeVisible: "consensus::lease::grantor::tests::write_is_visible_once_all_members_applied",
     CommitsWithoutQuorum: "consensus::raft::early_commit_tests::follower_commits_offered_entry_only_with_quorum",
+    IgnoresOfferedEntries: "consensus::raft::early_commit_tests::read_index_covers_offered_entries",
+    CountsRejectedHeartbeats: "consensus::leader::read_round::tests::confirms_only_with_quorum_of_voters",
     AcceptsDigestMismatch: "blobs::tests::digest_mismatch_leaves_no_files",
     ServesDamagedBlocks: "blobs::tests::corrupt_block_is_never_served",
     // A local file counts as stored although its object is missing from the bucket.

@@ -24,6 +24,7 @@ use crate::consensus::lease::inherited::{InheritedLeases, VOTES_HELD_SINCE};
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::types::TypeConfig;
+use crate::model::fault::Fault;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
 use crate::model::proto::state::v1 as pb;
@@ -157,9 +158,15 @@ impl Leader {
     async fn read_index(&self, term: u64) -> Option<u64> {
         let offered = self.offers.last_index(term);
         let committed = tokio::select! {
-            Some(index) = self.read_rounds.confirm(term) => index,
+            // openraft refuses immediately during a leadership transfer. Polling it first then skips
+            // heartbeats that would delay the election that follows a failed transfer.
+            biased;
             index = self.quorum_index(term) => index?,
+            Some(index) = self.read_rounds.confirm(term) => index,
         };
+        if Fault::IgnoresOfferedEntries.is_injected() {
+            return Some(committed);
+        }
         Some(committed.max(offered))
     }
 

@@ -1,18 +1,22 @@
-//! Tests when the leader offers entries, and when a follower commits them (A28).
+//! Tests when the leader offers entries, when a follower commits them, and that reads cover them
+//! (A28).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::consensus::leader::leadership::Leader;
 use crate::consensus::raft::core_state::inspect;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::types::{Membership, TypeConfig, log_id_from_pb, membership_to_pb};
 use crate::consensus::start::tests::{start, stop};
 use crate::db::kv::store::Kv;
 use crate::model::proto::peer::v1 as peer;
+use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::entry::Payload;
 use crate::model::topology::{Node, Role};
@@ -51,6 +55,39 @@ async fn leader_offers_only_synced_entries() {
     assert!(is_offered);
     assert!(offers.offer(entry(5), ROUND_TRIP).await);
     assert_eq!((offers.last_index(2), offers.last_index(3)), (7, 0));
+}
+
+#[tokio::test]
+async fn read_index_covers_offered_entries() {
+    const OFFERED: u64 = 1000;
+    let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+    let metadata = start(Kv::memory(), dir.path(), &tasks).await;
+    metadata.bootstrap().await.unwrap();
+    // A single voter commits every entry that it syncs, so the offered entries are made up.
+    let synced = watch::Sender::new(None);
+    let offers = Arc::new(Offers::new(synced.subscribe()));
+    offers.set_voter_count(3);
+    let leader = Leader::new(metadata.inner.node.clone(), offers.clone());
+    let (own_id, term) = (metadata.inner.node.id(), leader.leadership().unwrap().term);
+    for (offered_in, lease, is_covered) in [
+        (term - 1, false, false),
+        (term, false, true),
+        (term, true, false),
+    ] {
+        let entry = log_id_from_pb(&id(offered_in, OFFERED));
+        synced.send_replace(Some(entry));
+        assert!(offers.offer(entry, Duration::ZERO).await);
+        let request = peer::CommitIndexRequest {
+            lease,
+            ..peer::CommitIndexRequest::default()
+        };
+        let response = leader.serve_commit_index(own_id, request).await;
+        let Some(Answer::Index(index)) = response.result else {
+            panic!("the leader returned no index: {response:?}");
+        };
+        assert_eq!(index >= OFFERED, is_covered, "{offered_in} {lease}");
+    }
+    stop(metadata, &tasks).await;
 }
 
 /// Starts a follower in a cluster of `voters`, and returns its commit index after each of four

@@ -77,8 +77,10 @@ impl RaftServer {
             let mut inherited = self.leader.inherited_leases();
             inherited.record_support(self.node.clock.now());
         }
+        // Raft may have begun to stop during the sync.
         if let Some(entry) = offered
             && matches!(response, AppendEntriesResponse::Success)
+            && self.node.ensure_running().is_ok()
         {
             commit_offered(&self.node, vote, entry).await;
         }
