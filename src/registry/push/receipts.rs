@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
 use crate::registry::local::blobs::MAX_CONCURRENT_CONFIRMATIONS;
+use crate::registry::push::outgoing::{Transfers, wait_for_first};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::shortfall::Shortfall;
 use crate::util::backoff::Backoff;
@@ -99,6 +101,42 @@ impl PushReceipts {
         if let Ok(digest) = receipt.digest.parse() {
             let by_node = self.by_blob.entry(digest).or_default();
             by_node.insert(NodeId(receipt.node), receipt);
+        }
+    }
+
+    /// Adds the receipts `from_peers`, unless the running transfers of `blobs` satisfy `is_complete`
+    /// first. A transfer that is about to finish delivers its receipt sooner than a peer can respond.
+    async fn add_remote(
+        &mut self,
+        from_peers: impl Future<Output = Vec<Receipt>>,
+        transfers: &Transfers,
+        blobs: &[Descriptor],
+        is_complete: impl Fn(&PushReceipts) -> bool,
+    ) {
+        // Collected first, so that the receipt of a transfer that ends now is not missed.
+        let mut running = FuturesUnordered::new();
+        for blob in blobs {
+            for transfer in transfers.in_flight(&blob.digest) {
+                running.push(wait_for_first(vec![transfer]));
+            }
+        }
+        let mut from_peers = std::pin::pin!(from_peers);
+        let found = loop {
+            for blob in blobs {
+                for receipt in transfers.take_receipts(&blob.digest) {
+                    self.add(receipt);
+                }
+            }
+            if is_complete(self) {
+                return;
+            }
+            tokio::select! {
+                found = &mut from_peers => break found,
+                Some(()) = running.next() => {}
+            }
+        };
+        for receipt in found {
+            self.add(receipt);
         }
     }
 
@@ -204,16 +242,11 @@ impl Replicator {
             };
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
-                // Transfers that are about to finish deliver their receipts sooner than a peer can
-                // respond.
                 let is_complete = |receipts: &PushReceipts| lacking_receipts(receipts).is_empty();
-                let from_peers = tokio::select! {
-                    found = self.peer_receipts(&missing, &regions, needed) => found,
-                    true = self.add_transfer_receipts(&missing, is_complete, &mut receipts) => Vec::new(),
-                };
-                for receipt in from_peers {
-                    receipts.add(receipt);
-                }
+                let from_peers = self.peer_receipts(&missing, &regions, needed);
+                receipts
+                    .add_remote(from_peers, &self.transfers, &missing, is_complete)
+                    .await;
                 missing = lacking_receipts(&receipts);
             }
             if missing.is_empty() {
@@ -301,33 +334,6 @@ impl Replicator {
         Ok(Some(UnderReplicated { regions, needed }))
     }
 
-    /// Adds the receipts of the running transfers of `blobs` as they finish. Returns `true` once
-    /// `is_complete` holds, or `false` if the transfers end without achieving that.
-    async fn add_transfer_receipts(
-        &self,
-        blobs: &[Descriptor],
-        is_complete: impl Fn(&PushReceipts) -> bool,
-        receipts: &mut PushReceipts,
-    ) -> bool {
-        let digests: Vec<Digest> = blobs.iter().map(|blob| blob.digest.clone()).collect();
-        loop {
-            // Checked first, so that the receipt of a transfer that ends now is not missed.
-            let is_sending = digests.iter().any(|digest| self.is_sending(digest));
-            for digest in &digests {
-                for receipt in self.transfers.take_receipts(digest) {
-                    receipts.add(receipt);
-                }
-            }
-            if is_complete(receipts) {
-                return true;
-            }
-            if !is_sending {
-                return false;
-            }
-            self.transfers.wait_for_any(&digests).await;
-        }
-    }
-
     /// Asks the responsive eligible peers for receipts, with one request per peer. A peer with
     /// failing storage may be slow to respond, so it is asked only if the push cannot do without it.
     async fn peer_receipts(
@@ -348,12 +354,89 @@ impl Replicator {
         {
             targets.retain(|node| peers.can_store(*node));
         }
-        let responses = targets.into_iter().map(|node| {
-            let digests = digests.clone();
-            peers.receipts(node, peer::ReceiptsRequest { digests }, RECEIPTS_TIMEOUT)
-        });
-        let responses = futures_util::future::join_all(responses).await;
-        let responses = responses.into_iter().flatten();
+        // The calls outlive a push that no longer needs them, because HTTP/2 servers close a
+        // connection on which many requests are canceled.
+        let mut calls = Vec::new();
+        for node in targets {
+            let (peers, digests) = (peers.clone(), digests.clone());
+            calls.push(self.node.tasks.spawn(async move {
+                let request = peer::ReceiptsRequest { digests };
+                peers.receipts(node, request, RECEIPTS_TIMEOUT).await
+            }));
+        }
+        let responses = futures_util::future::join_all(calls).await;
+        let responses = responses.into_iter().flatten().flatten();
         responses.flat_map(|response| response.receipts).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures_util::FutureExt;
+    use tokio::sync::{oneshot, watch};
+
+    use super::*;
+    use crate::model::oci::Algorithm;
+    use crate::registry::push::transfer::Transfer;
+
+    fn blob() -> Descriptor {
+        Descriptor {
+            media_type: String::new(),
+            digest: Digest::of(Algorithm::Sha256, b"layer"),
+            size: 5,
+            has_urls: false,
+        }
+    }
+
+    fn receipt(node: u64) -> Receipt {
+        Receipt {
+            digest: blob().digest.to_string(),
+            node,
+            ..Receipt::default()
+        }
+    }
+
+    fn start_transfer(transfers: &Transfers) -> watch::Sender<Transfer> {
+        let transfer = watch::Sender::new(Transfer::begin(None));
+        transfers.add(&blob().digest, vec![transfer.subscribe()]);
+        transfer
+    }
+
+    fn has_two(receipts: &PushReceipts) -> bool {
+        receipts.by_blob.values().any(|nodes| nodes.len() >= 2)
+    }
+
+    #[test]
+    fn streamed_receipts_end_wait_for_silent_peer() {
+        let (transfers, blobs) = (Transfers::default(), [blob()]);
+        let [first, second, _stalled] = [(); 3].map(|()| start_transfer(&transfers));
+        let mut receipts = PushReceipts::default();
+        let mut add = Box::pin(receipts.add_remote(pending(), &transfers, &blobs, has_two));
+        assert!(add.as_mut().now_or_never().is_none());
+        first.send_modify(|transfer| transfer.end(Some(receipt(2))));
+        assert!(add.as_mut().now_or_never().is_none(), "one is too few");
+        second.send_modify(|transfer| transfer.end(Some(receipt(3))));
+        assert!(add.now_or_never().is_some());
+        assert_eq!(receipts.into_receipts(), [receipt(2), receipt(3)]);
+    }
+
+    #[test]
+    fn waits_for_peers_if_transfers_deliver_too_few_receipts() {
+        let (transfers, blobs) = (Transfers::default(), [blob()]);
+        let [finished, failed, canceled] = [(); 3].map(|()| start_transfer(&transfers));
+        let (respond, response) = oneshot::channel::<Vec<Receipt>>();
+        let from_peers = async { response.await.unwrap() };
+        let mut receipts = PushReceipts::default();
+        let mut add = Box::pin(receipts.add_remote(from_peers, &transfers, &blobs, has_two));
+        assert!(add.as_mut().now_or_never().is_none());
+        finished.send_modify(|transfer| transfer.end(Some(receipt(2))));
+        failed.send_modify(|transfer| transfer.end(None));
+        drop(canceled);
+        assert!(add.as_mut().now_or_never().is_none());
+        respond.send(vec![receipt(3)]).unwrap();
+        assert!(add.now_or_never().is_some());
+        assert_eq!(receipts.into_receipts(), [receipt(2), receipt(3)]);
     }
 }
