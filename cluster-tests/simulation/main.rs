@@ -8,6 +8,7 @@
 //!
 //! - pushes succeed as long as a majority is up (P5);
 //! - a tag read that is not marked as stale reflects every push acknowledged before it (P3);
+//! - a linearizable read reflects every entry that any node applied before it (A28);
 //! - no acknowledged manifest is lost;
 //! - every holder of a referenced blob has the file, despite deletes and garbage collection (I1);
 //! - in the end, all nodes have the same state and no garbage remains (I9).
@@ -36,7 +37,7 @@ use rand::rngs::StdRng;
 use roadstead::db::kv::Kv;
 use tokio::task::JoinSet;
 use trace::Trace;
-use traffic::{SharedLedger, read_tag, run_pull_loop, run_push_loop};
+use traffic::{SharedLedger, read_tag, run_confirmed_read_loop, run_pull_loop, run_push_loop};
 use world::{Failure, NODES, POLL_INTERVAL, Power, World, run_machine};
 
 const ROUNDS: usize = 5;
@@ -186,6 +187,7 @@ async fn run_scenario(world: Arc<World>, ledger: SharedLedger) -> Result<String,
     for node in NODES {
         traffic.spawn(run_push_loop(world.clone(), ledger.clone(), node));
         traffic.spawn(run_pull_loop(world.clone(), ledger.clone(), node));
+        traffic.spawn(run_confirmed_read_loop(world.clone(), ledger.clone(), node));
         traffic.spawn(blobs::run_gc_loop(world.clone(), node));
     }
     let rounds = async {
@@ -273,6 +275,7 @@ async fn check_convergence(world: &World, ledger: &SharedLedger) -> Result<Strin
     let swept = tokio::time::timeout(PROGRESS_TIMEOUT, blobs::collect_all_garbage(world)).await;
     let swept = swept.map_err(|_| "garbage is left")?;
     let locked = ledger.lock().unwrap();
+    assert!(locked.confirmed_reads > 0, "no linearizable read succeeded");
     assert!(
         locked.fresh_reads > locked.stale_reads,
         "most reads should be fresh: {} fresh, {} stale",

@@ -2,6 +2,7 @@
 //! reads against that record.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use roadstead::consensus::{Metadata, WriteError};
@@ -31,6 +32,8 @@ pub struct Ledger {
     pub fresh_reads: u64,
     /// The number of reads that were marked as stale.
     pub stale_reads: u64,
+    /// The number of linearizable reads that succeeded.
+    pub confirmed_reads: u64,
 }
 
 pub type SharedLedger = Arc<Mutex<Ledger>>;
@@ -171,6 +174,34 @@ pub async fn run_pull_loop(world: Arc<World>, ledger: SharedLedger, node: &'stat
                 );
             }
             tracing::debug!(node, tag, floor = min_version, ?found, "pull");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Makes a linearizable read if this node believes that it is the leader. Returns the highest index
+/// that any node had applied before the read, and the index that the read reflects.
+async fn read_as_leader(world: Arc<World>, metadata: Metadata) -> Option<(u64, u64)> {
+    if !metadata.is_leader() {
+        return None;
+    }
+    let min_index = world.max_applied.load(Ordering::Relaxed);
+    let read = metadata.confirmed_read(Budget::default(), |_| Ok(()));
+    Some((min_index, read.await.ok()?.applied_index))
+}
+
+/// Makes linearizable reads on one node forever. Each must reflect every entry that any node has
+/// applied, although a follower can commit an entry before its leader does (A28).
+pub async fn run_confirmed_read_loop(world: Arc<World>, ledger: SharedLedger, node: &'static str) {
+    loop {
+        let shared = world.clone();
+        let read = world.run_on(node, move |metadata| read_as_leader(shared, metadata));
+        if let Some(Some((min_index, index))) = read.await {
+            ledger.lock().unwrap().confirmed_reads += 1;
+            assert!(
+                index >= min_index,
+                "{node} confirmed a read at index {index}, but a node had already applied {min_index}"
+            );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

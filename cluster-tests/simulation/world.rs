@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use roadstead::util::budget::Budget;
 use roadstead::util::clock::Clock;
 use roadstead::util::tasks::Tasks;
 use roadstead::util::telemetry::Metrics;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::blobs::Disks;
 
@@ -62,6 +63,8 @@ pub struct World {
     /// Power changes that the simulation loop has yet to apply.
     pub power: Mutex<Vec<Power>>,
     pub files: Disks,
+    /// The highest log index that any node has applied.
+    pub max_applied: AtomicU64,
     /// The directory for snapshot files.
     pub scratch: PathBuf,
 }
@@ -197,6 +200,7 @@ pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Fa
     };
     let member = Member::start(place, parts).await?;
     tasks.spawn(listen(member.router(None), tasks.clone()));
+    tasks.spawn(record_applied(world.clone(), member.metadata().applied()));
     member.enter().await?;
     let (job_queue, mut jobs) = mpsc::unbounded_channel::<Job>();
     world.job_queues.lock().unwrap().insert(name, job_queue);
@@ -204,6 +208,13 @@ pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Fa
         tasks.spawn(job(member.metadata().clone()));
     }
     Ok(())
+}
+
+async fn record_applied(world: Arc<World>, mut applied: watch::Receiver<u64>) {
+    while applied.changed().await.is_ok() {
+        let index = *applied.borrow_and_update();
+        world.max_applied.fetch_max(index, Ordering::Relaxed);
+    }
 }
 
 async fn listen(router: axum::Router, tasks: Tasks) -> io::Result<()> {
