@@ -6,6 +6,8 @@
 //!
 //! - Every write is appended to the journal before it is applied to its tree, in the same order.
 //! - The journal contains every pair of the journaled trees.
+//! - A shard of per-blob records is loaded before any of its keys is read or written, and all
+//!   shards are loaded before a compaction.
 //! - A new journal is renamed into place only when it is complete.
 //! - A journal that lacks synced entries is rejected, because a node must not forget its vote or
 //!   its identity.
@@ -14,7 +16,7 @@
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
@@ -22,9 +24,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::db::decode::{decode, invalid};
-use crate::db::kv::batch::{Batch, Pair};
+use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write};
 use crate::db::kv::engine;
 use crate::db::kv::error::OpenError;
+use crate::db::kv::scan::KeyRange;
+use crate::db::kv::unloaded::{SHARDED_TREE, Unloaded, shard_of};
 use crate::db::wal::acknowledged::{AcknowledgedFile, Epoch};
 use crate::db::wal::files;
 use crate::db::wal::files::SegmentedLog;
@@ -55,6 +59,12 @@ pub struct Journal {
     next_index: AtomicU64,
     writer: Mutex<Writer>,
     thread: WriterThread,
+    /// The shards that the index must not serve yet. Never locked during disk access.
+    unloaded: Mutex<Unloaded>,
+    /// Whether the index is believed to contain the unloaded shards already.
+    is_index_complete: AtomicBool,
+    /// Ends compactions and scans, which would keep the index open.
+    is_closing: AtomicBool,
 }
 
 struct Writer {
@@ -73,6 +83,84 @@ pub struct Tree {
 }
 
 impl Tree {
+    pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        if let Some(shard) = shard_of(self.name, key) {
+            self.load(shard)?;
+        }
+        self.inner.get(key)
+    }
+
+    /// Returns up to `limit` pairs of a range, and loads only the shards that it reaches.
+    pub fn page(
+        &self,
+        from: Bound<&[u8]>,
+        to: Bound<&[u8]>,
+        limit: usize,
+    ) -> io::Result<Vec<Pair>> {
+        let (mut range, mut page) = (KeyRange::new(from, to), Vec::<Pair>::new());
+        while page.len() < limit {
+            let (from, to) = range.bounds();
+            match self.first_unloaded(&range) {
+                Some(shard) if shard > range.start => {
+                    let to = Bound::Excluded(shard.as_slice());
+                    page.extend(self.inner.page(from, to, limit - page.len())?);
+                    range.start = shard;
+                }
+                Some(shard) => self.load(&shard)?,
+                None => {
+                    page.extend(self.inner.page(from, to, limit - page.len())?);
+                    break;
+                }
+            }
+        }
+        Ok(page)
+    }
+
+    pub fn last(&self) -> io::Result<Option<Pair>> {
+        self.load_shards(usize::MAX)?;
+        self.inner.last()
+    }
+
+    fn first_unloaded(&self, range: &KeyRange) -> Option<Vec<u8>> {
+        if self.name != SHARDED_TREE {
+            return None;
+        }
+        self.journal.unloaded().first_in(range)
+    }
+
+    /// Loads `shard` unless it is loaded already. Fails like a write if the disk hangs.
+    fn load(&self, shard: &[u8]) -> io::Result<()> {
+        if !self.journal.unloaded().contains(shard) {
+            return Ok(());
+        }
+        if self.journal.is_closing() {
+            return Err(io::Error::other("the metadata store is closed"));
+        }
+        let (journal, inner, shard) = (self.journal.clone(), self.inner.clone(), shard.to_vec());
+        self.journal
+            .thread
+            .run(move || journal.load_shard(&journal.writer(), &inner, &shard))
+    }
+
+    /// Loads up to `limit` shards.
+    pub(super) fn load_shards(&self, limit: usize) -> io::Result<()> {
+        let shards = std::iter::from_fn(|| self.first_unloaded(&KeyRange::default()));
+        shards.take(limit).try_for_each(|shard| self.load(&shard))
+    }
+
+    /// Completes the index before it is marked as closed cleanly. Release 0.1.0 reads only the
+    /// index, and a corrupt journal is recreated from it. This call blocks.
+    pub(super) fn close(&self) -> io::Result<()> {
+        let journal = &self.journal;
+        journal.is_closing.store(true, Ordering::Release);
+        while !journal.is_index_complete.load(Ordering::Acquire)
+            && let Some(shard) = self.first_unloaded(&KeyRange::default())
+        {
+            journal.load_shard(&journal.writer(), &self.inner, &shard)?;
+        }
+        Ok(())
+    }
+
     /// Journals a batch and then applies it. The engine writes each key separately, so a crash may
     /// leave only part of the batch there. A batch that fails with `Stalled` may be applied later.
     pub fn apply(&self, batch: Batch) -> io::Result<()> {
@@ -82,9 +170,13 @@ impl Tree {
         let writes = batch.writes.iter();
         let writes = writes.map(|(key, write)| (key.as_slice(), write.value.clone()));
         let entry = encode(self.name, writes);
-        let (journal, inner) = (self.journal.clone(), self.inner.clone());
+        let (name, journal, inner) = (self.name, self.journal.clone(), self.inner.clone());
         self.journal.thread.run(move || {
             let mut writer = journal.writer();
+            let keys = batch.writes.iter().map(|(key, _)| key);
+            for shard in keys.filter_map(|key| shard_of(name, key)) {
+                journal.load_shard(&writer, &inner, shard)?;
+            }
             journal.append(&mut writer, entry)?;
             inner.apply(&batch.into())
         })
@@ -99,6 +191,21 @@ fn encode(tree: &str, writes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Byt
     });
     let writes = writes.collect();
     pb::StoredWrites { writes }.encode_to_vec()
+}
+
+/// Calls `visit` for each write of an entry, with the tree's name, the key and the new value.
+fn visit_writes(
+    entry: &[u8],
+    mut visit: impl FnMut(&str, &[u8], Option<Bytes>) -> io::Result<()>,
+) -> io::Result<()> {
+    for write in decode::<pb::StoredWrites>("notes", entry)?.writes {
+        let Some(split) = write.key.iter().position(|byte| *byte == 0) else {
+            return Err(invalid("a local journal entry has no tree name"));
+        };
+        let tree = std::str::from_utf8(&write.key[..split]).map_err(invalid)?;
+        visit(tree, &write.key[split + 1..], write.value)?;
+    }
+    Ok(())
 }
 
 /// Returns whether the store directory contains a journal.
@@ -143,6 +250,9 @@ impl Journal {
             next_index: AtomicU64::new(next),
             writer: Mutex::new(writer),
             thread: WriterThread::start("local journal", WRITE_TIMEOUT).map_err(io_error)?,
+            unloaded: Mutex::default(),
+            is_index_complete: AtomicBool::new(true),
+            is_closing: AtomicBool::new(false),
         })
     }
 
@@ -174,6 +284,55 @@ impl Journal {
         self.writer.lock().expect("no panic while held")
     }
 
+    fn unloaded(&self) -> MutexGuard<'_, Unloaded> {
+        self.unloaded.lock().expect("no panic while held")
+    }
+
+    fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Acquire)
+    }
+
+    /// Sets the shards that a replay skipped. `is_index_complete` is true if the index has them
+    /// from a clean shutdown. They are loaded anyway, because the index is not verified.
+    pub(super) fn set_unloaded(&self, unloaded: Unloaded, is_index_complete: bool) {
+        *self.unloaded() = unloaded;
+        self.is_index_complete
+            .store(is_index_complete, Ordering::Release);
+    }
+
+    /// Copies `shard` to `tree` unless it is loaded already. The writer's lock keeps a second load
+    /// from overwriting a later write.
+    fn load_shard(&self, _writer: &Writer, tree: &engine::Tree, shard: &[u8]) -> io::Result<()> {
+        let Some(entries) = self.unloaded().entries(shard) else {
+            return Ok(());
+        };
+        let writes = self.read_shard(shard, &entries)?;
+        if let Err(error) = tree.apply(&writes) {
+            // The index may be corrupt, and must not be reused unless a later load succeeds.
+            self.is_index_complete.store(false, Ordering::Release);
+            return Err(error);
+        }
+        self.unloaded().remove(shard);
+        Ok(())
+    }
+
+    /// Returns the last write to each key of `shard` in the given entries.
+    fn read_shard(&self, shard: &[u8], entries: &[u64]) -> io::Result<MergedWrites> {
+        let mut writes = MergedWrites::default();
+        for &index in entries {
+            let entry = self.files.read(index, index + 1, 0)?.pop();
+            let entry = entry.ok_or_else(|| invalid("local journal entries are missing"))?;
+            visit_writes(&entry, |tree, key, value| {
+                if shard_of(tree, key) == Some(shard) {
+                    let replaces = None;
+                    writes.add(key.to_vec(), Write { value, replaces });
+                }
+                Ok(())
+            })?;
+        }
+        Ok(writes)
+    }
+
     fn next_index(&self) -> u64 {
         self.next_index.load(Ordering::Acquire)
     }
@@ -184,11 +343,11 @@ impl Journal {
         Ok(())
     }
 
-    /// Calls `visit` for each write in order, with the tree's name, the key and the new value
-    /// (`None` for a delete).
+    /// Calls `visit` for each write in order, with the index of its entry, the tree's name, the key
+    /// and the new value (`None` for a delete).
     pub fn replay(
         &self,
-        mut visit: impl FnMut(&str, &[u8], Option<Bytes>) -> io::Result<()>,
+        mut visit: impl FnMut(u64, &str, &[u8], Option<Bytes>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut from = 0;
         let end = self.next_index();
@@ -198,15 +357,9 @@ impl Journal {
             if entries.is_empty() {
                 return Err(invalid("local journal entries are missing"));
             }
-            from += entries.len() as u64;
             for entry in &entries {
-                for write in decode::<pb::StoredWrites>("notes", entry)?.writes {
-                    let Some(split) = write.key.iter().position(|byte| *byte == 0) else {
-                        return Err(invalid("a local journal entry has no tree name"));
-                    };
-                    let tree = std::str::from_utf8(&write.key[..split]).map_err(invalid)?;
-                    visit(tree, &write.key[split + 1..], write.value)?;
-                }
+                visit_writes(entry, |tree, key, value| visit(from, tree, key, value))?;
+                from += 1;
             }
         }
         Ok(())
@@ -234,6 +387,10 @@ impl Journal {
 
     /// If most of the journal is obsolete, writes a checkpoint and deletes the segments before it.
     pub fn compact(&self, trees: &[(&'static str, engine::Tree)]) -> io::Result<()> {
+        // The checkpoint is read from the index, and unloaded shards need their old entries.
+        if !self.unloaded().is_empty() {
+            return Ok(());
+        }
         let from = {
             let writer = self.writer();
             if writer.bytes_since_checkpoint < MIN_COMPACTION_BYTES.max(2 * writer.checkpoint_bytes)
@@ -243,16 +400,20 @@ impl Journal {
             self.next_index()
         };
         self.write_checkpoint(trees)?;
+        if self.is_closing() {
+            return Ok(());
+        }
         self.sync()?;
         self.files.purge(from)
     }
 
-    /// Appends a checkpoint: the current value of every key in `trees`.
+    /// Appends a checkpoint: the current value of every key in `trees`. Stops early if the journal
+    /// is closing.
     fn write_checkpoint(&self, trees: &[(&'static str, engine::Tree)]) -> io::Result<()> {
         let mut checkpoint_bytes = 0;
         for (name, tree) in trees {
             let mut after: Option<Bytes> = None;
-            loop {
+            while !self.is_closing() {
                 // Block other writers from the read to the append. Otherwise an old value could be
                 // journaled after a newer one.
                 let mut writer = self.writer();

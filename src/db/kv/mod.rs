@@ -14,10 +14,12 @@ mod gaps;
 mod journal;
 pub(crate) mod layered;
 mod memory;
+mod replay;
 mod scan;
 mod sled;
 pub(crate) mod store;
 pub(crate) mod tree;
+mod unloaded;
 mod write_behind;
 
 pub use batch::Batch;

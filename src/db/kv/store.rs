@@ -11,12 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::db::kv::batch::Batch;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::journal::Journal;
+use crate::db::kv::replay::replay;
 use crate::db::kv::tree::Tree;
+use crate::db::kv::unloaded::SHARDED_TREE;
 use crate::db::kv::{engine, journal, memory, sled};
 use crate::db::wal::group_commit::OnSynced;
+use crate::util::disk_io::may_block;
+use crate::util::tasks::blocking;
 
 /// How long closing the store waits for sled's threads to exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,8 +29,8 @@ const SLED_CACHE_DIVISOR: u64 = 5;
 const BLOCK_CACHE_DIVISOR: u64 = 8;
 /// The size of the block cache of an in-memory store.
 const MEMORY_BLOCK_CACHE_BYTES: usize = 256 << 10;
-/// The number of journaled writes that are sorted and replayed together.
-const REPLAY_BATCH_SIZE: usize = 16 << 10;
+/// The number of shards that are loaded at startup, and then before each attempt at compaction.
+pub(super) const SHARDS_PER_STEP: usize = 256;
 
 /// A handle to the key-value store. Clones share their state.
 #[derive(Clone)]
@@ -51,6 +54,23 @@ impl Disk {
     fn journaled_trees(&self) -> io::Result<Vec<(&'static str, engine::Tree)>> {
         let tree = |name| Ok((name, engine::Tree::Sled(self.index.tree(name)?)));
         journal::JOURNALED_TREES.into_iter().map(tree).collect()
+    }
+
+    /// Returns the tree with the per-blob records, or `None` if no journal is attached.
+    fn sharded_tree(&self) -> io::Result<Option<journal::Tree>> {
+        let Some(journal) = self.journal.clone() else {
+            return Ok(None);
+        };
+        Ok(Some(journal::Tree {
+            name: SHARDED_TREE,
+            inner: engine::Tree::Sled(self.index.tree(SHARDED_TREE)?),
+            journal,
+        }))
+    }
+
+    fn load_next_shards(&self) -> io::Result<()> {
+        let tree = self.sharded_tree()?;
+        tree.map_or(Ok(()), |tree| tree.load_shards(SHARDS_PER_STEP))
     }
 }
 
@@ -125,7 +145,7 @@ impl Kv {
     pub(crate) fn get_from_journal(&self, tree: &str, key: &[u8]) -> io::Result<Option<Bytes>> {
         let mut found = None;
         if let Some((_, journal)) = self.journal() {
-            journal.replay(|name, entry_key, value| {
+            journal.replay(|_, name, entry_key, value| {
                 if (name, entry_key) == (tree, key) {
                     found = value;
                 }
@@ -135,31 +155,26 @@ impl Kv {
         Ok(found)
     }
 
-    /// Applies the whole journal to the journaled trees of the index.
+    /// Applies the journal to the journaled trees of the index. Most per-blob records are only
+    /// located, and are applied later.
     pub(crate) fn replay_journal(&self) -> io::Result<()> {
         let Some((disk, journal)) = self.journal() else {
             return Ok(());
         };
-        let trees = disk.journaled_trees()?.into_iter();
-        let trees = trees.map(|(name, tree)| (name, tree, Batch::default()));
-        let mut trees: Vec<_> = trees.collect();
-        journal.replay(|name, key, value| {
-            if let Some((_, tree, batch)) = trees.iter_mut().find(|tree| tree.0 == name) {
-                batch.write(key.to_vec(), value, None);
-                if batch.writes.len() == REPLAY_BATCH_SIZE {
-                    tree.apply(&std::mem::take(batch).into())?;
-                }
-            }
-            Ok(())
-        })?;
-        let mut trees = trees.into_iter();
-        trees.try_for_each(|(_, tree, batch)| tree.apply(&batch.into()))
+        let unloaded = replay(journal, &disk.journaled_trees()?)?;
+        journal.set_unloaded(unloaded, disk.index.was_closed_cleanly());
+        // Startup waits for a stalled disk instead of failing.
+        may_block(|| disk.load_next_shards())
     }
 
-    /// Compacts the journal if most of it is obsolete. This call blocks.
+    /// Loads some of the journal's remaining per-blob records. Once all are loaded, compacts the
+    /// journal if most of it is obsolete. This call blocks.
     pub fn compact_journal(&self) -> io::Result<()> {
         match self.journal() {
-            Some((disk, journal)) => journal.compact(&disk.journaled_trees()?),
+            Some((disk, journal)) => {
+                disk.load_next_shards()?;
+                journal.compact(&disk.journaled_trees()?)
+            }
             None => Ok(()),
         }
     }
@@ -299,7 +314,12 @@ impl Kv {
     /// does not have to rebuild it.
     pub async fn close(self) -> io::Result<()> {
         match self {
-            Kv::Disk(Disk { index, .. }) => index.close(CLOSE_TIMEOUT).await,
+            Kv::Disk(disk) => {
+                if let Some(tree) = disk.sharded_tree()? {
+                    blocking(move || tree.close()).await?;
+                }
+                disk.index.close(CLOSE_TIMEOUT).await
+            }
             Kv::Memory(_) => Ok(()),
         }
     }

@@ -53,7 +53,7 @@ impl Tree {
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self {
             Tree::Direct(tree) => tree.get(key),
-            Tree::Noted(tree) => tree.inner.get(key),
+            Tree::Noted(tree) => tree.get(key),
             Tree::Deferred(tree) => tree.get(key),
         }
     }
@@ -67,7 +67,7 @@ impl Tree {
     ) -> io::Result<Vec<Pair>> {
         match self {
             Tree::Direct(tree) => tree.page(from, to, limit),
-            Tree::Noted(tree) => tree.inner.page(from, to, limit),
+            Tree::Noted(tree) => tree.page(from, to, limit),
             Tree::Deferred(tree) => tree.page(from, to, limit),
         }
     }
@@ -103,7 +103,7 @@ impl Tree {
     pub fn last(&self) -> io::Result<Option<Pair>> {
         match self {
             Tree::Direct(tree) => tree.last(),
-            Tree::Noted(tree) => tree.inner.last(),
+            Tree::Noted(tree) => tree.last(),
             Tree::Deferred(tree) => tree.last(),
         }
     }
