@@ -612,6 +612,12 @@ impl BlobStore {
         blocking(move || files::list_shard_digests(&root, shard)).await
     }
 
+    /// Like [`Self::list_shard`], with the size of each blob.
+    pub(crate) async fn list_shard_with_sizes(&self, shard: usize) -> io::Result<Vec<StoredBlob>> {
+        let root = self.inner.root.clone();
+        blocking(move || files::list_shard(&root, shard)).await
+    }
+
     /// Returns the index of the shard that contains `digest`.
     pub fn shard_of(digest: &Digest) -> usize {
         files::shard_of(digest)

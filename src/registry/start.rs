@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
@@ -35,11 +36,14 @@ use crate::registry::uploads::table::Sessions;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::util::audit::Audit;
+use crate::util::disk_io::may_block;
 use crate::util::rate_limit::RateLimit;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two scans for expired links is at least this multiple of a scan's duration.
+const LINK_SCAN_DUTY_CYCLE_DIVISOR: u32 = 20;
 
 /// The dependencies and settings of a [`Registry`].
 pub struct Parts {
@@ -167,6 +171,7 @@ impl Registry {
         let (storage, scrubber, repairer) = (&inner.storage, &inner.scrubber, &inner.repairer);
         node.blobs.volume().start_monitor(tasks);
         tasks.spawn_until_stop(remove_expired(inner.clone()));
+        tasks.spawn_until_stop(remove_expired_links(inner.links.clone()));
         tasks.spawn_until_stop(keep_connections_warm(node.clone()));
         tasks.spawn_until_stop(node.blobs.clone().probe_bucket());
         tasks.spawn_until_stop(storage.clone().track_health());
@@ -201,17 +206,31 @@ impl Registry {
     }
 }
 
-/// Periodically drops expired transfers, upload sessions, pins (which protect a file from deletion)
-/// and local links (which let a repository read a blob before a manifest references it).
+/// Periodically drops expired transfers, upload sessions and pins, which protect a file from
+/// deletion.
 async fn remove_expired(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         inner.replicator.sweep();
         let now_ms = inner.node.view().log_time_ms();
         let swept = now_ms.map(|now_ms| inner.node.blobs.pins().expire(now_ms));
-        let swept = swept.and_then(|()| inner.uploads.sessions.sweep());
-        if let Err(error) = swept.and_then(|()| inner.links.remove_expired()) {
-            tracing::warn!(%error, "failed to clean up expired uploads and blob links");
+        if let Err(error) = swept.and_then(|()| inner.uploads.sessions.sweep()) {
+            tracing::warn!(%error, "failed to clean up expired uploads");
+        }
+    }
+}
+
+/// Periodically drops expired local links, which let a repository read a blob before a manifest
+/// references it. There is one for each recently pushed blob, so a scan can take seconds.
+async fn remove_expired_links(links: Arc<Links>) {
+    let mut interval = EXPIRY_INTERVAL;
+    loop {
+        tokio::time::sleep(interval).await;
+        let started_at = Instant::now();
+        let removed = may_block(|| links.remove_expired());
+        interval = EXPIRY_INTERVAL.max(started_at.elapsed() * LINK_SCAN_DUTY_CYCLE_DIVISOR);
+        if let Err(error) = removed {
+            tracing::warn!(%error, "failed to clean up expired blob links");
         }
     }
 }

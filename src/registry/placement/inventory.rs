@@ -10,7 +10,7 @@
 //! Invariant: after a start or a snapshot, the node issues no receipts until it has reported its
 //! missing files (A3), and its replicas count only after the inventory is complete (A5).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::blobs::{BadCopy, StoredBlob};
+use crate::blobs::{BadCopy, BlobStore, SHARD_COUNT, StoredBlob};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -60,6 +60,15 @@ fn jittered_interval() -> Duration {
     let interval =
         test_overrides::milliseconds(TEST_INVENTORY_INTERVAL).unwrap_or(INVENTORY_INTERVAL);
     interval.mul_f64(rand::random_range(0.9..1.1))
+}
+
+/// The result of comparing the files with the holder records. Either may have changed since.
+#[derive(Default)]
+struct Differences {
+    /// The number of files.
+    files: usize,
+    missing: Vec<Digest>,
+    unrecorded: Vec<Digest>,
 }
 
 /// Keeps the holder records in the replicated state consistent with this node's files.
@@ -136,12 +145,12 @@ impl Inventory {
         Ok(outcome.found + outcome.lost > 0)
     }
 
-    /// Returns the digests of the stored blobs. Verifies each object whose listed size differs from
-    /// the metadata.
-    async fn stored_blobs(&self) -> io::Result<BTreeSet<Digest>> {
+    /// Returns the digests of the stored blobs in a shard. Verifies each object whose listed size
+    /// differs from the metadata.
+    async fn stored_blobs(&self, shard: usize) -> io::Result<BTreeSet<Digest>> {
         let (blobs, mut stored) = (&self.node.blobs, BTreeSet::new());
         let is_in_bucket = blobs.location().is_in_bucket();
-        for StoredBlob { digest, size } in blobs.list().await? {
+        for StoredBlob { digest, size } in blobs.list_shard_with_sizes(shard).await? {
             tokio::task::consume_budget().await;
             if is_in_bucket
                 && let Some(recorded_size) = self.node.view().blob_size(&digest)?
@@ -278,27 +287,46 @@ impl Inventory {
         Ok(())
     }
 
+    /// Compares the files with the holder records, holding one shard in memory at a time.
+    async fn find_differences(&self) -> io::Result<Differences> {
+        let mut differences = Differences::default();
+        let (mut cursor, mut held) = (HeldCursor::default(), VecDeque::new());
+        for shard in 0..SHARD_COUNT {
+            let mut files = self.stored_blobs(shard).await?;
+            differences.files += files.len();
+            loop {
+                if held.is_empty() {
+                    held.extend(self.node.next_held_page(&mut cursor)?.unwrap_or_default());
+                }
+                let Some((digest, counted)) = held.pop_front() else {
+                    break;
+                };
+                if BlobStore::shard_of(&digest) > shard {
+                    held.push_front((digest, counted));
+                    break;
+                }
+                if !files.remove(&digest) {
+                    differences.missing.push(digest);
+                }
+            }
+            differences.unrecorded.extend(files);
+        }
+        Ok(differences)
+    }
+
     /// Reports missing files, and then registers unrecorded ones. The order matters, because
     /// registering needs receipts, which require that all losses are reported.
     async fn compare_files(&self, snapshot: u64) -> Result<(), Error> {
         self.reconcile_bucket().await?;
-        let files = self.stored_blobs().await?;
-        let mut registered = BTreeSet::new();
+        let found = self.find_differences().await?;
         let mut total_missing = 0;
-        let mut cursor = HeldCursor::default();
-        while let Some(page) = self.node.next_held_page(&mut cursor)? {
-            let missing = page.iter().map(|(digest, _)| digest);
-            let missing: Vec<Digest> = missing
-                .filter(|digest| !files.contains(digest))
-                .cloned()
-                .collect();
-            total_missing += self.report_lost(&missing).await?;
-            registered.extend(page.iter().map(|(digest, _)| digest.clone()));
+        for missing in found.missing.chunks(PAGE_SIZE) {
+            total_missing += self.report_lost(missing).await?;
         }
         self.node
             .inventoried_snapshot
             .store(snapshot, Ordering::Release);
-        let unrecorded = self.register_files(files.difference(&registered)).await?;
+        let unrecorded = self.register_files(&found.unrecorded).await?;
         let differences = &self.node.metrics.inventory_differences;
         for (kind, blobs) in [("missing", total_missing), ("unrecorded", unrecorded)] {
             let kind = kind.to_owned();
@@ -306,7 +334,7 @@ impl Inventory {
             counter.inc_by(blobs as u64);
         }
         tracing::info!(
-            files = files.len(),
+            files = found.files,
             missing = total_missing,
             unrecorded,
             "compared local blob files with the metadata"
@@ -316,13 +344,18 @@ impl Inventory {
 
     /// Registers files as replicas if their blob is under-replicated, and otherwise as cached
     /// copies. Returns how many of the files are referenced.
-    async fn register_files(&self, files: impl Iterator<Item = &Digest>) -> Result<usize, Error> {
+    async fn register_files(&self, files: &[Digest]) -> Result<usize, Error> {
         let (mut under_replicated, mut referenced) = (Vec::new(), 0);
         for digest in files {
             let view = self.node.view();
             let Some(blob) = view.blob(digest)?.filter(|blob| blob.refs > 0) else {
                 continue;
             };
+            // A push may have registered the file after the holder records were read.
+            let own_id = self.node.id();
+            if blob.holders.iter().any(|holder| holder.node == own_id) {
+                continue;
+            }
             referenced += 1;
             if view.is_under_replicated(&blob)? {
                 under_replicated.push(digest.clone());

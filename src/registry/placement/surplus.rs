@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::blobs::SHARD_COUNT;
 use crate::model::oci::Digest;
 use crate::model::policy::Regions;
 use crate::model::proto::state::v1 as pb;
@@ -106,17 +107,33 @@ impl Evictor {
         Ok(held.any(|placement| !rules.allows(&placement.wanted, self.node.region())))
     }
 
+    /// Returns the referenced files that this region may not store, listing one shard at a time.
+    async fn disallowed_files(&self) -> io::Result<Vec<Digest>> {
+        let mut disallowed = Vec::new();
+        let rules = self.node.view().copy_rules()?;
+        for shard in 0..SHARD_COUNT {
+            for digest in self.node.blobs.list_shard(shard).await? {
+                tokio::task::consume_budget().await;
+                let blob = self.node.view().blob(&digest)?.filter(|blob| blob.refs > 0);
+                if blob.is_some_and(|blob| !rules.allows(&blob.wanted, self.node.region())) {
+                    disallowed.push(digest);
+                }
+            }
+        }
+        Ok(disallowed)
+    }
+
     /// Releases and deletes surplus copies. Returns whether any remain because they are needed.
     async fn surplus_pass(&self) -> Result<bool, Error> {
         let own_id = self.node.id();
         let mut has_remaining = false;
-        for page in self.node.blobs.list().await?.chunks(PAGE_SIZE) {
+        for page in self.disallowed_files().await?.chunks(PAGE_SIZE) {
             let view = self.node.view();
             let (rules, nodes) = (view.copy_rules()?, view.nodes()?);
             let (mut surplus, mut replicas, mut cached_copies) =
                 (Vec::new(), Vec::new(), Vec::new());
-            for stored in page {
-                let Some(blob) = view.blob(&stored.digest)?.filter(|blob| blob.refs > 0) else {
+            for digest in page {
+                let Some(blob) = view.blob(digest)?.filter(|blob| blob.refs > 0) else {
                     continue;
                 };
                 if rules.allows(&blob.wanted, self.node.region()) {
@@ -127,11 +144,11 @@ impl Evictor {
                     continue;
                 }
                 match blob.holders.iter().find(|holder| holder.node == own_id) {
-                    Some(holder) if holder.counted => replicas.push(stored.digest.to_string()),
-                    Some(_) => cached_copies.push(stored.digest.clone()),
+                    Some(holder) if holder.counted => replicas.push(digest.to_string()),
+                    Some(_) => cached_copies.push(digest.clone()),
                     None => {}
                 }
-                surplus.push(stored.digest.clone());
+                surplus.push(digest.clone());
             }
             if !replicas.is_empty() {
                 let digests = replicas;
