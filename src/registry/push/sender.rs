@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
@@ -40,6 +41,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 fn chunk_stream(chunks: &[Bytes]) -> ByteStream {
     let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
     Box::pin(stream::iter(chunks))
+}
+
+/// Returns whether the receiver has confirmed data after `since`. A connection attempt that failed
+/// in that time was probably queued behind the transfer's own data, and is worth repeating.
+fn has_advanced(flow: &Flow, since: Instant) -> bool {
+    let confirmed_at = flow.activity().and_then(|activity| activity.confirmed_at);
+    confirmed_at.is_some_and(|at| at > since)
 }
 
 impl Replicator {
@@ -134,7 +142,8 @@ impl Replicator {
         let finished = async {
             let blob = blob.await.ok_or("the upload was abandoned")?;
             wait_until_all_sent(transfer.subscribe()).await;
-            self.request_receipt(to, &id, repository, &blob).await
+            self.request_receipt(to, &id, repository, &blob, &flow.0)
+                .await
         };
         let copy = async {
             // Sending both requests concurrently saves a round trip. Below cluster version 5
@@ -191,8 +200,10 @@ impl Replicator {
         transfer: &watch::Sender<Transfer>,
     ) -> Result<(), String> {
         let (peers, is_local) = (&self.node.peers, to == self.node.id());
-        // The releases that report their health also accept ranges.
-        if !is_local && peers.health(to).is_some() {
+        // The releases that support cluster version 13 accept ranges. Until the cluster has that
+        // version, they are recognized by the health report in their ping responses.
+        let is_upgraded = self.node.view().is_at_least_v13().unwrap_or(false);
+        if !is_local && (is_upgraded || peers.health(to).is_some()) {
             return self.send_parts(to, id, bytes, flow, transfer).await;
         }
         let bytes = sequential(bytes, flow.clone(), transfer.clone());
@@ -243,7 +254,8 @@ impl Replicator {
         Ok(())
     }
 
-    /// Sends one part, and repeats it once if its connection breaks.
+    /// Sends one part. Repeats it once if its connection breaks, and whenever connecting fails while
+    /// other parts are arriving.
     async fn send_part(&self, to: NodeId, id: &str, part: Part, flow: &Flow) -> Result<(), String> {
         let (offset, mut ticket, mut may_retry) = (part.offset, part.ticket, true);
         // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
@@ -253,7 +265,7 @@ impl Replicator {
             let exists = activity.confirmed_at.is_some();
             let body = self.metered_body(to, chunk_stream(&part.chunks));
             let confirm = |received: u64| ticket.confirm(received.min(last));
-            let peers = &self.node.peers;
+            let (peers, started_at) = (&self.node.peers, Instant::now());
             let sent = peers
                 .send_range(to, id, offset, exists, body, confirm)
                 .await;
@@ -263,6 +275,7 @@ impl Replicator {
                     return Ok(());
                 }
                 Err(PeerError::Unclear(..)) if may_retry => may_retry = false,
+                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -275,15 +288,20 @@ impl Replicator {
         id: &str,
         repository: &RepositoryName,
         blob: &LinkedBlob,
+        flow: &Flow,
     ) -> Result<Receipt, String> {
         let (digest, size, index) = (&blob.digest, blob.size, blob.index);
         if to == self.node.id() {
             let finish = self.finish_replica(id, digest, size, repository, index);
-            finish.await.map_err(|error| error.to_string())
-        } else {
-            let peers = &self.node.peers;
+            return finish.await.map_err(|error| error.to_string());
+        }
+        loop {
+            let (peers, started_at) = (&self.node.peers, Instant::now());
             let finish = peers.finish_copy(to, id, digest, size, repository, index);
-            finish.await.map_err(|error| error.to_string())
+            match finish.await {
+                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
+                result => return result.map_err(|error| error.to_string()),
+            }
         }
     }
 
