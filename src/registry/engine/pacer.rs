@@ -38,6 +38,10 @@ const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
 const MIN_SHARE_BYTES: u64 = 8 << 10;
 /// The concurrent requests, and so connections, that the flows of a link share.
 const MAX_REQUESTS: u64 = 12;
+/// Replaces `MAX_REQUESTS` for a flow that has had a confirmation within `NEARBY_DELAY`. There is
+/// little latency to hide, and further requests would only compete for the CPU and the disk.
+const MAX_NEARBY_REQUESTS: u64 = 3;
+const NEARBY_DELAY: Duration = Duration::from_millis(5);
 /// Fewer than `MAX_REQUESTS`, so that a range starts while others are still arriving. Requests that
 /// all end together would leave the link idle for a round trip.
 const RANGES_PER_WINDOW: u64 = 6;
@@ -129,6 +133,8 @@ struct FlowState {
     /// The length of the upload that is being sent. `None` for a stored blob, which is no backlog.
     upload: Option<watch::Receiver<Progress>>,
     is_background: bool,
+    /// Whether a confirmation has arrived within `NEARBY_DELAY` of its ticket.
+    is_nearby: bool,
     tickets: u64,
     /// The unconfirmed bytes of the tickets.
     in_flight: u64,
@@ -217,7 +223,12 @@ impl Link {
             let overdraft = (self.window + self.window / 4).saturating_sub(used);
             let equal = (self.window / busy).min(overdraft);
             let unused = self.window.saturating_sub(used);
-            (equal.max(unused), (MAX_REQUESTS / busy).max(2))
+            let requests = if own.is_nearby {
+                MAX_NEARBY_REQUESTS
+            } else {
+                MAX_REQUESTS
+            };
+            (equal.max(unused), (requests / busy).max(2))
         };
         let bytes = bytes.max(MIN_SHARE_BYTES);
         Share { bytes, tickets }
@@ -263,6 +274,8 @@ impl Link {
             return;
         };
         let now = Instant::now();
+        let delay = now - ticket.issued_at;
+        flow.is_nearby |= delay < NEARBY_DELAY;
         flow.in_flight -= bytes;
         flow.confirmed += bytes;
         flow.activity = Activity {
@@ -271,7 +284,6 @@ impl Link {
         };
         self.confirmed += bytes;
         self.delivered_until = self.delivered_until.max(Some(ticket.issued_at));
-        let delay = now - ticket.issued_at;
         self.min_delay = Some(self.min_delay.map_or(delay, |min| min.min(delay)));
         // The delay of a tiny range says nothing about the link's rate.
         if ticket.len >= MIN_SHARE_BYTES {

@@ -236,3 +236,16 @@ async fn window_grows_although_pings_report_a_shorter_round_trip() {
     }
     assert!(open.0.range_len() > initial);
 }
+
+#[tokio::test(start_paused = true)]
+async fn nearby_peer_gets_fewer_concurrent_requests() {
+    for (delay, requests) in [(Duration::from_millis(1), 3), (ROUND_TRIP, 12)] {
+        let pacer = Pacers::new(100 * MB).get(NodeId(2));
+        let open = pacer.open(Duration::ZERO, None);
+        let mut first = open.0.try_reserve(MB).unwrap();
+        tokio::time::sleep(delay).await;
+        first.confirm(u64::MAX);
+        drop(first);
+        assert_eq!(reserve_all(&open.0).len(), requests, "{delay:?}");
+    }
+}

@@ -1,8 +1,8 @@
 //! Fetches the ranges of a blob concurrently from several holders.
 //!
 //! The nearest holder gets as many ranges as its link's window allows, and further holders get the
-//! overflow. A holder that fails a request is dropped. If a request is late while another holder is
-//! on time, its missing bytes are requested again and its holder is avoided for a while.
+//! overflow. A holder that fails a request gets no further ones. If a request is late while another
+//! holder is on time, its missing bytes are requested again and its holder is avoided for a while.
 //!
 //! Invariant: a late request keeps running until its range is complete, so that two slow holders
 //! cannot take a range from each other forever.
@@ -29,6 +29,9 @@ const MAX_CONCURRENT_HOLDERS: usize = 3;
 const MAX_URGENT_REQUESTS: usize = 8;
 /// How often the fetch checks for space in the windows, for late requests and for a new reader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Below this round-trip time, the first request runs alone for up to `POLL_INTERVAL`. The data of
+/// other requests would arrive at the same time, and its writes would delay a client's first byte.
+const HEAD_START_ROUND_TRIP: Duration = Duration::from_millis(10);
 /// A request's progress is judged once per period, which is this plus four round trips.
 const MIN_PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 /// A request is late if it needs more than this many further periods at its current rate.
@@ -43,12 +46,14 @@ struct Holder {
     node: NodeId,
     flow: OpenFlow,
     avoided_until: Instant,
+    has_failed: bool,
 }
 
 struct Request {
     node: NodeId,
     range: Range<u64>,
     is_urgent: bool,
+    started_at: Instant,
     received: Arc<AtomicU64>,
     /// The start of the current progress period, and `received` at that time.
     period_start: (Instant, u64),
@@ -107,6 +112,7 @@ pub(super) async fn read_in_parallel(
             Ok(()) = wanted.changed() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+        fetch.drop_failed_holders();
     }
     Ok(())
 }
@@ -120,6 +126,7 @@ impl ParallelFetch {
                 node,
                 flow: fetcher.pacers.get(node).open(round_trip, None),
                 avoided_until: Instant::now(),
+                has_failed: false,
             }
         });
         let holders = holders.collect();
@@ -139,18 +146,34 @@ impl ParallelFetch {
         let Some(node) = self.requests.remove(&id).map(|request| request.node) else {
             return;
         };
-        if !is_delivered {
-            self.holders.retain(|holder| holder.node != node);
-            self.requests.retain(|_, request| request.node != node);
-            if !self.holders.is_empty() && self.download.senders().contains(&node) {
+        let is_usable = |holder: &Holder| holder.node == node && !holder.has_failed;
+        if !is_delivered && let Some(index) = self.holders.iter().position(is_usable) {
+            self.holders[index].has_failed = true;
+            let has_other = self.holders.iter().any(|holder| !holder.has_failed);
+            if has_other && self.download.senders().contains(&node) {
                 self.download.fetcher.count_fetch("next_holder");
             }
         }
     }
 
+    /// Drops each failed holder once none of its requests is on time. One broken connection must
+    /// not cancel the others, because a round that delivers nothing ends the fetch.
+    fn drop_failed_holders(&mut self) {
+        let requests = &mut self.requests;
+        self.holders.retain(|holder| {
+            let is_on_time = |request: &Request| request.node == holder.node && !request.is_late;
+            let is_kept = !holder.has_failed || requests.values().any(is_on_time);
+            if !is_kept {
+                requests.retain(|_, request| request.node != holder.node);
+            }
+            is_kept
+        });
+    }
+
     fn is_healthy(&self, holder: &Holder) -> bool {
         let peers = &self.download.fetcher.node.peers;
-        holder.avoided_until <= Instant::now() && peers.is_responsive(holder.node)
+        let is_avoided = holder.has_failed || holder.avoided_until > Instant::now();
+        !is_avoided && peers.is_responsive(holder.node)
     }
 
     /// Offers the ranges of late requests to other holders, if one of them is on time.
@@ -188,7 +211,7 @@ impl ParallelFetch {
     /// Returns the holders that get new ranges: the healthy ones, unless there are none.
     fn active_holders(&self) -> Vec<(NodeId, Flow)> {
         let has_healthy = self.holders.iter().any(|holder| self.is_healthy(holder));
-        let holders = self.holders.iter();
+        let holders = self.holders.iter().filter(|holder| !holder.has_failed);
         let active = holders.filter(|holder| !has_healthy || self.is_healthy(holder));
         let active = active.take(MAX_CONCURRENT_HOLDERS);
         active
@@ -213,6 +236,12 @@ impl ParallelFetch {
         self.requests.values().filter(is_urgent).count()
     }
 
+    /// Returns whether the first request of this round is running, and has only just started.
+    fn is_in_head_start(&self) -> bool {
+        let first = self.requests.get(&0);
+        first.is_some_and(|request| request.started_at.elapsed() < POLL_INTERVAL)
+    }
+
     /// Starts all requests that the windows and the rate limit allow.
     fn start_requests(&mut self) {
         let (download, holders) = (self.download.clone(), self.active_holders());
@@ -232,6 +261,7 @@ impl ParallelFetch {
         }
         let peers = &download.fetcher.node.peers;
         let round_trip = |node: NodeId| peers.round_trip(node).unwrap_or_default();
+        let is_nearby = round_trip(*nearest) < HEAD_START_ROUND_TRIP;
         for (node, flow) in &holders {
             // A farther holder would only delay the bytes that the nearest one delivers this soon.
             let detour = round_trip(*node).saturating_sub(round_trip(*nearest));
@@ -239,6 +269,9 @@ impl ParallelFetch {
             while schedule.unclaimed() > reserved
                 && let Some(gap) = schedule.next_bulk()
             {
+                if is_nearby && self.is_in_head_start() {
+                    return;
+                }
                 let mut len = gap.end - gap.start;
                 if is_background {
                     len = len.min(flow.range_len());
@@ -276,6 +309,7 @@ impl ParallelFetch {
             node,
             range: range.clone(),
             is_urgent,
+            started_at: Instant::now(),
             received: Arc::default(),
             period_start: (Instant::now(), 0),
             is_late: false,
