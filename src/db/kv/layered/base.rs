@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::db::decode::invalid;
 use crate::db::kv::batch::Batch;
 use crate::db::kv::engine;
-use crate::db::kv::layered::block::{Location, push_pair, seek, take_pair};
+use crate::db::kv::layered::block::{Location, pair_offsets, push_pair, take_pair};
 use crate::db::kv::layered::cache::{Block, BlockCache};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
 use crate::db::kv::scan::{Change, KeyRange, Scan, scan_tree, successor};
@@ -83,6 +83,7 @@ impl Base {
         let block = Arc::new(Block {
             from_key: first_key.min(key).to_vec(),
             last_key,
+            offsets: pair_offsets(&pairs)?,
             pairs: pairs.into(),
         });
         self.cache().insert(block.clone());
@@ -93,7 +94,7 @@ impl Base {
         let Some(block) = self.find_block(key)? else {
             return Ok(None);
         };
-        let (found, value) = take_pair(&mut seek(&block.pairs, key)?)?;
+        let (found, value) = take_pair(&mut block.seek(key))?;
         Ok((found == key).then(|| {
             // A caller may retain the value, and a small one must not keep its block in memory.
             if value.len() < block.pairs.len() / 2 {
@@ -114,7 +115,7 @@ impl Base {
                 let Some(block) = self.find_block(&start)? else {
                     return Ok(None);
                 };
-                pairs = block.pairs.slice_ref(seek(&block.pairs, &start)?);
+                pairs = block.pairs.slice_ref(block.seek(&start));
                 next_start = Some(successor(&block.last_key));
             }
             let mut rest = &pairs[..];

@@ -66,14 +66,14 @@ fn split_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_be_bytes(*len) as usize)
 }
 
-/// Returns `pairs` from the first key that is at least `key`. Fails if there is none.
-pub fn seek<'a>(mut pairs: &'a [u8], key: &[u8]) -> io::Result<&'a [u8]> {
-    loop {
-        let from = pairs;
-        if take_pair(&mut pairs)?.0 >= key {
-            return Ok(from);
-        }
+/// Returns the offset of each pair in `pairs`.
+pub fn pair_offsets(pairs: &[u8]) -> io::Result<Vec<u32>> {
+    let (mut offsets, mut rest) = (Vec::new(), pairs);
+    while !rest.is_empty() {
+        offsets.push(u32::try_from(pairs.len() - rest.len()).map_err(invalid)?);
+        take_pair(&mut rest)?;
     }
+    Ok(offsets)
 }
 
 /// Returns the length and the last key of the first block of `pairs`. Fails unless its keys ascend
