@@ -54,7 +54,7 @@ const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for removal or store damage. Both are rare and not urgent.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The changes that stay in memory while the log is replayed, so that a start need not wait for sled.
-const REPLAY_BUFFER_BYTES: usize = 96 << 20;
+const REPLAY_BUFFER_BYTES: usize = 160 << 20;
 /// Overrides the tick interval in tests, in milliseconds.
 const TICK_INTERVAL_OVERRIDE: &str = "ROADSTEAD_TEST__TICK";
 

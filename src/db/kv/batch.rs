@@ -25,6 +25,13 @@ pub struct Write {
     pub replaces: Option<usize>,
 }
 
+impl Write {
+    /// Returns the length of the new value, or 0 for a deletion.
+    pub(super) fn value_len(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 /// Coalesced writes, ordered by key. Each key has the value of its last write and the replaced
 /// length of its first.
 #[derive(Default, Clone)]
@@ -32,10 +39,30 @@ pub struct MergedWrites(BTreeMap<Vec<u8>, Write>);
 
 impl MergedWrites {
     pub fn add(&mut self, key: Vec<u8>, write: Write) {
+        self.replace(key, write);
+    }
+
+    /// Adds a write, and returns the value length of the one that it supersedes, if there is one.
+    pub(super) fn replace(&mut self, key: Vec<u8>, write: Write) -> Option<usize> {
         match self.0.entry(key) {
-            Entry::Vacant(entry) => drop(entry.insert(write)),
-            Entry::Occupied(mut entry) => entry.get_mut().value = write.value,
+            Entry::Vacant(entry) => {
+                entry.insert(write);
+                None
+            }
+            Entry::Occupied(mut entry) => {
+                let superseded = entry.get().value_len();
+                entry.get_mut().value = write.value;
+                Some(superseded)
+            }
         }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Write> {
+        self.0.remove(key)
+    }
+
+    pub(super) fn pop_first(&mut self) -> Option<(Vec<u8>, Write)> {
+        self.0.pop_first()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Write> {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::db::kv::batch::Pair;
+use crate::db::kv::batch::{MergedWrites, Pair};
 use crate::db::kv::engine;
 
 /// The size of a scan's first read from the engine. Most scans need only a few pairs of a layer.
@@ -75,6 +75,12 @@ pub fn overlay<'a>(upper: Scan<'a>, lower: Scan<'a>) -> Scan<'a> {
             Ordering::Greater => lower.next(),
         }
     }))
+}
+
+/// Iterates over the `writes` in `range`, which must not be inverted.
+pub fn scan_writes<'a>(writes: &'a MergedWrites, range: &'a KeyRange) -> Scan<'a> {
+    let writes = writes.range(range.bounds());
+    Box::new(writes.map(|(key, write)| Ok((Bytes::copy_from_slice(key), write.value.clone()))))
 }
 
 /// Iterates over the pairs of `tree` in `range`, which it reads in pages of growing size.

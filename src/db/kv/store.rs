@@ -24,11 +24,14 @@ use crate::util::tasks::blocking;
 /// How long closing the store waits for sled's threads to exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// sled's share of the cache size. sled uses several times as much memory as it accounts for.
-const SLED_CACHE_DIVISOR: u64 = 5;
+const SLED_CACHE_DIVISOR: u64 = 8;
 /// The share of the cache size that holds blocks of the snapshot.
-const BLOCK_CACHE_DIVISOR: u64 = 8;
-/// The size of the block cache of an in-memory store.
-const MEMORY_BLOCK_CACHE_BYTES: usize = 256 << 10;
+const BLOCK_CACHE_PERCENT: u64 = 18;
+/// The share of the cache size that holds the writes since the last snapshot. With the default
+/// size, the manifest pushes between two snapshots fit, and never have to be written to sled.
+const WRITE_BUFFER_PERCENT: u64 = 38;
+/// The size of the block cache and of the write buffer of an in-memory store.
+const MEMORY_CACHE_BYTES: usize = 256 << 10;
 /// The number of shards that are loaded at startup, and then before each attempt at compaction.
 pub(super) const SHARDS_PER_STEP: usize = 256;
 
@@ -229,11 +232,19 @@ impl Kv {
         }
     }
 
-    pub(super) fn block_cache_bytes(&self) -> usize {
+    fn cache_share(&self, percent: u64) -> usize {
         match self {
-            Kv::Disk(disk) => ((disk.cache_mib << 20) / BLOCK_CACHE_DIVISOR) as usize,
-            Kv::Memory(_) => MEMORY_BLOCK_CACHE_BYTES,
+            Kv::Disk(disk) => ((disk.cache_mib << 20) / 100 * percent) as usize,
+            Kv::Memory(_) => MEMORY_CACHE_BYTES,
         }
+    }
+
+    pub(super) fn block_cache_bytes(&self) -> usize {
+        self.cache_share(BLOCK_CACHE_PERCENT)
+    }
+
+    pub(super) fn write_buffer_bytes(&self) -> usize {
+        self.cache_share(WRITE_BUFFER_PERCENT)
     }
 
     /// Opens a tree, and creates it if it does not exist.

@@ -1,13 +1,12 @@
 //! A write-behind buffer in front of a tree of the storage engine, or of a stack of layers.
 //!
-//! Writes are buffered and a background thread flushes them in groups, so writers rarely wait and a
-//! key that many batches overwrite is flushed only once. Small, frequently read key ranges are also
-//! cached in memory.
+//! Writes stay in memory up to the buffer's capacity, and a background thread flushes the excess in
+//! groups, so writers rarely wait. Small, frequently read key ranges are also cached in memory.
 //!
 //! Invariants:
 //!
 //! - Readers see each batch immediately and atomically.
-//! - After [`Tree::flush`] or after the tree is closed, the engine holds only complete batches.
+//! - After [`Tree::flush`], the engine holds only complete batches.
 //! - The cached key ranges always match the tree.
 //! - The amount of unflushed data is bounded. A writer blocks at that bound, so an async task must
 //!   write inside `may_block`.
@@ -15,24 +14,25 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, mpsc};
 
 use bytes::Bytes;
 
-use crate::db::kv::batch::{Batch, MergedWrites, Pair, is_inverted_range, prefix_end};
+use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write, is_inverted_range, prefix_end};
 use crate::db::kv::engine;
 use crate::db::kv::gaps::Gaps;
 use crate::db::kv::layered::layers::Layers;
-use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, successor};
+use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, scan_writes, successor};
 use crate::util::disk_io::{Waiters, may_block};
 
-/// A flush starts once the buffered writes add up to this size, counting overwritten ones. A larger
-/// value coalesces more writes.
+/// A flush starts once the buffer exceeds its capacity by this much.
 const FLUSH_THRESHOLD_BYTES: usize = 256 << 10;
-/// At this buffer size, writers wait for the previous flush to finish.
+/// Once the buffer exceeds its capacity by this much, writers wait for the previous flush to finish.
 const MAX_BUFFERED_BYTES: usize = 4 * FLUSH_THRESHOLD_BYTES;
+/// The approximate memory that a buffered write uses besides its key and value.
+const WRITE_OVERHEAD_BYTES: usize = 128;
 /// How often a range read is attempted while a concurrent flush makes it fail.
 const MAX_READ_ATTEMPTS: usize = 100;
 /// A scan that begins with this many tombstones records them as a gap.
@@ -78,6 +78,7 @@ struct Buffer {
     backing: Backing,
     /// Writes that have not been handed to the flusher.
     writes: MergedWrites,
+    /// The approximate memory use of `writes`.
     bytes: usize,
     /// Older writes that are being flushed.
     flushing: Option<Arc<MergedWrites>>,
@@ -95,8 +96,12 @@ pub struct Tree {
     buffer: Arc<RwLock<Buffer>>,
     /// Locked while a batch is added or a flush is started.
     flusher: Mutex<Flusher>,
-    /// Raises the flush threshold. See [`Tree::hold_writes`].
+    /// The memory that writes may use without being flushed.
+    capacity: usize,
+    /// Raises the capacity. See [`Tree::hold_writes`].
     held_bytes: AtomicUsize,
+    /// The number of bytes written since the tree was opened, frozen or reset.
+    pub(super) changed_bytes: Arc<AtomicU64>,
     /// The readers that wait for a flush.
     waiters: Waiters,
 }
@@ -183,22 +188,24 @@ impl Tree {
     /// Wraps an engine tree, and loads the keys with the given one-byte prefixes into memory.
     pub fn new(inner: engine::Tree, cached_prefixes: &'static [u8]) -> io::Result<Tree> {
         inner.recover_legacy_batch()?;
-        Tree::start(inner.clone(), Backing::Plain(inner), cached_prefixes)
+        Tree::start(inner.clone(), Backing::Plain(inner), cached_prefixes, 0)
     }
 
-    /// Like [`Tree::new`], for `layers` in the same engine as `inner`.
+    /// Like [`Tree::new`], for `layers` in the same engine as `inner`, and with a capacity in bytes.
     pub(super) fn layered(
         inner: engine::Tree,
         layers: Layers,
         cached_prefixes: &'static [u8],
+        capacity: usize,
     ) -> io::Result<Tree> {
-        Tree::start(inner, Backing::Layered(layers), cached_prefixes)
+        Tree::start(inner, Backing::Layered(layers), cached_prefixes, capacity)
     }
 
     fn start(
         inner: engine::Tree,
         backing: Backing,
         cached_prefixes: &'static [u8],
+        capacity: usize,
     ) -> io::Result<Tree> {
         let buffer = Arc::new(RwLock::new(Buffer::new(backing, cached_prefixes)?));
         let flusher = Flusher::start(&inner, &buffer)?;
@@ -207,7 +214,9 @@ impl Tree {
             cached_prefixes,
             buffer,
             flusher: Mutex::new(flusher),
+            capacity,
             held_bytes: AtomicUsize::new(0),
+            changed_bytes: Arc::default(),
             waiters: Waiters::default(),
         })
     }
@@ -222,22 +231,34 @@ impl Tree {
         Ok(())
     }
 
+    /// Empties the buffer without a flush, and switches to the layers that `absorb` returns, which
+    /// must contain the writes that it is given.
+    pub(super) fn freeze(&self, absorb: impl FnOnce(MergedWrites) -> Layers) -> io::Result<()> {
+        let mut flusher = self.flusher();
+        flusher.poll_flush(true)?;
+        let mut buffer = self.buffer_mut();
+        buffer.backing = Backing::Layered(absorb(buffer.take_writes(0)));
+        self.changed_bytes.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Like [`Tree::swap_layers`], for layers with other content. Discards the buffered writes.
     pub(super) fn reset(&self, layers: Layers) -> io::Result<()> {
         let buffer = Buffer::new(Backing::Layered(layers), self.cached_prefixes)?;
         let mut flusher = self.flusher();
         flusher.poll_flush(true)?;
         let _old = std::mem::replace(&mut *self.buffer_mut(), buffer);
+        self.changed_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Lets up to `bytes` accumulate before a flush starts. 0 restores the default, and starts a
-    /// flush without waiting for it.
+    /// Raises the capacity to `bytes`. 0 restores it, and starts a flush of the excess without
+    /// waiting for it.
     pub(super) fn hold_writes(&self, bytes: usize) -> io::Result<()> {
         let mut flusher = self.flusher();
         self.held_bytes.store(bytes, Ordering::Relaxed);
         if bytes == 0 && flusher.poll_flush(false)? {
-            self.start_flush(&mut flusher)?;
+            self.start_flush(&mut flusher, self.capacity)?;
         }
         Ok(())
     }
@@ -284,10 +305,9 @@ impl Tree {
         if self.is_cached(key) {
             return Ok(buffer.cache.get(key).cloned());
         }
-        let flushing = || buffer.flushing.as_ref()?.get(key);
-        match buffer.writes.get(key).or_else(flushing) {
+        match buffer.writes.get(key) {
             Some(write) => Ok(write.value.clone()),
-            None => buffer.backing.get(key),
+            None => buffer.get_older(key),
         }
     }
 
@@ -354,33 +374,48 @@ impl Tree {
         }
     }
 
-    /// Buffers a batch, and starts a flush if the buffer is large enough.
-    pub fn apply(&self, batch: Batch) -> io::Result<()> {
+    /// Buffers a batch, and starts a flush if the buffer is too large.
+    pub fn apply(&self, mut batch: Batch) -> io::Result<()> {
+        let mut changed_bytes = 0;
+        for (key, write) in &mut batch.writes {
+            changed_bytes += (key.len() + write.value_len()) as u64;
+            // A buffered write must not keep a larger allocation, such as a request, in memory.
+            key.shrink_to_fit();
+            write.value = write.value.as_deref().map(Bytes::copy_from_slice);
+        }
         let mut flusher = self.flusher();
+        // This reads the engine, so it must not exclude readers.
+        let reverts: Vec<bool> = {
+            let buffer = self.buffer.read().expect("no panic while held");
+            let writes = batch.writes.iter();
+            writes
+                .map(|(key, write)| write.value.is_none() && buffer.is_only_buffered(key))
+                .collect()
+        };
         let bytes = {
             let mut buffer = self.buffer_mut();
-            for (key, write) in batch.writes {
-                buffer.bytes += key.len() + write.value.as_ref().map_or(0, Bytes::len);
+            for ((key, write), is_revert) in batch.writes.into_iter().zip(reverts) {
                 if self.is_cached(&key) {
                     match &write.value {
                         Some(value) => buffer.cache.insert(key.clone(), value.clone()),
                         None => buffer.cache.remove(&key),
                     };
                 }
-                if write.value.is_some() {
-                    buffer
-                        .gaps
-                        .get_mut()
-                        .expect("no panic while held")
-                        .fill(&key);
+                // A needless tombstone would slow down scans until the next merge.
+                if is_revert {
+                    buffer.remove(&key);
+                } else {
+                    buffer.add(key, write);
                 }
-                buffer.writes.add(key, write);
             }
             buffer.bytes
         };
-        let threshold = FLUSH_THRESHOLD_BYTES.max(self.held_bytes.load(Ordering::Relaxed));
-        if bytes >= threshold && flusher.poll_flush(bytes >= MAX_BUFFERED_BYTES)? {
-            self.start_flush(&mut flusher)?;
+        self.changed_bytes
+            .fetch_add(changed_bytes, Ordering::Relaxed);
+        let capacity = self.capacity.max(self.held_bytes.load(Ordering::Relaxed));
+        let excess = bytes.saturating_sub(capacity);
+        if excess >= FLUSH_THRESHOLD_BYTES && flusher.poll_flush(excess >= MAX_BUFFERED_BYTES)? {
+            self.start_flush(&mut flusher, capacity)?;
         }
         Ok(())
     }
@@ -389,19 +424,19 @@ impl Tree {
     pub fn flush(&self) -> io::Result<()> {
         let mut flusher = self.flusher();
         flusher.poll_flush(true)?;
-        self.start_flush(&mut flusher)?;
+        self.start_flush(&mut flusher, 0)?;
         flusher.poll_flush(true).map(drop)
     }
 
-    /// Hands the buffered writes to the flusher. The previous flush must have finished.
-    fn start_flush(&self, flusher: &mut Flusher) -> io::Result<()> {
+    /// Hands buffered writes to the flusher, until at most `kept_bytes` remain. The previous flush
+    /// must have finished.
+    fn start_flush(&self, flusher: &mut Flusher, kept_bytes: usize) -> io::Result<()> {
         let group = {
             let mut buffer = self.buffer_mut();
-            if buffer.writes.is_empty() {
+            let group = Arc::new(buffer.take_writes(kept_bytes));
+            if group.is_empty() {
                 return Ok(());
             }
-            buffer.bytes = 0;
-            let group = Arc::new(std::mem::take(&mut buffer.writes));
             buffer.flushing = Some(group.clone());
             group
         };
@@ -417,6 +452,11 @@ impl Tree {
             }
         }
     }
+}
+
+/// Returns the approximate memory use of a buffered write.
+fn footprint(key_len: usize, value_len: usize) -> usize {
+    WRITE_OVERHEAD_BYTES + key_len + value_len
 }
 
 impl Buffer {
@@ -442,6 +482,52 @@ impl Buffer {
         })
     }
 
+    fn add(&mut self, key: Vec<u8>, write: Write) {
+        if write.value.is_some() {
+            self.gaps.get_mut().expect("no panic while held").fill(&key);
+        }
+        let key_len = key.len();
+        self.bytes += footprint(key_len, write.value_len());
+        if let Some(superseded) = self.writes.replace(key, write) {
+            self.bytes -= footprint(key_len, superseded);
+        }
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        if let Some(write) = self.writes.remove(key) {
+            self.bytes -= footprint(key.len(), write.value_len());
+        }
+    }
+
+    /// Removes and returns the writes with the lowest keys, until at most `kept_bytes` remain.
+    fn take_writes(&mut self, kept_bytes: usize) -> MergedWrites {
+        if kept_bytes == 0 {
+            self.bytes = 0;
+            return std::mem::take(&mut self.writes);
+        }
+        let mut taken = MergedWrites::default();
+        while self.bytes > kept_bytes
+            && let Some((key, write)) = self.writes.pop_first()
+        {
+            self.bytes -= footprint(key.len(), write.value_len());
+            taken.add(key, write);
+        }
+        taken
+    }
+
+    /// Returns the value that `key` would have without `writes`.
+    fn get_older(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        match self.flushing.as_ref().and_then(|group| group.get(key)) {
+            Some(write) => Ok(write.value.clone()),
+            None => self.backing.get(key),
+        }
+    }
+
+    /// Returns whether `key` is in `writes`, and is known to have no older value.
+    fn is_only_buffered(&self, key: &[u8]) -> bool {
+        self.writes.get(key).is_some() && matches!(self.get_older(key), Ok(None))
+    }
+
     fn gaps(&self) -> MutexGuard<'_, Gaps> {
         self.gaps.lock().expect("no panic while held")
     }
@@ -450,10 +536,7 @@ impl Buffer {
     fn scan<'a>(&'a self, range: &'a KeyRange) -> Scan<'a> {
         let mut scan = self.backing.scan(range);
         for writes in self.flushing.as_deref().into_iter().chain([&self.writes]) {
-            let changes = writes.range(range.bounds());
-            let changes =
-                changes.map(|(key, write)| Ok((Bytes::copy_from_slice(key), write.value.clone())));
-            scan = overlay(Box::new(changes), scan);
+            scan = overlay(scan_writes(writes, range), scan);
         }
         scan
     }
@@ -490,8 +573,33 @@ impl Buffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::kv::sled;
+    use crate::db::kv::{memory, sled};
     use crate::util::tasks::Tasks;
+
+    #[test]
+    fn flushes_only_the_excess_and_forgets_reverted_writes() {
+        const VALUE_BYTES: usize = FLUSH_THRESHOLD_BYTES;
+        let inner = engine::Tree::Memory(memory::Store::default().tree("state"));
+        let (backing, capacity) = (Backing::Plain(inner.clone()), 2 * footprint(1, VALUE_BYTES));
+        let tree = Tree::start(inner.clone(), backing, &[], capacity).unwrap();
+        let is_flushed = || [1, 2, 3].map(|key| inner.get(&[key]).unwrap().is_some());
+        for key in [2, 1, 2, 3] {
+            assert_eq!(is_flushed(), [false; 3]);
+            let mut batch = Batch::default();
+            batch.put([key], vec![0; VALUE_BYTES]);
+            tree.apply(batch).unwrap();
+        }
+        assert_eq!(is_flushed(), [true, false, false]);
+
+        let mut batch = Batch::default();
+        (1..=3u8).for_each(|key| batch.delete([key]));
+        tree.apply(batch).unwrap();
+        assert_eq!(tree.buffer().unwrap().bytes, footprint(1, 0));
+        assert_eq!(
+            [1, 2, 3].map(|key| tree.get(&[key]).unwrap()),
+            [None, None, None]
+        );
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn hung_flush_blocks_the_writer_at_the_bound_but_not_readers() {

@@ -1,18 +1,18 @@
 //! Reads and writes a fixed stack of change layers over a base.
 //!
-//! A change layer is a tree of the storage engine. It stores a value with one extra leading byte,
-//! and a tombstone as an empty value.
+//! A change layer is a tree of the storage engine, and the newer writes that were still buffered
+//! when the layer was frozen. The tree stores a value with one extra leading byte, and a tombstone
+//! as an empty value.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
 use crate::db::kv::batch::{Batch, MergedWrites};
 use crate::db::kv::engine;
 use crate::db::kv::layered::base::Base;
-use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree};
+use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, scan_writes};
 
 const VALUE_TAG: u8 = 1;
 /// The number of writes that are encoded at a time.
@@ -23,6 +23,8 @@ const WRITE_BATCH_SIZE: usize = 256;
 pub struct ChangeLayer {
     pub name: String,
     pub tree: engine::Tree,
+    /// The writes on top of `tree`. Empty in the active layer.
+    pub buffered: Arc<MergedWrites>,
 }
 
 fn decode(stored: Bytes) -> Option<Bytes> {
@@ -30,11 +32,45 @@ fn decode(stored: Bytes) -> Option<Bytes> {
 }
 
 impl ChangeLayer {
+    /// Returns the change to `key`, if this layer has one. A tombstone is `Some(None)`.
+    fn get(&self, key: &[u8]) -> io::Result<Option<Option<Bytes>>> {
+        match self.buffered.get(key) {
+            Some(write) => Ok(Some(write.value.clone())),
+            None => Ok(self.tree.get(key)?.map(decode)),
+        }
+    }
+
     /// Returns `lower` with the changes of this layer on top.
-    fn over<'a>(&'a self, lower: Scan<'a>, range: &KeyRange) -> Scan<'a> {
+    fn over<'a>(&'a self, lower: Scan<'a>, range: &'a KeyRange) -> Scan<'a> {
         let pairs = scan_tree(&self.tree, range.clone());
         let changes = pairs.map(|pair| pair.map(|(key, stored)| (key, decode(stored))));
-        overlay(Box::new(changes), lower)
+        let scan = overlay(Box::new(changes), lower);
+        if self.buffered.is_empty() {
+            return scan;
+        }
+        overlay(scan_writes(&self.buffered, range), scan)
+    }
+
+    /// Writes to the layer's tree. Readers of the tree may see only some of the writes.
+    pub(super) fn apply(
+        &self,
+        writes: &MergedWrites,
+        needs_tombstone: impl Fn(&[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut batch = Batch::default();
+        for (key, write) in writes.iter() {
+            let stored = match &write.value {
+                Some(value) => Some(Bytes::from([&[VALUE_TAG][..], &value[..]].concat())),
+                None => needs_tombstone(key.as_slice())?.then(Bytes::new),
+            };
+            // Claiming to replace nothing saves a lookup. It leaves the chunks of a replaced long
+            // value behind, but only until the layer is dropped.
+            batch.write(key.clone(), stored, Some(0));
+            if batch.writes.len() == WRITE_BATCH_SIZE {
+                self.tree.apply(&std::mem::take(&mut batch).into())?;
+            }
+        }
+        self.tree.apply(&batch.into())
     }
 }
 
@@ -56,14 +92,12 @@ pub struct Layers {
     /// Oldest first.
     pub(super) frozen: Vec<ChangeLayer>,
     pub(super) base: Option<Arc<Base>>,
-    /// The number of bytes written to the active layer since the tree was opened.
-    pub(super) changed_bytes: Arc<AtomicU64>,
 }
 
 impl Layers {
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        match self.active.tree.get(key)? {
-            Some(stored) => Ok(decode(stored)),
+        match self.active.get(key)? {
+            Some(value) => Ok(value),
             None => self.get_frozen(key),
         }
     }
@@ -71,8 +105,8 @@ impl Layers {
     /// Returns the value of `key` at the last freeze.
     pub fn get_frozen(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         for layer in self.frozen.iter().rev() {
-            if let Some(stored) = layer.tree.get(key)? {
-                return Ok(decode(stored));
+            if let Some(value) = layer.get(key)? {
+                return Ok(value);
             }
         }
         self.get_base(key)
@@ -96,24 +130,9 @@ impl Layers {
 
     /// Writes to the active layer. Readers may see only some of the writes.
     pub fn apply(&self, writes: &MergedWrites) -> io::Result<()> {
-        let mut batch = Batch::default();
-        for (key, write) in writes.iter() {
-            let stored = match &write.value {
-                Some(value) => Some(Bytes::from([&[VALUE_TAG][..], &value[..]].concat())),
-                // A needless tombstone would slow down scans until the next merge.
-                None => self.get_frozen(key)?.map(|_| Bytes::new()),
-            };
-            let bytes = key.len() + stored.as_ref().map_or(0, Bytes::len);
-            self.changed_bytes
-                .fetch_add(bytes as u64, Ordering::Relaxed);
-            // Claiming to replace nothing saves a lookup. It leaves the chunks of a replaced long
-            // value behind, but only until the layer is dropped.
-            batch.write(key.clone(), stored, Some(0));
-            if batch.writes.len() == WRITE_BATCH_SIZE {
-                self.active.tree.apply(&std::mem::take(&mut batch).into())?;
-            }
-        }
-        self.active.tree.apply(&batch.into())
+        // A needless tombstone would slow down scans until the next merge.
+        self.active
+            .apply(writes, |key| Ok(self.get_frozen(key)?.is_some()))
     }
 
     /// Merges the frozen layers with the base. The kept and added pairs are the content at the last
@@ -122,9 +141,10 @@ impl Layers {
         &self,
         mut visit: impl FnMut(Merged, &[u8], &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
+        let all_keys = KeyRange::default();
         let mut changes: Scan<'_> = Box::new(std::iter::empty());
         for layer in &self.frozen {
-            changes = layer.over(changes, &KeyRange::default());
+            changes = layer.over(changes, &all_keys);
         }
         let mut next = changes.next().transpose()?;
         if let Some(base) = &self.base {

@@ -1,12 +1,12 @@
 //! A tree whose content is mostly in an immutable sorted file, the *base*. The storage engine holds
-//! only an index of the file's blocks, and the writes that the file does not contain yet.
+//! only an index of the file's blocks, and the newer writes that do not fit in memory.
 //!
 //! A read consults these layers in order:
 //!
 //! | Layer | Content |
 //! |---|---|
-//! | Write-behind buffer | The latest writes |
-//! | Active change layer | The writes since the last freeze, with tombstones |
+//! | Write-behind buffer | The writes since the last freeze, up to its capacity |
+//! | Active change layer | The rest of those writes, with tombstones |
 //! | Frozen change layers | Older writes, until they are merged into a new base |
 //! | Base | Everything else |
 //!

@@ -4,7 +4,7 @@
 //! ended. Nothing here is durable: after a crash, the tree restarts from a base file.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
 use crate::db::kv::layered::base::{Base, load_index};
@@ -17,7 +17,7 @@ use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
 use crate::db::kv::write_behind;
 
-/// Each failed merge leaves a frozen layer, and each layer slows down reads.
+/// Each failed merge leaves a frozen layer, and each layer uses memory and slows down reads.
 const MAX_FROZEN_LAYERS: usize = 3;
 
 /// The owner of a store's layers. All of its methods may block.
@@ -35,13 +35,17 @@ fn open_layer(kv: &Kv, name: Option<String>) -> io::Result<ChangeLayer> {
         format!("{LAYER_PREFIX}{}", last.map_or(0, |last| last + 1))
     });
     let tree = kv.engine_tree(&name)?;
-    Ok(ChangeLayer { name, tree })
+    Ok(ChangeLayer {
+        name,
+        tree,
+        buffered: Arc::default(),
+    })
 }
 
 /// Opens `file` with the block index in the tree `name`, or loads the index into a new tree.
 fn open_base(kv: &Kv, mut file: IndexedFile, name: Option<String>) -> io::Result<Arc<Base>> {
     let (index, is_loaded) = (std::mem::take(&mut file.index), name.is_some());
-    let ChangeLayer { name, tree } = open_layer(kv, name)?;
+    let ChangeLayer { name, tree, .. } = open_layer(kv, name)?;
     if !is_loaded {
         load_index(&index, &tree)?;
     }
@@ -85,10 +89,10 @@ impl LayeredTree {
             active,
             frozen: frozen.collect::<io::Result<_>>()?,
             base,
-            changed_bytes: Arc::default(),
         };
-        let active = layers.active.tree.clone();
-        let buffered = write_behind::Tree::layered(active, layers.clone(), cached_prefixes)?;
+        let (active, capacity) = (layers.active.tree.clone(), kv.write_buffer_bytes());
+        let buffered =
+            write_behind::Tree::layered(active, layers.clone(), cached_prefixes, capacity)?;
         Ok(LayeredTree {
             kv: kv.clone(),
             buffered: Arc::new(buffered),
@@ -101,9 +105,9 @@ impl LayeredTree {
         Tree::Deferred(self.buffered.clone())
     }
 
-    /// Returns a counter of the bytes written to the active layer since the tree was opened.
+    /// Returns a counter of the bytes written since the tree was opened or last frozen.
     pub fn changed_bytes(&self) -> Arc<AtomicU64> {
-        self.layers.changed_bytes.clone()
+        self.buffered.changed_bytes.clone()
     }
 
     /// Freezes all writes so far. At the limit of frozen layers, the previous freeze stays in
@@ -112,14 +116,13 @@ impl LayeredTree {
         if self.layers.frozen.len() >= MAX_FROZEN_LAYERS {
             return Ok(());
         }
-        self.buffered.flush()?;
-        let mut layers = self.layers.clone();
-        let frozen = std::mem::replace(&mut layers.active, open_layer(&self.kv, None)?);
-        layers.frozen.push(frozen);
-        layers.changed_bytes.store(0, Ordering::Relaxed);
-        self.buffered.swap_layers(layers.clone())?;
-        self.layers = layers;
-        Ok(())
+        let active = open_layer(&self.kv, None)?;
+        self.buffered.freeze(|writes| {
+            let mut frozen = std::mem::replace(&mut self.layers.active, active);
+            frozen.buffered = Arc::new(writes);
+            self.layers.frozen.push(frozen);
+            self.layers.clone()
+        })
     }
 
     /// Returns the layers for a merge, or `None` if none is frozen.
@@ -139,7 +142,6 @@ impl LayeredTree {
     pub fn replace_all(&mut self, file: IndexedFile) -> io::Result<()> {
         let layers = self.over(file, open_layer(&self.kv, None)?)?;
         self.buffered.reset(layers.clone())?;
-        layers.changed_bytes.store(0, Ordering::Relaxed);
         self.layers = layers;
         drop_unused(&self.kv, &self.layers.tree_names())
     }
@@ -149,7 +151,6 @@ impl LayeredTree {
             active,
             frozen: Vec::new(),
             base: Some(open_base(&self.kv, file, None)?),
-            changed_bytes: self.changed_bytes(),
         })
     }
 
@@ -164,6 +165,9 @@ impl LayeredTree {
     pub fn seal(&self) -> io::Result<()> {
         self.buffered.hold_writes(usize::MAX)?;
         self.buffered.flush()?;
+        for layer in &self.layers.frozen {
+            layer.apply(&layer.buffered, |_| Ok(true))?;
+        }
         let base = fingerprint(self.layers.base.as_ref().map(|base| &base.file));
         Seal::write(&self.kv, &base, &self.layers.tree_names())
     }
