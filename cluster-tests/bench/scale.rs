@@ -58,6 +58,30 @@ impl Node {
         allocated_bytes(&self.cluster.data_dir(0).join(subdirectory))
     }
 
+    /// Describes the disk use of the stopped node by kind of file.
+    fn disk_use(&self) -> String {
+        let snapshot_files = |extension: &str| -> f64 {
+            let paths = self.snapshots().into_iter();
+            let paths =
+                paths.filter(|path| path.extension().is_some_and(|found| found == extension));
+            paths.fold(0.0, |sum, path| sum + allocated_bytes(&path))
+        };
+        let kinds = [
+            ("snapshot", snapshot_files("snap")),
+            ("sidecar", snapshot_files("index")),
+            ("unfinished snapshot", snapshot_files("tmp")),
+            ("sled", self.disk_bytes("meta/db")),
+            ("spare file", self.disk_bytes("meta/spare")),
+            ("log", self.disk_bytes("meta/log")),
+            ("local journal", self.disk_bytes("meta/notes")),
+        ];
+        let total = self.disk_bytes("");
+        let other = total - kinds.iter().map(|(_, bytes)| bytes).sum::<f64>();
+        let kinds = kinds.map(|(kind, bytes)| format!("{kind} {:.0}", bytes / 1e6));
+        let (total, other) = (total / 1e6, other / 1e6);
+        format!("{total:.0} MB: {}, other {other:.0}", kinds.join(", "))
+    }
+
     fn snapshots(&self) -> BTreeSet<PathBuf> {
         let entries = std::fs::read_dir(self.cluster.data_dir(0).join("meta/snapshots"));
         let entries = entries.into_iter().flatten().flatten();
@@ -136,10 +160,8 @@ fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
             .note(format!("over the last {window}, {snapshot} a snapshot"));
         let memory = Row::new(label("resident memory"), resident, "MiB");
         let memory = memory.note(format!("peak {peak:.0} MiB"));
-        let [total, metadata] = ["", "meta"].map(|dir| node.disk_bytes(dir));
-        let disk = Row::new(label("disk per image"), total / 1e3 / size as f64, "KB");
-        let (total, metadata) = (total / 1e6, metadata / 1e6);
-        let disk = disk.note(format!("{total:.0} MB, of which {metadata:.0} MB metadata"));
+        let per_image = node.disk_bytes("") / 1e3 / size as f64;
+        let disk = Row::new(label("disk per image"), per_image, "KB").note(node.disk_use());
         let rows = match small_rate {
             None => [pushes, memory, disk],
             Some(small_rate) => {
