@@ -183,18 +183,26 @@ impl BlobFetcher {
     }
 
     /// Tries all nodes that have the blob, in rounds, until it is complete or a round delivers nothing.
+    ///
+    /// Such a round is repeated once if a holder responded. The responses to clients have then begun,
+    /// and the round may have consisted of a single request whose connection broke.
     async fn transfer_from_holders(&self, download: &Arc<Download>) -> Result<(), Error> {
+        let mut may_repeat = true;
         loop {
-            let before = download.assembly.bytes();
+            let (before, source) = (download.assembly.bytes(), download.source.subscribe());
             let nearest = self.nearest_holders(&download.digest)?;
             self.transfer_from(download, &nearest).await?;
             if !download.is_complete() {
                 let others = self.other_sources(&download.digest, &nearest).await?;
                 self.transfer_from(download, &others).await?;
             }
-            if download.is_complete() || download.assembly.bytes() == before {
+            let has_advanced = download.assembly.bytes() > before;
+            let has_responded = source.has_changed().unwrap_or(false);
+            let continues = has_advanced || (has_responded && may_repeat);
+            if download.is_complete() || !continues {
                 return Ok(());
             }
+            may_repeat = has_advanced;
         }
     }
 
