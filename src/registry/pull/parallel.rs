@@ -112,9 +112,22 @@ pub(super) async fn read_in_parallel(
             Ok(()) = wanted.changed() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        fetch.drop_failed_holders();
+        drop_failed_holders(&mut fetch.holders, &mut fetch.requests);
     }
     Ok(())
+}
+
+/// Drops each failed holder once none of its requests is on time. One broken connection must not
+/// cancel the others, because rounds that deliver nothing end the fetch.
+fn drop_failed_holders(holders: &mut Vec<Holder>, requests: &mut BTreeMap<u64, Request>) {
+    holders.retain(|holder| {
+        let is_on_time = |request: &Request| request.node == holder.node && !request.is_late;
+        let is_kept = !holder.has_failed || requests.values().any(is_on_time);
+        if !is_kept {
+            requests.retain(|_, request| request.node != holder.node);
+        }
+        is_kept
+    });
 }
 
 impl ParallelFetch {
@@ -154,20 +167,6 @@ impl ParallelFetch {
                 self.download.fetcher.count_fetch("next_holder");
             }
         }
-    }
-
-    /// Drops each failed holder once none of its requests is on time. One broken connection must
-    /// not cancel the others, because a round that delivers nothing ends the fetch.
-    fn drop_failed_holders(&mut self) {
-        let requests = &mut self.requests;
-        self.holders.retain(|holder| {
-            let is_on_time = |request: &Request| request.node == holder.node && !request.is_late;
-            let is_kept = !holder.has_failed || requests.values().any(is_on_time);
-            if !is_kept {
-                requests.retain(|_, request| request.node != holder.node);
-            }
-            is_kept
-        });
     }
 
     fn is_healthy(&self, holder: &Holder) -> bool {
@@ -355,4 +354,59 @@ fn confirming(
         let total = received.fetch_add(len, Ordering::Relaxed) + len;
         ticket.lock().expect("no panic while held").confirm(total);
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::engine::pacer::Pacers;
+
+    const FAILED: NodeId = NodeId(2);
+    const WORKING: NodeId = NodeId(3);
+
+    fn holder(node: NodeId) -> Holder {
+        Holder {
+            node,
+            flow: Pacers::new(1 << 20).get(node).open(Duration::ZERO, None),
+            avoided_until: Instant::now(),
+            has_failed: node == FAILED,
+        }
+    }
+
+    fn request(node: NodeId, is_late: bool) -> Request {
+        Request {
+            node,
+            range: 0..1,
+            is_urgent: false,
+            started_at: Instant::now(),
+            received: Arc::default(),
+            period_start: (Instant::now(), 0),
+            is_late,
+            is_reassigned: false,
+            abort: AbortHandle::new_pair().0,
+        }
+    }
+
+    #[test]
+    fn requests_of_failed_holder_continue_while_one_is_on_time() {
+        let mut holders = vec![holder(FAILED), holder(WORKING)];
+        let mut requests: BTreeMap<u64, Request> = BTreeMap::from([
+            (0, request(FAILED, false)),
+            (1, request(FAILED, true)),
+            (2, request(WORKING, false)),
+        ]);
+        let late = requests[&1].abort.clone();
+        drop_failed_holders(&mut holders, &mut requests);
+        assert_eq!((holders.len(), requests.len()), (2, 3));
+        assert!(!late.is_aborted());
+
+        requests.remove(&0);
+        drop_failed_holders(&mut holders, &mut requests);
+        assert_eq!((holders.len(), requests.len()), (1, 1));
+        assert!(late.is_aborted());
+
+        requests.clear();
+        drop_failed_holders(&mut holders, &mut requests);
+        assert_eq!(holders[0].node, WORKING);
+    }
 }

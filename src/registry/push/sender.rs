@@ -344,3 +344,27 @@ impl Replicator {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::engine::pacer::Pacers;
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_attempt_is_repeated_only_after_new_confirmation() {
+        let pacer = Pacers::new(1 << 20).get(NodeId(2));
+        let open = pacer.open(Duration::ZERO, None);
+        let mut other_part = open.0.force(100);
+        let first_attempt = Instant::now();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!has_advanced(&open.0, first_attempt));
+
+        other_part.confirm(50);
+        assert!(has_advanced(&open.0, first_attempt));
+
+        let second_attempt = Instant::now();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        other_part.confirm(50);
+        assert!(!has_advanced(&open.0, second_attempt), "no new bytes");
+    }
+}

@@ -2,6 +2,8 @@
 
 pub(super) mod forward;
 pub(super) mod service;
+#[cfg(test)]
+mod service_tests;
 mod session;
 pub(super) mod table;
 #[cfg(test)]

@@ -399,7 +399,7 @@ impl Uploads {
     /// On disk, the link is synced concurrently with the file. A failure can therefore leave a link
     /// without a file, which is not valid. Buckets are slower and fail more often, so there the
     /// link is written last.
-    async fn store_and_link(
+    pub(super) async fn store_and_link(
         &self,
         name: &RepositoryName,
         upload: Upload,
