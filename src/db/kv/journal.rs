@@ -97,6 +97,7 @@ impl Tree {
         to: Bound<&[u8]>,
         limit: usize,
     ) -> io::Result<Vec<Pair>> {
+        self.journal.check_open()?;
         let (mut range, mut page) = (KeyRange::new(from, to), Vec::<Pair>::new());
         while page.len() < limit {
             let (from, to) = range.bounds();
@@ -133,9 +134,7 @@ impl Tree {
         if !self.journal.unloaded().contains(shard) {
             return Ok(());
         }
-        if self.journal.is_closing() {
-            return Err(io::Error::other("the metadata store is closed"));
-        }
+        self.journal.check_open()?;
         let (journal, inner, shard) = (self.journal.clone(), self.inner.clone(), shard.to_vec());
         self.journal
             .thread
@@ -290,6 +289,13 @@ impl Journal {
 
     fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Acquire)
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        if self.is_closing() {
+            return Err(io::Error::other("the metadata store is closed"));
+        }
+        Ok(())
     }
 
     /// Sets the shards that a replay skipped. `is_index_complete` is true if the index has them

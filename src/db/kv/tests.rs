@@ -214,6 +214,18 @@ fn corrupt_store_fails_to_open() {
 }
 
 #[test]
+fn closing_ends_scans_of_loaded_records() {
+    let (_dir, kv) = sled();
+    let Tree::Noted(tree) = kv.tree("local").unwrap() else {
+        panic!("the local tree is not journaled");
+    };
+    let scan = || tree.page(Bound::Unbounded, Bound::Unbounded, 1);
+    scan().unwrap();
+    tree.close().unwrap();
+    scan().unwrap_err();
+}
+
+#[test]
 fn computes_prefix_end() {
     assert_eq!(prefix_end(b"ab"), Some(b"ac".to_vec()));
     assert_eq!(prefix_end(&[1, 0xff]), Some(vec![2]));
