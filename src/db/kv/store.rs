@@ -30,6 +30,9 @@ const BLOCK_CACHE_PERCENT: u64 = 18;
 /// The share of the cache size that holds the writes since the last snapshot. With the default
 /// size, the manifest pushes between two snapshots fit, and never have to be written to sled.
 const WRITE_BUFFER_PERCENT: u64 = 38;
+/// Limits the write buffer of a large cache. A clean shutdown writes the whole buffer to sled, and
+/// must finish before the service manager kills the process.
+const MAX_WRITE_BUFFER_BYTES: usize = 160 << 20;
 /// The size of the block cache and of the write buffer of an in-memory store.
 const MEMORY_CACHE_BYTES: usize = 256 << 10;
 /// The number of shards that are loaded at startup, and then before each attempt at compaction.
@@ -244,7 +247,8 @@ impl Kv {
     }
 
     pub(super) fn write_buffer_bytes(&self) -> usize {
-        self.cache_share(WRITE_BUFFER_PERCENT)
+        let share = self.cache_share(WRITE_BUFFER_PERCENT);
+        share.min(MAX_WRITE_BUFFER_BYTES)
     }
 
     /// Opens a tree, and creates it if it does not exist.
