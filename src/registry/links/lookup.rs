@@ -41,21 +41,44 @@ pub(crate) struct LinkLookup {
 
 impl Links {
     /// Returns the size of a blob if the repository links it in the replicated state, on this node
-    /// or on a peer.
+    /// or on a peer. If a stalled volume hides the local link and no peer has one, this fails,
+    /// unless the repository has an upstream that the caller can ask.
     pub async fn linked_size(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Option<u64>, Error> {
-        let linked = self.linked_sizes(repository, std::slice::from_ref(digest));
-        Ok(linked.await?.sizes.pop().flatten())
+        let (digests, mut stall) = (std::slice::from_ref(digest), None);
+        let mut linked = self.look_up(repository, digests, &mut stall).await?;
+        match (linked.sizes.pop().flatten(), stall) {
+            (None, Some(error)) if self.node.view().upstream_of(repository)?.is_none() => {
+                Err(error.into())
+            }
+            (size, _) => Ok(size),
+        }
     }
 
-    /// Like [`Self::linked_size`] for several blobs, with one request per peer.
+    /// Like [`Self::linked_size`] for several blobs, with one request per peer. A stall that hides
+    /// a link always fails the lookup.
     pub async fn linked_sizes(
         &self,
         repository: &RepositoryName,
         digests: &[Digest],
+    ) -> Result<LinkLookup, Error> {
+        let mut stall = None;
+        let linked = Box::pin(self.look_up(repository, digests, &mut stall)).await?;
+        match stall {
+            Some(error) if linked.sizes.contains(&None) => Err(error.into()),
+            _ => Ok(linked),
+        }
+    }
+
+    /// Looks up `digests`. If a stalled volume hides a local link, sets `stall` and asks the peers.
+    async fn look_up(
+        &self,
+        repository: &RepositoryName,
+        digests: &[Digest],
+        stall: &mut Option<io::Error>,
     ) -> Result<LinkLookup, Error> {
         let (mut sizes, mut unresponsive) = (Vec::new(), Vec::new());
         for digest in digests {
@@ -66,7 +89,13 @@ impl Links {
             }
             // A recent delete may have ended a local link. This is free while the state is fresh.
             self.node.metadata.refresh().await;
-            sizes.push(self.renew(repository, digest).await?);
+            match self.renew(repository, digest).await {
+                Err(error) if Stalled::is(&error) => {
+                    *stall = Some(error);
+                    sizes.push(None);
+                }
+                renewed => sizes.push(renewed?),
+            }
         }
         let mut unresolved = Vec::new();
         for (position, digest) in digests.iter().enumerate() {
