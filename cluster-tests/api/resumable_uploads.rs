@@ -98,7 +98,7 @@ async fn upload_continues_through_any_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_survives_node_restart() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &[("ROADSTEAD_NODE__FINISH_SECONDS", "1")]).await;
     let client = cluster.client(1);
     let bytes = random_bytes(2, 2_000_000);
     let path = start_upload(&cluster.client(0), "").await;
@@ -114,6 +114,32 @@ async fn upload_survives_node_restart() {
     let response = patch(&client, &path, 1_500_000, bytes.slice(1_500_000..)).await;
     assert_eq!(response.status(), 202);
     cluster.wait_ready(Duration::from_secs(60)).await;
+
+    // A clean stop keeps idle sessions, and one whose request it cuts off.
+    let owner = cluster.client(0);
+    let busy = start_upload(&owner, "").await;
+    let response = patch(&owner, &busy, 0, Bytes::from("123")).await;
+    assert_eq!(response.status(), 202);
+    let stalled = owner.request(Method::PATCH, &busy);
+    let mut stalled = Box::pin(stalled.body(stalling_body(Bytes::from("45"))).send());
+    let has_arrived = || async { (upload_status(&owner, &busy).await.1 == "0-4").then_some(()) };
+    tokio::select! {
+        _ = &mut stalled => panic!("the server responded to an unfinished body"),
+        () = eventually("the bytes have arrived", Duration::from_secs(10), has_arrived) => {}
+    }
+    assert!(cluster.stop(0).success());
+    drop(stalled);
+    cluster.run(0);
+    cluster.wait_ready(Duration::from_secs(60)).await;
+    let (status, range) = upload_status(&client, &busy).await;
+    assert_eq!(status, 204);
+    // The unacknowledged bytes may or may not have been written.
+    let offset = range.strip_prefix("0-").unwrap().parse::<usize>().unwrap() + 1;
+    assert!(offset >= 3, "{range}");
+    let rest = Bytes::from("12345678").slice(offset..);
+    let done = put(&client, &busy, &sha256(b"12345678"), rest).await;
+    assert_eq!(done.status(), 201);
+
     let digest = sha256(&bytes);
     let done = put(&cluster.client(0), &path, &digest, Bytes::new()).await;
     assert_eq!(done.status(), 201);

@@ -37,12 +37,13 @@ const MAX_SINGLE_THREAD_BYTES: usize = 32 << 10;
 pub(super) const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// A staging file that is being written. Dropping the upload without finishing or parking it
-/// deletes the file in the background.
+/// deletes the file in the background, unless [`Upload::keep_on_drop`] was called.
 ///
 /// When the volume stalls, calls fail with `ResourceBusy`. The upload can continue after the stall.
 pub struct Upload {
     /// `None` once the upload has been finished or parked.
     path: Option<PathBuf>,
+    is_kept_on_drop: bool,
     /// Whether the file's directory entry has been synced.
     is_dir_synced: bool,
     file: Arc<OpenFile>,
@@ -139,10 +140,12 @@ impl WriterState {
     }
 }
 
-/// A staging file whose digest has been verified. Dropping it without storing it deletes the file.
+/// A staging file whose digest has been verified. Dropping it without storing it deletes the file,
+/// unless [`Upload::keep_on_drop`] was called.
 pub struct Staged {
     digest: Digest,
     path: Option<PathBuf>,
+    is_kept_on_drop: bool,
     file: Arc<OpenFile>,
     checksums: Checksums,
     size: u64,
@@ -189,6 +192,7 @@ impl Upload {
         };
         Upload {
             path: Some(path),
+            is_kept_on_drop: false,
             is_dir_synced: false,
             file,
             pending: Vec::new(),
@@ -217,6 +221,12 @@ impl Upload {
             written: len,
             hashers,
         });
+    }
+
+    /// Leaves the file in staging when this upload or its [`Staged`] blob is dropped, as happens at
+    /// shutdown. The caller becomes responsible for discarding the file.
+    pub(crate) fn keep_on_drop(&mut self) {
+        self.is_kept_on_drop = true;
     }
 
     /// Returns the name of the staging file, by which the upload can be reopened.
@@ -360,7 +370,7 @@ impl Upload {
         }
     }
 
-    /// Completes the upload and verifies its digest. On a mismatch, the file is deleted.
+    /// Completes the upload and verifies its digest. On a mismatch, the upload is dropped.
     pub async fn finish(mut self, expected: &Digest) -> Result<Staged, FinishError> {
         self.flush().await?;
         let missing = || io::Error::other("an earlier write to this upload failed");
@@ -381,6 +391,7 @@ impl Upload {
         Ok(Staged {
             digest: actual,
             path: self.path.take(),
+            is_kept_on_drop: self.is_kept_on_drop,
             file: state.file,
             checksums: state.hashers.checksums,
             size: state.written,
@@ -398,7 +409,9 @@ impl Drop for Upload {
     fn drop(&mut self) {
         if let Some(path) = self.path.take() {
             self.progress.send_replace(Progress::Failed);
-            discard(path, &self.file);
+            if !self.is_kept_on_drop {
+                discard(path, &self.file);
+            }
         }
     }
 }
@@ -410,6 +423,13 @@ impl Staged {
 
     pub fn size(&self) -> u64 {
         self.size
+    }
+
+    /// Deletes the file in the background, even if [`Upload::keep_on_drop`] was called.
+    pub(crate) fn discard(mut self) {
+        if let Some(path) = self.path.take() {
+            discard(path, &self.file);
+        }
     }
 
     pub(super) fn file(&self) -> io::Result<Arc<File>> {
@@ -430,7 +450,7 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        if let Some(path) = self.path.take() {
+        if let Some(path) = self.path.take().filter(|_| !self.is_kept_on_drop) {
             discard(path, &self.file);
         }
     }

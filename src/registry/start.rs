@@ -36,7 +36,6 @@ use crate::registry::uploads::table::Sessions;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::util::audit::Audit;
-use crate::util::disk_io::may_block;
 use crate::util::rate_limit::RateLimit;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
@@ -227,7 +226,7 @@ async fn remove_expired_links(links: Arc<Links>) {
     loop {
         tokio::time::sleep(interval).await;
         let started_at = Instant::now();
-        let removed = may_block(|| links.remove_expired());
+        let removed = links.remove_expired().await;
         interval = EXPIRY_INTERVAL.max(started_at.elapsed() * LINK_SCAN_DUTY_CYCLE_DIVISOR);
         if let Err(error) = removed {
             tracing::warn!(%error, "failed to clean up expired blob links");

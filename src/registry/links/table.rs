@@ -23,6 +23,7 @@ use crate::registry::gc::passes::grace_ms;
 use crate::registry::links::presence::Presence;
 use crate::registry::local::blobs::stored_key;
 use crate::registry::local::node::LocalNode;
+use crate::util::disk_io::may_block;
 use crate::util::volume::Stalled;
 
 /// The key prefix in the node's local tree. A key is `link/DIGEST`, a zero byte and the repository.
@@ -57,6 +58,12 @@ fn prefix(digest: &Digest) -> Vec<u8> {
     key.extend_from_slice(digest.to_string().as_bytes());
     key.push(0);
     key
+}
+
+fn parse_key(key: &[u8]) -> Option<(RepositoryName, Digest)> {
+    let text = std::str::from_utf8(&key[PREFIX.len()..]).ok()?;
+    let (digest, repository) = text.split_once('\0')?;
+    Some((repository.parse().ok()?, digest.parse().ok()?))
 }
 
 /// Returns whether a link has not expired and is no older than `unlinked_at`, the log index of the
@@ -140,6 +147,25 @@ impl Links {
     /// Removes one local link.
     pub async fn remove(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
         let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
+        self.delete(repository, digest)
+    }
+
+    /// Removes one local link, unless this node has the file.
+    pub async fn remove_unless_stored(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<()> {
+        let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
+        if self.node.blobs.stat(digest).await?.is_some() {
+            return Ok(());
+        }
+        self.node.metadata.metadata_volume().check()?;
+        self.delete(repository, digest)
+    }
+
+    /// Deletes a link's record. The caller must hold the digest's lock.
+    fn delete(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
         let mut batch = Batch::default();
         batch.delete(key(repository, digest));
         self.node.metadata.local().apply(batch)
@@ -298,12 +324,7 @@ impl Links {
     pub fn page(&self, after: Option<&[u8]>) -> io::Result<LinksPage> {
         let local = self.node.metadata.local();
         let page = local.prefix_page(PREFIX, after, PAGE_SIZE)?;
-        let parse = |key: &[u8]| {
-            let text = std::str::from_utf8(&key[PREFIX.len()..]).ok()?;
-            let (digest, repository) = text.split_once('\0')?;
-            Some((repository.parse().ok()?, digest.parse().ok()?))
-        };
-        let links = page.iter().filter_map(|(key, _)| parse(key)).collect();
+        let links = page.iter().filter_map(|(key, _)| parse_key(key)).collect();
         let next = page.into_iter().nth(PAGE_SIZE - 1).map(|(key, _)| key);
         Ok((links, next))
     }
@@ -320,26 +341,46 @@ impl Links {
     }
 
     /// Removes all expired links.
-    pub fn remove_expired(&self) -> io::Result<()> {
-        let local = self.node.metadata.local();
+    pub async fn remove_expired(&self) -> io::Result<()> {
         let mut after: Option<Bytes> = None;
         loop {
-            let page = local.prefix_page(PREFIX, after.as_deref(), PAGE_SIZE)?;
-            let mut batch = Batch::default();
-            for (key, value) in &page {
-                if let Ok(link) = LinkRecord::decode(value.clone())
-                    && !self.is_live(&link, 0)?
-                {
-                    batch.delete(key.to_vec());
-                }
+            let (expired, next) = may_block(|| self.expired_page(after.as_deref()))?;
+            for (repository, digest) in &expired {
+                let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
+                may_block(|| self.delete_if_expired(repository, digest))?;
             }
-            if !batch.is_empty() {
-                local.apply(batch)?;
+            if next.is_none() {
+                return Ok(());
             }
-            match page.last() {
-                Some((key, _)) if page.len() == PAGE_SIZE => after = Some(key.clone()),
-                _ => return Ok(()),
+            after = next;
+            // Lets a shutdown cancel a long scan.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Like [`Self::page`], but returns only the expired links of the page.
+    fn expired_page(&self, after: Option<&[u8]>) -> io::Result<LinksPage> {
+        let local = self.node.metadata.local();
+        let page = local.prefix_page(PREFIX, after, PAGE_SIZE)?;
+        let mut expired = Vec::new();
+        for (key, value) in &page {
+            if let Ok(link) = LinkRecord::decode(value.clone())
+                && !self.is_live(&link, 0)?
+            {
+                expired.extend(parse_key(key));
             }
+        }
+        let next = page.into_iter().nth(PAGE_SIZE - 1).map(|(key, _)| key);
+        Ok((expired, next))
+    }
+
+    /// Deletes a link, unless an upload has rewritten it since it expired. The caller must hold the
+    /// digest's lock.
+    fn delete_if_expired(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
+        self.node.metadata.metadata_volume().check()?;
+        match self.stored_link(repository, digest)? {
+            Some(link) if !self.is_live(&link, 0)? => self.delete(repository, digest),
+            _ => Ok(()),
         }
     }
 }

@@ -82,7 +82,7 @@ impl Uploads {
     /// Opens a session and returns its ID. `algorithm` is a hint for the final digest, and `client`
     /// is the address whose session limit applies.
     ///
-    /// The session survives a crash of the process. It survives a power failure once a chunk has
+    /// The session survives a restart or crash of the process. It survives a power failure once a chunk has
     /// been acknowledged.
     pub async fn start(
         &self,
@@ -216,7 +216,6 @@ impl Uploads {
             }
             (_, Step::Cancel) => {
                 *state = State::Ended;
-                self.node.blobs.staging().discard(&session.file);
                 self.sessions.end(&session, None)?;
                 Ok(0)
             }
@@ -264,7 +263,7 @@ impl Uploads {
     ) -> Result<&'a mut OpenUpload, Error> {
         if let State::Parked = state {
             let staging = self.node.blobs.staging();
-            let upload = match staging.reopen(&session.file, session.algorithm).await {
+            let mut upload = match staging.reopen(&session.file, session.algorithm).await {
                 Ok(upload) => upload,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     *state = State::Ended;
@@ -273,6 +272,7 @@ impl Uploads {
                 }
                 Err(error) => return Err(error.into()),
             };
+            upload.keep_on_drop();
             *state = State::Open(OpenUpload::new(name, upload));
         }
         match state {
@@ -375,7 +375,7 @@ impl Uploads {
                     .finish_elsewhere(transfers, &digest, size, budget);
                 replicated.await?;
                 // Running transfers can still read the deleted file to its end.
-                drop(staged);
+                staged.discard();
                 Ok(size)
             };
             return self.node.tasks.run_to_completion(replicate).await;
@@ -396,9 +396,9 @@ impl Uploads {
 
     /// Verifies and stores an upload, and returns its size once its file and link are durable (D2).
     ///
-    /// On disk, the link is synced concurrently with the file. A failure can therefore leave a link
-    /// without a file, which is not valid. Buckets are slower and fail more often, so there the
-    /// link is written last.
+    /// On disk, the link is synced concurrently with the file. A crash or stall can therefore leave
+    /// a link without a file, which is not valid. Buckets are slower and fail more often, so there
+    /// the link is written last.
     pub(super) async fn store_and_link(
         &self,
         name: &RepositoryName,
@@ -411,9 +411,16 @@ impl Uploads {
         } else {
             let (staged, arrival) = self.local.prepare(upload, digest).await?;
             let index = node.view().applied_index()?;
+            let is_new_link = links.live_link(name, digest)?.is_none();
             links.create_unsynced(name, digest, index, arrival).await?;
             let adopt = Box::pin(node.blobs.adopt(staged));
             let (size, synced) = tokio::join!(adopt, node.metadata.sync());
+            if size.is_err()
+                && is_new_link
+                && let Err(error) = links.remove_unless_stored(name, digest).await
+            {
+                tracing::warn!(%digest, %error, "failed to remove the link of a failed upload");
+            }
             let size = synced.and(size)?;
             // A delete or a handover may have ended the link while the file was being stored.
             if links.live_link(name, digest)?.is_some() {

@@ -4,7 +4,8 @@
 //!
 //! Invariants: an ID is returned to the client only after its record is written. An ended session
 //! is unknown, except that recently completed ones are remembered for clients that retry. A record
-//! without a staging file is deleted at startup.
+//! without a staging file is deleted at startup. A staging file stays until its session ends, even
+//! if a shutdown drops the session or a request that is using it.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -159,10 +160,11 @@ impl Sessions {
         let encoded = record.encode_to_vec();
         let mut session = Session::new(id.clone(), record.file, algorithm, State::Open(open));
         session.client = client;
+        let session = Arc::new(session);
         let mut batch = {
             let mut table = self.table.lock().expect("no panic while held");
             table.check_capacity(client)?;
-            table.live.insert(id.clone(), Arc::new(session));
+            table.live.insert(id.clone(), session.clone());
             std::mem::take(&mut table.pending_deletes)
         };
         // The write can hang, so the table is not locked during it.
@@ -171,6 +173,10 @@ impl Sessions {
             let mut table = self.table.lock().expect("no panic while held");
             table.live.remove(&id);
             return Err(error.into());
+        }
+        // The lock is free, because no client knows the ID yet.
+        if let Some(State::Open(open)) = session.try_lock().as_deref_mut() {
+            open.upload.keep_on_drop();
         }
         Ok(id)
     }
@@ -209,8 +215,8 @@ impl Sessions {
         }
     }
 
-    /// Removes a session, and remembers its result if it completed. The caller must hold the
-    /// session's lock and dispose of its file.
+    /// Removes a session, and remembers its result if it completed. Otherwise, deletes its file.
+    /// The caller must hold the session's lock.
     pub fn end(&self, session: &Session, done: Option<Completed>) -> io::Result<()> {
         let mut table = self.table.lock().expect("no panic while held");
         table.live.remove(&session.id);
@@ -223,6 +229,7 @@ impl Sessions {
             return Ok(());
         }
         drop(table);
+        self.staging.discard(&session.file);
         let mut batch = Batch::default();
         batch.delete(record_key(&session.id));
         self.tree.apply(batch)
@@ -239,7 +246,6 @@ impl Sessions {
             // A session that is in use is left for a later sweep.
             if let Ok(mut state) = session.state.try_lock() {
                 *state = State::Ended;
-                self.staging.discard(&session.file);
                 self.end(&session, None)?;
             }
         }

@@ -124,6 +124,20 @@ async fn restart_keeps_sessions_and_deletes_stray_files() {
     assert!(live(&after, &repository, &forged).is_none(), "signed");
 }
 
+#[tokio::test]
+async fn file_outlives_dropped_session_until_session_ends() {
+    let fixture = Fixture::new().await;
+    let repository: RepositoryName = "team/app".parse().unwrap();
+    let before = fixture.start();
+    let id = fixture.add_session(&before, &repository).await;
+    drop(before);
+
+    let after = fixture.start();
+    let session = live(&after, &repository, &id).unwrap();
+    after.end(&session, None).unwrap();
+    assert!(fixture.files().is_empty());
+}
+
 #[tokio::test(start_paused = true)]
 async fn idle_session_expires_with_its_file() {
     let fixture = Fixture::new().await;
@@ -186,6 +200,8 @@ async fn record_of_completed_session_is_deleted_by_next_session_or_restart() {
         let session = live(&sessions, &repository, id).unwrap();
         let digest = Digest::of(Algorithm::Sha256, b"");
         let done = Completed { digest, size: 0 };
+        // Storing the blob moves its file out of staging.
+        fixture.staging.discard(&session.file);
         sessions.end(&session, Some(done)).unwrap();
     };
     let first = fixture.add_session(&sessions, &repository).await;
