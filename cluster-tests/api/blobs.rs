@@ -99,6 +99,8 @@ async fn end_2_ranges_are_exact() {
         .await
         .assert_status(206);
     several.assert_header("docker-content-digest", &digest.to_string());
+    let source = several.header("roadstead-source");
+    assert!(source == "local" || source.starts_with("peer:"), "{source}");
     let boundary = several.header("content-type");
     let boundary = boundary
         .strip_prefix("multipart/byteranges; boundary=")

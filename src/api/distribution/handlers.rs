@@ -20,7 +20,7 @@ use crate::api::distribution::range::parse_ranges;
 use crate::api::distribution::{auth, headers, multipart};
 use crate::model::oci::{Digest, OCI_INDEX, Reference, Tag};
 use crate::registry::{
-    ManifestRequest, Precondition, PutManifest, Registry, Repository, Source, resolve_all,
+    ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
 };
 use crate::util::budget::Budget;
 
@@ -347,10 +347,6 @@ pub(super) async fn get_blob(
         let range = format!("bytes {first}-{last}/{}", blob.size);
         response = response.with_header(header::CONTENT_RANGE, range);
     }
-    let source = match blob.source {
-        Source::Local => "local".to_owned(),
-        Source::Peer(region) => format!("peer:{region}"),
-        Source::Upstream(name) => format!("upstream:{name}"),
-    };
+    let source = headers::source_text(&blob.source);
     Ok(response.with_header(headers::SOURCE, source))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::model::oci::Digest;
+use crate::registry::Source;
 
 pub const API_VERSION: HeaderName = HeaderName::from_static("docker-distribution-api-version");
 pub const CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
@@ -115,6 +116,15 @@ pub fn add_staleness(headers: &mut HeaderMap, staleness: Option<Duration>) {
         age.as_secs().saturating_add(1)
     );
     add_warnings(headers, [warning.as_str()]);
+}
+
+/// Returns the value of the [`SOURCE`] header.
+pub fn source_text(source: &Source) -> String {
+    match source {
+        Source::Local => "local".to_owned(),
+        Source::Peer(region) => format!("peer:{region}"),
+        Source::Upstream(name) => format!("upstream:{name}"),
+    }
 }
 
 #[cfg(test)]

@@ -59,6 +59,9 @@ pub async fn byteranges_response(
         Some(range) => Some(open(range).await?),
         None => None,
     };
+    let source = first
+        .as_ref()
+        .map(|blob| headers::source_text(&blob.source));
     let part = move |blob: BlobBody| {
         let part_header = Bytes::from(part_header(&boundary, &blob.range, blob.size));
         stream::once(async { Ok(part_header) })
@@ -79,5 +82,8 @@ pub async fn byteranges_response(
     let response_headers = response.headers_mut();
     response_headers.insert(header::CONTENT_TYPE, headers::value(content_type));
     response_headers.insert(header::CONTENT_LENGTH, headers::value(length.to_string()));
+    if let Some(source) = source {
+        response_headers.insert(headers::SOURCE, headers::value(source));
+    }
     Ok(response)
 }
