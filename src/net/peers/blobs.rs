@@ -3,6 +3,7 @@
 //! Blob data uses plain HTTP on the peer listener instead of gRPC, which provides ranges,
 //! resumption and streaming. Each request has a pooled HTTP/1.1 connection to itself.
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
@@ -28,6 +29,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_STORE_RATE: u64 = 256 << 10;
 /// The deadline of a request that carries data. Its caller monitors progress instead.
 const DATA_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long a node that misses pings may send nothing before a read moves to another node.
+const FAILOVER_SILENCE: Duration = Duration::from_secs(1);
 /// The longest line in a progress response that is accepted.
 const MAX_PROGRESS_LINE_BYTES: usize = 64 << 10;
 /// Response header with the total size of the blob, also when only a range is returned.
@@ -70,6 +73,21 @@ impl Peers {
         tokio::time::sleep(CONNECT_TIMEOUT).await;
         while self.link(node, is_alive).unwrap_or(false) {
             tokio::time::sleep(CONNECT_TIMEOUT / 4).await;
+        }
+    }
+
+    /// Waits until `node` misses pings and sends nothing, while one of `others` answers pings.
+    /// Never returns without a `node`.
+    pub(crate) async fn wait_for_failover(&self, node: Option<NodeId>, others: &VecDeque<NodeId>) {
+        let Some(node) = node else {
+            return std::future::pending().await;
+        };
+        let is_alive =
+            |link: &Link| link.is_responsive() || link.route.received_within(FAILOVER_SILENCE);
+        let has_other = || others.iter().any(|other| self.is_responsive(*other));
+        tokio::time::sleep(FAILOVER_SILENCE).await;
+        while self.link(node, is_alive).unwrap_or(false) || !has_other() {
+            tokio::time::sleep(FAILOVER_SILENCE / 4).await;
         }
     }
 

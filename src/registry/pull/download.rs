@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -27,6 +27,7 @@ pub(super) struct Download {
     pub kind: &'static str,
     /// The peers that have responded with data.
     pub senders: Mutex<BTreeSet<NodeId>>,
+    pub failover_log: Once,
 }
 
 impl Download {
@@ -38,6 +39,12 @@ impl Download {
     pub fn senders(&self) -> Vec<NodeId> {
         let senders = self.senders.lock().expect("no panic while held");
         senders.iter().copied().collect()
+    }
+
+    /// Logs the first switch to another holder. `failed` is the previous holder, if it is known.
+    pub fn log_failover(&self, failed: Option<NodeId>) {
+        self.fetcher
+            .log_failover(&self.failover_log, &self.digest, failed);
     }
 
     /// Requests a range from a peer. Returns `None` if the peer does not deliver this blob.
@@ -80,6 +87,7 @@ impl Download {
         };
         if !is_first && rest.start > 0 {
             self.fetcher.count_fetch("next_holder");
+            self.log_failover(None);
         }
         let bytes = self.throttled(bytes, from);
         self.write(rest, bytes).await.map(drop)

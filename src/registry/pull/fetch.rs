@@ -9,7 +9,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -27,6 +27,8 @@ use crate::registry::upstream::origin::Origin;
 
 /// How long other regions read a blob from the node that claimed its upstream fetch.
 const CLAIM_TTL: Duration = Duration::from_secs(600);
+/// The most bytes for which finishing a running response is faster than requesting ranges.
+const MAX_SEQUENTIAL_BYTES: u64 = 1 << 20;
 
 /// The reason for a fetch, which determines its priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,18 +113,25 @@ impl BlobFetcher {
                 Purpose::Repair => "repair",
             },
             senders: Mutex::default(),
+            failover_log: Once::new(),
         });
         let (fetcher, digest, running) = (self.clone(), digest.clone(), fetch.clone());
         self.node.tasks.spawn(async move {
             let result = fetcher.transfer(download).await;
             fetcher.fetches.remove(&digest);
-            fetcher.count_fetch(match &result {
-                Ok(_) => "ok",
-                Err(Error::DigestMismatch(_)) => "bad_digest",
-                Err(_) => "failed",
-            });
+            // A waiting client restarts a failed fetch several times per second.
+            let outcome = match &result {
+                Ok(_) => Some("ok"),
+                Err(Error::DigestMismatch(_)) => Some("bad_digest"),
+                Err(_) => fetcher.fetches.record_failure(&digest).then_some("failed"),
+            };
+            if let Some(outcome) = outcome {
+                fetcher.count_fetch(outcome);
+            }
             if let Err(error) = &result {
-                tracing::info!(%digest, %error, "failed to fetch a blob");
+                if outcome.is_some() {
+                    tracing::info!(%digest, %error, "failed to fetch a blob");
+                }
                 running.failure.get_or_init(|| error.to_string());
             }
             status.send_replace(match &result {
@@ -289,7 +298,7 @@ impl BlobFetcher {
     /// Returns whether this node completed it from the upstream itself.
     async fn transfer_from_upstream(
         &self,
-        download: &Download,
+        download: &Arc<Download>,
         origin: &Origin,
     ) -> Result<bool, Error> {
         let digest = &download.digest;
@@ -312,7 +321,14 @@ impl BlobFetcher {
                 attempts += 1;
                 continue;
             };
-            download.write(rest.clone(), bytes).await?;
+            tokio::select! {
+                written = download.write(rest.clone(), bytes) => {
+                    written?;
+                }
+                () = self.wait_for_ranged_source(download, node), if node != own_id => {
+                    self.transfer_from(download, &[node]).await?;
+                }
+            }
             if download.rest() == rest {
                 failed_node = (node != own_id).then_some(node);
                 attempts += 1;
@@ -325,5 +341,21 @@ impl BlobFetcher {
             }
         }
         Ok(false)
+    }
+
+    /// Waits until `claimant` has stored the blob and can deliver the rest faster in ranges. That
+    /// is the case seconds before its replica is registered. May never return.
+    async fn wait_for_ranged_source(&self, download: &Download, claimant: NodeId) {
+        let is_faster = || {
+            let rest = download.rest();
+            let serves_ranges = self.node.peers.health(claimant).is_some();
+            serves_ranges && rest.end - rest.start > MAX_SEQUENTIAL_BYTES
+        };
+        loop {
+            if is_faster() && self.has_file(claimant, &download.digest).await {
+                return;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -44,6 +44,9 @@ pub(super) const HELD_BACK_BYTES: u64 = 64 << 10;
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a holder that sent corrupt data is tried last, unless it verifies its copy.
 const SUSPECT_TTL: Duration = Duration::from_secs(600);
+/// How long further failed fetches of a blob are neither logged nor counted.
+const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_REPORTED_FAILURES: usize = 4096;
 /// Limits concurrent pass-throughs. Each uses a connection and up to 64 KiB of memory.
 const MAX_PASS_THROUGHS: usize = 256;
 /// The window of a link that has not been measured. It is larger than for pushes, because a client
@@ -155,20 +158,38 @@ impl BlobFetcher {
         let holders = self.holders_by_distance(digest)?;
         let mut others = self.node.peers.by_distance();
         others.retain(|node| !holders.contains(node) && !tried.contains(node));
-        let others = others.into_iter().map(|node| async move {
-            let request = peer::StatRequest {
-                repository: String::new(),
-                digest: digest.to_string(),
-                further: Vec::new(),
-            };
-            let stat = self.node.peers.stat(node, request, STAT_TIMEOUT).await;
-            stat.is_ok_and(|stat| stat.has_file).then_some(node)
-        });
+        let others = others
+            .into_iter()
+            .map(|node| async move { self.has_file(node, digest).await.then_some(node) });
         let others: Vec<_> = futures_util::future::join_all(others).await;
         let mut nodes: Vec<NodeId> = others.into_iter().flatten().collect();
         nodes.extend(holders.into_iter().filter(|node| !tried.contains(node)));
         nodes.sort_by_cached_key(|node| self.fetches.suspected_at(*node, digest));
         Ok(nodes)
+    }
+
+    /// Returns whether the peer `node` reports in time that it stores the complete blob.
+    pub(super) async fn has_file(&self, node: NodeId, digest: &Digest) -> bool {
+        let request = peer::StatRequest {
+            repository: String::new(),
+            digest: digest.to_string(),
+            further: Vec::new(),
+        };
+        let stat = self.node.peers.stat(node, request, STAT_TIMEOUT).await;
+        stat.is_ok_and(|stat| stat.has_file)
+    }
+
+    /// Logs the first switch of a transfer to another holder. `failed` is the previous holder.
+    pub(super) fn log_failover(&self, once: &Once, digest: &Digest, failed: Option<NodeId>) {
+        once.call_once(|| {
+            let address = failed.and_then(|node| self.node.peers.address(node));
+            let region = address.map(|(region, _)| region.to_string());
+            tracing::info!(
+                %digest,
+                region = region.as_deref(),
+                "a node failed to deliver a blob in time; continuing from another node"
+            );
+        });
     }
 
     /// Increments the fetch metric with the given `result` label.
@@ -203,6 +224,8 @@ pub(crate) struct Fetches {
     pub(super) start_locks: DigestLocks,
     /// When each node was suspected of having a corrupt copy of a blob.
     suspects: Mutex<HashMap<(NodeId, Digest), Instant>>,
+    /// When a failed fetch of each blob was last reported.
+    failures: Mutex<HashMap<Digest, Instant>>,
     pass_through_permits: Arc<Semaphore>,
 }
 
@@ -296,6 +319,7 @@ impl Default for Fetches {
             running: Mutex::default(),
             start_locks: DigestLocks::default(),
             suspects: Mutex::default(),
+            failures: Mutex::default(),
             pass_through_permits: Arc::new(Semaphore::new(MAX_PASS_THROUGHS)),
         }
     }
@@ -317,6 +341,20 @@ impl Fetches {
 
     pub(super) fn remove(&self, digest: &Digest) {
         self.running().remove(digest);
+    }
+
+    /// Records a failed fetch. Returns whether to report it, which is once per blob and interval.
+    pub(super) fn record_failure(&self, digest: &Digest) -> bool {
+        let mut failures = self.failures.lock().expect("no panic while held");
+        let reported_at = failures.get(digest);
+        if reported_at.is_some_and(|at| at.elapsed() < FAILURE_REPORT_INTERVAL) {
+            return false;
+        }
+        if failures.len() >= MAX_REPORTED_FAILURES {
+            failures.clear();
+        }
+        failures.insert(digest.clone(), Instant::now());
+        true
     }
 
     /// Waits within the budget for a permit to pass one blob through.
@@ -358,5 +396,25 @@ impl Fetches {
         let suspects = self.suspects.lock().expect("no panic while held");
         let mut entries = suspects.iter();
         entries.any(|((_, blob), since)| blob == digest && since.elapsed() < SUSPECT_TTL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::oci::Algorithm;
+
+    #[tokio::test(start_paused = true)]
+    async fn failures_are_reported_once_per_blob_and_interval() {
+        let fetches = Fetches::default();
+        let lost = Digest::of(Algorithm::Sha256, b"lost");
+        let other = Digest::of(Algorithm::Sha256, b"other");
+        for _interval in 0..2 {
+            assert!(fetches.record_failure(&lost));
+            assert!(fetches.record_failure(&other));
+            tokio::time::advance(FAILURE_REPORT_INTERVAL / 2).await;
+            assert!(!fetches.record_failure(&lost));
+            tokio::time::advance(FAILURE_REPORT_INTERVAL / 2).await;
+        }
     }
 }

@@ -163,6 +163,9 @@ impl ParallelFetch {
         if !is_delivered && let Some(index) = self.holders.iter().position(is_usable) {
             self.holders[index].has_failed = true;
             let has_other = self.holders.iter().any(|holder| !holder.has_failed);
+            if has_other {
+                self.download.log_failover(Some(node));
+            }
             if has_other && self.download.senders().contains(&node) {
                 self.download.fetcher.count_fetch("next_holder");
             }
@@ -200,6 +203,7 @@ impl ParallelFetch {
                     request.is_reassigned = true;
                     if holder.avoided_until <= now {
                         download.fetcher.count_fetch("next_holder");
+                        download.log_failover(Some(holder.node));
                     }
                     holder.avoided_until = now + AVOID_DURATION;
                 }

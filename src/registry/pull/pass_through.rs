@@ -1,8 +1,8 @@
 //! Proxies a blob from another region without storing it, because the disk is full or stalled, or
 //! a policy forbids storing it here.
 //!
-//! Each reader has its own transfer from a holder, a node that stores the blob. If that fails, the
-//! transfer resumes from the next holder.
+//! Each reader has its own transfer from a holder, a node that stores the blob. If that fails or
+//! falls silent, the transfer resumes from the next holder.
 //!
 //! Invariant (P8): when a whole blob is read, its last 64 KiB are sent only after its digest is
 //! verified. A smaller blob is always verified in full first. A range of a larger blob relies on
@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -56,6 +56,7 @@ struct PassThrough {
     made_progress: bool,
     /// The upstream is tried once after each round of holders.
     may_try_origin: bool,
+    failover_log: Once,
 }
 
 impl PassThrough {
@@ -92,6 +93,7 @@ impl PassThrough {
             nearest: None,
             made_progress: true,
             may_try_origin: false,
+            failover_log: Once::new(),
         }
     }
 
@@ -122,14 +124,24 @@ impl PassThrough {
                 return Ok(());
             };
             let rest = self.offset..self.end;
-            let Ok((size, mut bytes)) = peers.read_range(node, &self.digest, rest).await else {
+            let response = tokio::select! {
+                response = peers.read_range(node, &self.digest, rest) => response,
+                () = peers.wait_for_failover(Some(node), &self.holders) => {
+                    self.log_failover(node);
+                    continue;
+                }
+            };
+            let Ok((size, mut bytes)) = response else {
                 continue;
             };
             if size != self.size {
                 continue;
             }
-            if !self.sources.is_empty() {
+            if let Some(previous) = self.sources.last().copied() {
                 self.fetcher.count_fetch("next_holder");
+                if previous != node {
+                    self.log_failover(previous);
+                }
             }
             let region = peers.address(node).map(|(region, _)| region);
             self.sources.push(node);
@@ -142,11 +154,24 @@ impl PassThrough {
         }
     }
 
-    /// Returns the next chunk, and switches to another source if the current one fails.
+    fn log_failover(&self, failed: NodeId) {
+        self.fetcher
+            .log_failover(&self.failover_log, &self.digest, Some(failed));
+    }
+
+    /// Returns the next chunk, and switches to another source if the current one fails or is silent.
     async fn receive(&mut self) -> Result<Bytes, Error> {
         loop {
             if let Some(bytes) = &mut self.bytes {
-                if let Some(Ok(mut chunk)) = bytes.next().await {
+                let is_from_peer = matches!(self.source, Some(Source::Peer(_)));
+                let holder = self.sources.last().copied().filter(|_| is_from_peer);
+                let peers = &self.fetcher.node.peers;
+                let next = tokio::select! {
+                    biased;
+                    next = bytes.next() => next,
+                    () = peers.wait_for_failover(holder, &self.holders) => None,
+                };
+                if let Some(Ok(mut chunk)) = next {
                     let remaining = usize::try_from(self.end - self.offset).unwrap_or(usize::MAX);
                     chunk.truncate(remaining);
                     self.offset += chunk.len() as u64;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::registry::placement::queue::SizedBlob;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::util::telemetry::FetchResult;
 
 const MAX_QUEUED_MANIFESTS: usize = 64;
 /// The pause after each manifest, which limits the cost of a client that reads many.
@@ -151,9 +152,14 @@ impl Prefetcher {
                 break;
             }
             let is_stored = node.blobs.stat(&blob.0).await?.is_some();
-            if is_stored || self.fetcher.in_flight(&blob.0).is_some() || !self.admit(&blob) {
+            if is_stored || self.fetcher.in_flight(&blob.0).is_some() {
                 continue;
             }
+            if !self.admit(&blob) {
+                self.count("over_budget");
+                continue;
+            }
+            self.count("started");
             let fetcher = self.fetcher.clone();
             node.tasks.spawn_until_stop(async move {
                 // A client's own request retries, and reports a failure.
@@ -162,6 +168,13 @@ impl Prefetcher {
             });
         }
         Ok(())
+    }
+
+    /// Increments the prefetch metric with the given `result` label.
+    fn count(&self, result: &str) {
+        let result = result.to_owned();
+        let prefetches = &self.fetcher.node.metrics.blob_prefetches;
+        prefetches.get_or_create(&FetchResult { result }).inc();
     }
 
     /// Returns the manifest's blobs that the repository links and that only other nodes hold. This

@@ -32,11 +32,11 @@ use crate::util::log_writer;
 use crate::util::terminal::escape_json;
 use crate::util::traces::Traces;
 
-/// The label of `blob_fetches`.
+/// The label of `blob_fetches` and `blob_prefetches`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct FetchResult {
     /// `ok`, `next_holder` (another node that stores the blob was tried), `bad_digest`, `failed`,
-    /// or `passed` (streamed to a client, not stored).
+    /// or `passed` (streamed to a client, not stored). For prefetches, `started` or `over_budget`.
     pub result: String,
 }
 
@@ -259,7 +259,8 @@ metrics! {
     blobs_short: Gauge = "Number of referenced blobs that are under-replicated";
     quotas_nearly_full: Gauge = "Number of prefixes that use at least 85% of a quota";
     unmet_pushes: Gauge = "Number of pushes that were accepted with fewer regions than required and are still under-replicated";
-    blob_fetches: Family<FetchResult, Counter> = "Number of on-demand blob fetches from other regions, by result";
+    blob_fetches: Family<FetchResult, Counter> = "Number of blob fetches for pulls, prefetches and repairs, by result";
+    blob_prefetches: Family<FetchResult, Counter> = "Number of missing blobs whose prefetch after a manifest read was started or skipped, by result";
     upstream_bytes: Family<Upstream, Counter> = "Blob bytes fetched from upstream registries";
     upstream_failures: Family<Upstream, Counter> = "Number of requests to upstream registries that failed or were rejected";
     blob_copies: Family<CopyResult, Counter> = "Number of blob transfers to other regions during uploads, by result";
@@ -334,6 +335,9 @@ impl Metrics {
         let owned = |name: &str| name.to_owned();
         for result in ["ok", "next_holder", "bad_digest", "failed", "passed"].map(owned) {
             drop(self.blob_fetches.get_or_create(&FetchResult { result }));
+        }
+        for result in ["started", "over_budget"].map(owned) {
+            drop(self.blob_prefetches.get_or_create(&FetchResult { result }));
         }
         for kind in ["missing", "unrecorded"].map(owned) {
             let difference = InventoryDifference { kind };
@@ -467,6 +471,7 @@ mod tests {
         let text = metrics.encode().unwrap();
         for line in [
             "roadstead_blob_fetches_total{result=\"ok\"} 0",
+            "roadstead_blob_prefetches_total{result=\"over_budget\"} 0",
             "roadstead_held_requests 1",
             "roadstead_applied_index 0",
             "roadstead_leader_changes_total 0",
