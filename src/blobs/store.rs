@@ -291,6 +291,13 @@ impl BlobStore {
         files::path(&self.inner.root, digest)
     }
 
+    /// Returns whether the directory still has its owner record. If not, its volume is probably
+    /// unmounted, and the absence of a file proves nothing.
+    pub(crate) async fn is_mounted(&self) -> bool {
+        let root = self.inner.root.clone();
+        matches!(blocking(move || files::owner(&root)).await, Ok(Some(_)))
+    }
+
     /// Returns the size of a blob that this node stores. For a bucket, the result reflects the last
     /// listing or request; `confirm` asks the store. A file whose checksums do not fit its
     /// size is opened to check it.
@@ -432,8 +439,6 @@ impl BlobStore {
     /// Moves a file that is known to be corrupt to quarantine. Returns `false` if it was already
     /// moved or replaced, or if the move failed.
     pub(super) async fn quarantine_file(&self, digest: &Digest, opened: Option<u64>) -> bool {
-        self.inner.metrics.blob_blocks_bad.inc();
-        tracing::warn!(%digest, "replica is corrupt and will not be served; moving it to quarantine");
         let path = self.path(digest);
         let to = quarantine::path(&self.inner.root, digest);
         // The move can be delayed, and must not take an intact file that is stored meanwhile.
@@ -442,12 +447,20 @@ impl BlobStore {
             (None, Ok(Some(file))) => Some(file.ino()),
             _ => opened,
         };
-        let moved = self
-            .write_blob_files(digest, move || files::move_blob(&path, &to, inode))
-            .await;
+        let (bad_blocks, corrupt) = (self.inner.metrics.blob_blocks_bad.clone(), digest.clone());
+        // Many readers can fail on one file, but only one moves it, even if it is canceled.
+        let move_file = move || -> io::Result<()> {
+            to.parent().map_or(Ok(()), files::create_dir)?;
+            files::move_blob(&path, &to, inode)?;
+            bad_blocks.inc();
+            tracing::warn!(digest = %corrupt, "replica is corrupt and will not be served; moved it to quarantine");
+            Ok(())
+        };
+        let moved = self.write_blob_files(digest, move_file).await;
         if let Err(error) = &moved
             && error.kind() != io::ErrorKind::NotFound
         {
+            self.inner.metrics.blob_blocks_bad.inc();
             tracing::warn!(%digest, %error, "failed to quarantine a corrupt replica");
         }
         moved.is_ok()

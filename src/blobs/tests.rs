@@ -145,6 +145,34 @@ async fn truncated_file_is_absent_and_reported_once() {
 }
 
 #[tokio::test]
+async fn corrupt_file_is_counted_once() {
+    let (dir, metrics) = (tempfile::tempdir().unwrap(), Metrics::new());
+    let opened = BlobStore::open(dir.path(), NodeId(1), metrics.clone()).await;
+    let (store, _bad) = opened.unwrap();
+    let bytes = some_bytes(200_000);
+    let digest = put(&store, Algorithm::Sha256, &bytes).await;
+    let file = blob_file(&store, &digest);
+    file.write_all_at(&[bytes[0] ^ 1], 0).unwrap();
+    let mut readers = Vec::new();
+    for _ in 0..4 {
+        readers.push(store.open_blob(&digest, 0..100).await.unwrap());
+    }
+    for mut reader in readers {
+        assert!(reader.try_next().await.is_err());
+    }
+    assert_eq!(metrics.blob_blocks_bad.get(), 1);
+}
+
+#[tokio::test]
+async fn empty_mount_point_is_not_mounted() {
+    let (dir, store) = new_store().await;
+    assert!(store.is_mounted().await);
+    std::fs::remove_dir_all(dir.path()).unwrap();
+    std::fs::create_dir(dir.path()).unwrap();
+    assert!(!store.is_mounted().await);
+}
+
+#[tokio::test]
 async fn check_verifies_digest_instead_of_checksums() {
     let dir = tempfile::tempdir().unwrap();
     let opened = BlobStore::open(dir.path(), NodeId(1), Metrics::new()).await;
