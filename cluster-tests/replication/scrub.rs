@@ -335,6 +335,30 @@ async fn corrupt_sole_replica_is_quarantined_until_pushed_again() {
         pulled.unwrap();
     }
     cluster.wait_healthy(TIMEOUT).await;
+
+    // A request from a client or from a peer detects a deleted file without a scrub.
+    for (n, via) in [0, 2].into_iter().enumerate() {
+        let image = Image::new(
+            &format!("deleted {n}"),
+            vec![random_bytes(3 + n as u64, 500)],
+        );
+        assert_eq!(client.push("alone/app", "v2", &image).await.unwrap(), 201);
+        let digest = &image.blobs[1].0;
+        std::fs::remove_file(blob_file(&cluster, 0, digest.hex())).unwrap();
+        let path = format!("/v2/alone/app/blobs/{digest}");
+        eventually("the replica is reported as lost", TIMEOUT, || async {
+            let head = cluster
+                .client(via)
+                .request(Method::HEAD, &path)
+                .send()
+                .await;
+            let is_found = found_count(&cluster, 0, "missing").await == (n + 1) as f64;
+            (head.unwrap().status() == 404 && is_found).then_some(())
+        })
+        .await;
+        assert_eq!(client.push("alone/app", "v2", &image).await.unwrap(), 201);
+        assert!(is_intact(&cluster, &[0], digest, 1));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -81,6 +81,7 @@ impl Registry {
             metrics: parts.metrics,
             tasks: parts.tasks,
             inventoried_snapshot: AtomicU64::new(0),
+            missing_files: Default::default(),
         });
         let (tree, scrub_rate) = (node.metadata.local(), parts.scrub_bytes_per_second);
         let links = Links::new(&node)?;

@@ -284,6 +284,9 @@ impl Links {
         // Read first, so that the index is never newer than the link check.
         let applied_index = self.node.view().applied_index().unwrap_or(0);
         let size = self.node.blobs.stat(digest).await.ok()?;
+        if size.is_none() {
+            self.node.suspect_missing(digest);
+        }
         let linked_size = match repository {
             Some(repository)
                 if size.is_some() && self.awaits_handover(repository, digest).ok()? =>

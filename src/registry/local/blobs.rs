@@ -109,7 +109,10 @@ impl LocalBlobs {
         range: Range<u64>,
     ) -> Result<(u64, ByteStream), Error> {
         let blobs = &self.node.blobs;
-        let size = blobs.stat(digest).await?.ok_or(Error::BlobUnknown)?;
+        let Some(size) = blobs.stat(digest).await? else {
+            self.node.suspect_missing(digest);
+            return Err(Error::BlobUnknown);
+        };
         let end = range.end.min(size);
         match blobs.open_blob(digest, range.start.min(end)..end).await {
             Ok(bytes) => {
@@ -145,6 +148,7 @@ impl LocalBlobs {
         }
         let _lock = self.node.blobs.lock_unless_stalled(digest).await?;
         let Some(size) = self.node.blobs.stat(digest).await? else {
+            self.node.suspect_missing(digest);
             return Ok(None);
         };
         let identity = self.node.metadata.identity();

@@ -2,5 +2,6 @@
 
 pub(super) mod blobs;
 mod last_read;
+pub(super) mod missing;
 pub(super) mod node;
 pub(super) mod replicas;

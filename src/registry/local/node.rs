@@ -18,6 +18,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::Peers;
 use crate::registry::error::Error;
+use crate::registry::local::missing::MissingFiles;
 use crate::state::View;
 use crate::state::query::NodeInfo;
 use crate::util::budget::Budget;
@@ -33,6 +34,7 @@ pub(crate) struct LocalNode {
     pub tasks: Tasks,
     /// The number of installed snapshots when the last inventory reported missing files.
     pub inventoried_snapshot: AtomicU64,
+    pub missing_files: MissingFiles,
 }
 
 impl LocalNode {

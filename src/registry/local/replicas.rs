@@ -56,6 +56,13 @@ impl LocalNode {
         Ok(holders.any(|holder| holder.node == self.id() && holder.counted))
     }
 
+    /// Has the inventory check a blob whose file was not found, if it is a replica on disk.
+    pub fn suspect_missing(&self, digest: &Digest) {
+        if !self.blobs.location().is_in_bucket() && self.holds_replica(digest).unwrap_or(false) {
+            self.missing_files.add(digest);
+        }
+    }
+
     /// Returns the recorded replicas and cached copies of a blob.
     pub fn holders(&self, digest: &Digest) -> io::Result<Vec<Holder>> {
         let blob = self.view().blob(digest)?;

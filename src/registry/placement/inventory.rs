@@ -4,8 +4,8 @@
 //! one, the node submits a receipt: its promise that it has synced the blob and will keep it.
 //!
 //! The inventory runs after each start and each installed snapshot, after the leader has declared
-//! the node gone (unreachable), and once a day (A6). Corrupt files are reported as soon as any
-//! reader finds them (D8), and each is also tracked as a finding until it is repaired.
+//! the node gone (unreachable), and once a day (A6). Corrupt and missing files are reported as soon
+//! as any reader finds them (D8), and each is also tracked as a finding until it is repaired.
 //!
 //! Invariant: after a start or a snapshot, the node issues no receipts until it has reported its
 //! missing files (A3), and its replicas count only after the inventory is complete (A5).
@@ -47,6 +47,8 @@ const TEST_INVENTORY_INTERVAL: &str = "ROADSTEAD_TEST__COMPARE_EVERY";
 const INTERVAL_WITH_LOST_BLOBS: Duration = Duration::from_secs(3600);
 /// The minimum time between two inventories that the blob store requests.
 const MIN_REQUEST_INTERVAL: Duration = Duration::from_secs(30);
+/// The minimum time between two checks of the files that requests did not find.
+const MISSING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_INTERVAL, Duration::from_secs(5));
 /// How often the node checks whether the cluster has declared it gone.
 const GONE_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -175,8 +177,43 @@ impl Inventory {
         let (recorded, to_report) = mpsc::channel(PAGE_SIZE);
         tokio::join!(
             self.record_bad_copies(bad_copies, recorded),
-            self.report_all(to_report)
+            self.report_all(to_report),
+            Box::pin(self.report_missing_files())
         );
+    }
+
+    /// Checks the replicas whose file a request did not find, and reports those that are lost.
+    async fn report_missing_files(&self) {
+        loop {
+            let mut lost = Vec::new();
+            for digest in self.node.missing_files.take().await {
+                if self.has_lost_file(&digest).await.unwrap_or(false) {
+                    lost.push(digest);
+                }
+            }
+            if let Err(error) = self.report_lost(&lost).await {
+                // The scrubber reports the replica again while its finding is open.
+                tracing::info!(%error, "failed to report a lost replica; will retry");
+            }
+            tokio::time::sleep(MISSING_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether a replica on disk has certainly lost its file.
+    async fn has_lost_file(&self, digest: &Digest) -> io::Result<bool> {
+        let (node, blobs) = (&self.node, &self.node.blobs);
+        let is_on_disk = !blobs.location().is_in_bucket() && blobs.location().moving().is_none();
+        let is_current = node.is_inventory_current() && node.metadata.is_fresh();
+        if !is_on_disk || !is_current || !node.is_active() || blobs.volume().is_stalled() {
+            return Ok(false);
+        }
+        // The state is read after the file, because the node deletes a file only once the state
+        // shows that it is unreferenced or not a replica.
+        Ok(blobs.stat(digest).await?.is_none()
+            && node.holds_replica(digest)?
+            && node.is_referenced(digest)?
+            && !self.was_just_quarantined(digest).await?
+            && blobs.is_mounted().await)
     }
 
     /// Records a finding. Must run before the loss is reported, to see whether it was a replica.
@@ -425,21 +462,21 @@ impl Inventory {
         Ok(())
     }
 
-    /// Returns whether the object for `digest` is missing from the bucket and could not be
-    /// restored, and if so reports the replica as lost. Called before a client may skip an upload.
-    /// An unreachable store is not a loss.
+    /// Returns whether the replica's file is missing, or its object is missing from the bucket and
+    /// could not be restored, and if so reports the replica as lost. Called before a client may
+    /// skip an upload. An unreachable store is not a loss.
     pub async fn has_lost_object(&self, digest: &Digest) -> bool {
         let blobs = &self.node.blobs;
-        // Without a file, the first inventory may just not have reached the blob yet.
-        if !blobs.location().is_in_bucket()
-            || !self.node.is_active()
-            || !matches!(blobs.stat(digest).await, Ok(Some(_)))
-        {
-            return false;
-        }
-        let confirmed =
-            tokio::time::timeout(EARLY_CONFIRM_TIMEOUT, Box::pin(blobs.confirm(digest))).await;
-        let is_lost = matches!(confirmed, Ok(Ok(None)));
+        let is_lost = if !blobs.location().is_in_bucket() {
+            Box::pin(self.has_lost_file(digest)).await.unwrap_or(false)
+        } else if self.node.is_active() && matches!(blobs.stat(digest).await, Ok(Some(_))) {
+            let confirmed =
+                tokio::time::timeout(EARLY_CONFIRM_TIMEOUT, Box::pin(blobs.confirm(digest))).await;
+            matches!(confirmed, Ok(Ok(None)))
+        } else {
+            // Without a cache file, the first inventory may just not have reached the blob yet.
+            false
+        };
         if is_lost && self.node.holds_replica(digest).unwrap_or(false) {
             let report = Box::pin(self.report_lost(std::slice::from_ref(digest)));
             // The background report retries if this one fails.

@@ -49,7 +49,10 @@ impl BlobFetcher {
         };
         let local_copy = match opened {
             Ok(bytes) => return Ok(local(bytes)),
-            Err(ReadError::Unknown) => LocalCopy::Missing,
+            Err(ReadError::Unknown) => {
+                self.node.suspect_missing(digest);
+                LocalCopy::Missing
+            }
             Err(ReadError::Io(error)) => {
                 tracing::warn!(%digest, %error, "failed to read the local replica");
                 if is_in_bucket {

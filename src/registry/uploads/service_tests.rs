@@ -59,6 +59,7 @@ async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
         metrics: Metrics::new(),
         tasks,
         inventoried_snapshot: AtomicU64::new(0),
+        missing_files: Default::default(),
     })
 }
 
