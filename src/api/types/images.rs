@@ -40,6 +40,9 @@ pub struct WhereRegion {
     /// its blob inventory since it started.
     #[serde(default)]
     pub unconfirmed: bool,
+    /// True if the repository's `regions` policy forbids this region to store its blobs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub excluded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -226,7 +226,7 @@ fn render_status(status: &Where) -> String {
     let missing = status
         .regions
         .iter()
-        .filter(|region| region.state != Extent::Complete);
+        .filter(|region| region.state != Extent::Complete && !region.excluded);
     let missing: Vec<&str> = missing.map(|region| region.name.as_str()).collect();
     if !missing.is_empty() {
         text += &format!(
@@ -419,6 +419,14 @@ mod tests {
             "{text}"
         );
         assert_eq!(short_digest(&sample_status().digest), "sha256:0123456789ab");
+    }
+
+    #[test]
+    fn where_does_not_suggest_excluded_regions() {
+        let mut status = sample_status();
+        status.regions[1].excluded = true;
+        let text = render_status(&status);
+        assert!(!text.contains("image pin"), "{text}");
     }
 
     #[test]

@@ -53,9 +53,11 @@ async fn locate(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiR
     // (`gone`), or if the node has not checked its blob files since it started (`!listed`).
     let mut unconfirmed = api.metadata.view().nodes()?;
     unconfirmed.retain(|node| node.keeps_blobs() && (node.gone || !node.listed));
+    let allowed = api.metadata.view().regions(&name.repository)?;
     // `held` counts all stored blobs, and `counted` only the replicas, without cached copies.
     let region = |(region, copies): (RegionName, Copies)| WhereRegion {
         unconfirmed: unconfirmed.iter().any(|node| node.region == region),
+        excluded: !allowed.has(&region),
         name: format!("{region}"),
         state: extent(copies.held, blobs_total + absent_manifests),
         blobs_held: copies.held,
