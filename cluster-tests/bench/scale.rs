@@ -203,15 +203,20 @@ pub fn million(bed: &Testbed) {
 
 /// Measures the cost of each distinct blob, by comparing two nodes with the same number of images.
 /// The images share their layers on one node, and have no layer in common on the other.
+/// `ROADSTEAD_ROUNDS` sets the number of images.
 pub fn distinct_blobs(bed: &Testbed) {
-    const IMAGES: usize = 2000;
-    const POOL_SIZES: [usize; 2] = [100, 10 * IMAGES];
-    let [shared, distinct] = POOL_SIZES.map(|pool_size| {
+    let images = rounds(10_000);
+    let pool_sizes = [100, 10 * images];
+    let [shared, distinct] = pool_sizes.map(|pool_size| {
         let mut node = Node::start(bed, Catalog::new(1, pool_size));
-        node.grow_to(IMAGES);
+        node.grow_to(images);
         let resident = node.memory_mib("VmRSS") * f64::from(1 << 20);
         node.cluster.kill(0);
         let [metadata, files] = ["meta", "blobs"].map(|dir| node.disk_bytes(dir));
+        let label = format!("{images} images with {pool_size} layers: first pull after kill -9");
+        bed.report(node.restart(bed, label).at_most(5.0));
+        // This start replays no Raft log, whose cost is bounded and would hide the cost per blob.
+        assert!(node.cluster.stop(0).success(), "the node failed to stop");
         let restart = node.restart(bed, String::new()).measured.0;
         [resident, metadata, files, restart * 1e6]
     });
@@ -219,10 +224,10 @@ pub fn distinct_blobs(bed: &Testbed) {
         ("resident memory", "B"),
         ("metadata on disk", "B"),
         ("files, for 2 KB of content", "B"),
-        ("first pull after kill -9", "µs"),
+        ("first pull after a clean stop", "µs"),
     ];
     for (i, (name, unit)) in costs.into_iter().enumerate() {
-        let cost = (distinct[i] - shared[i]) / (POOL_SIZES[1] - POOL_SIZES[0]) as f64;
+        let cost = (distinct[i] - shared[i]) / (pool_sizes[1] - pool_sizes[0]) as f64;
         bed.report(Row::new(format!("Per distinct blob: {name}"), cost, unit));
     }
 }
