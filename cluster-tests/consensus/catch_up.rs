@@ -1,6 +1,8 @@
 //! Tests how a new region catches up from a snapshot after the log has been compacted. The transfer
 //! resumes after broken links and restarts, does not delay pushes, and shows progress in `status`.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -209,4 +211,24 @@ async fn status_shows_snapshot_progress() {
         region_status.get("catching_up").is_none(),
         "{region_status}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejected_snapshot_is_repaired_and_sent_again() {
+    let (mut cluster, new) = start_with_large_snapshot().await;
+    let dir = cluster
+        .data_dir(cluster.leader().await)
+        .join("meta/snapshots");
+    let paths = std::fs::read_dir(dir)
+        .unwrap()
+        .flatten()
+        .map(|entry| entry.path());
+    let snapshots = paths.filter(|path| path.extension().is_some_and(|found| found == "snap"));
+    let file = File::options().write(true).open(snapshots.max().unwrap());
+    file.unwrap()
+        .write_all_at(b"corrupt", MIN_SNAPSHOT_BYTES / 2)
+        .unwrap();
+    cluster.run(new);
+    cluster.wait_ready(CATCH_UP_TIMEOUT).await;
+    assert_serves_first_image(&cluster, new).await;
 }

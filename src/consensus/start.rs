@@ -135,7 +135,7 @@ impl Metadata {
         let proposer = Proposer::new(node.clone(), leader.clone(), placement.clone());
         let proposer = Arc::new(proposer);
         let writes = Arc::new(WritePath::new(node.clone(), proposer.clone()));
-        let compactor = Arc::new(Compactor::new(node.clone(), snapshot_sender));
+        let compactor = Arc::new(Compactor::new(node.clone(), snapshot_sender.clone()));
         let change_lock = Arc::new(tokio::sync::Mutex::new(()));
         let reconciler = Reconciler {
             node: node.clone(),
@@ -159,7 +159,7 @@ impl Metadata {
         tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
-            tasks.spawn(scrub_snapshot(node.clone()));
+            tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender));
         }
 
         let inner = Arc::new(Components {

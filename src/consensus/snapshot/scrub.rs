@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::node::RaftNode;
+use crate::consensus::snapshot::send::SnapshotSender;
 use crate::db::kv::layered::sidecar::Checked;
 use crate::util::tasks::blocking;
 
@@ -18,10 +19,14 @@ const GROUP_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the corruption that reads have found is repaired between passes.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs a pass after the start and then periodically, until the node stops.
-pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>) {
+/// Runs a pass after the start, periodically, and after a node has rejected the snapshot. Returns
+/// when the node stops.
+pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>, sender: Arc<SnapshotSender>) {
     let (mut next_group, mut due_at, mut has_failed) = (0, Instant::now(), false);
     loop {
+        if sender.take_rejection() {
+            due_at = Instant::now();
+        }
         let group = (Instant::now() >= due_at).then_some(next_group);
         let delay = group.map_or(REPAIR_INTERVAL, |_| GROUP_INTERVAL);
         if node.sleep_or_stop(delay).await {

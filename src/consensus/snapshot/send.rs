@@ -46,6 +46,7 @@ const BASELINE_LIFETIME: Duration = Duration::from_secs(60);
 pub struct SnapshotSender {
     rate: RateLimit,
     last_activity: Mutex<Option<Instant>>,
+    was_rejected: AtomicBool,
     metrics: Metrics,
 }
 
@@ -65,6 +66,7 @@ impl SnapshotSender {
         SnapshotSender {
             rate: RateLimit::new(bytes_per_second),
             last_activity: Mutex::default(),
+            was_rejected: AtomicBool::new(false),
             metrics,
         }
     }
@@ -73,6 +75,12 @@ impl SnapshotSender {
     pub fn is_active(&self) -> bool {
         let last_activity = *self.last_activity.lock().expect("no panic while held");
         last_activity.is_some_and(|at| at.elapsed() < ACTIVITY_WINDOW)
+    }
+
+    /// Returns whether a receiver has rejected a snapshot since the last call, which suggests that
+    /// the file is corrupt.
+    pub(super) fn take_rejection(&self) -> bool {
+        self.was_rejected.swap(false, Ordering::Relaxed)
     }
 
     fn record_activity(&self) {
@@ -111,14 +119,19 @@ impl SnapshotSender {
             file: opened,
             peers: peers.clone(),
             to,
-            sender: self,
+            sender: self.clone(),
             progress: progress.clone(),
             congestion,
         };
-        tokio::select! {
-            response = peers.snapshot(to, chunk_stream(start, source)) => Ok(response?),
-            () = wait_for_stall(&progress) => Err(SendError::Stalled),
+        let response = tokio::select! {
+            response = peers.snapshot(to, chunk_stream(start, source)) => response,
+            () = wait_for_stall(&progress) => return Err(SendError::Stalled),
+        };
+        if let Err(PeerError::Refused(_, reason)) = &response {
+            tracing::warn!(%to, reason, "a node rejected the snapshot; verifying the local file");
+            self.was_rejected.store(true, Ordering::Relaxed);
         }
+        Ok(response?)
     }
 }
 
