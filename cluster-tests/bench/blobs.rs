@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::time::Duration;
 
 use bytes::Bytes;
 use roadstead::model::oci::{Algorithm, Digest, Hasher};
@@ -171,7 +172,10 @@ const REPLICATED_BLOB_SIZE: usize = 256 << 20;
 
 /// Measures the cost of replicating a push to a second region while it is being uploaded.
 pub fn replicated_push(bed: &Testbed) {
-    let (one, three) = (bed.cluster(1), bed.proxied_cluster(3, "local"));
+    let (one, three) = (
+        bed.cluster(1),
+        bed.proxied_cluster(3, "local", Duration::ZERO),
+    );
     three.links.limit_ingress(LINK_RATE);
     let bytes = random_bytes(4, REPLICATED_BLOB_SIZE);
     let [one, three] = measure_interleaved(3, |round, variant| {

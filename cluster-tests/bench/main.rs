@@ -80,7 +80,7 @@ impl Testbed {
     /// Starts regions that connect directly, without the fault proxies.
     pub fn cluster(&self, regions: usize) -> Cluster {
         let env = [("ROADSTEAD_TEST__REPAIR", "off")];
-        let cluster = Cluster::start_for_bench(regions, &env, false, self.binary.clone());
+        let cluster = Cluster::start_for_bench(regions, &env, None, self.binary.clone());
         self.runtime.block_on(cluster)
     }
 
@@ -90,21 +90,17 @@ impl Testbed {
             .iter()
             .map(|(key, value)| (&**key, &**value))
             .collect();
-        self.run(Cluster::start_for_bench(
-            1,
-            &env,
-            false,
-            self.binary.clone(),
-        ))
+        self.run(Cluster::start_for_bench(1, &env, None, self.binary.clone()))
     }
 
-    /// Starts regions whose links can be throttled and delayed, with the given Raft profile.
-    pub fn proxied_cluster(&self, regions: usize, profile: &str) -> Cluster {
+    /// Starts regions whose links can be throttled, with the given Raft profile and latency.
+    pub fn proxied_cluster(&self, regions: usize, profile: &str, round_trip: Duration) -> Cluster {
         let env = [
             ("ROADSTEAD_TEST__REPAIR", "off"),
             ("ROADSTEAD_RAFT__PROFILE", profile),
         ];
-        let cluster = Cluster::start_for_bench(regions, &env, true, self.binary.clone());
+        let cluster =
+            Cluster::start_for_bench(regions, &env, Some(round_trip), self.binary.clone());
         self.runtime.block_on(cluster)
     }
 

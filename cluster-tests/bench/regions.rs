@@ -25,7 +25,6 @@ const CONNECTION_RATE: u64 = 5_000_000;
 
 /// Delays and limits every link of the cluster.
 fn make_lossy(cluster: &Cluster) {
-    cluster.set_round_trip(ROUND_TRIP);
     for i in 0..cluster.len() {
         for j in 0..i {
             cluster.slow_link(i, j, LINK_RATE);
@@ -46,7 +45,7 @@ fn connect_to_non_holder(cluster: &Cluster, image: &Image) -> Connection {
 /// Measures the first read of a lazy-pulling client, from a layer that only other regions store.
 pub fn range(bed: &Testbed) {
     const SIZE: usize = 60_000_000;
-    let cluster = bed.proxied_cluster(3, "continental");
+    let cluster = bed.proxied_cluster(3, "continental", ROUND_TRIP);
     let cases = [
         ("Last 51 bytes", SIZE - 51..SIZE),
         ("Middle 64 KiB", SIZE / 2..SIZE / 2 + (64 << 10)),
@@ -93,7 +92,7 @@ fn transferred_bytes(bed: &Testbed, cluster: &Cluster) -> f64 {
 /// Measures a push and a cold pull of one layer, and the latency of small writes during each.
 pub fn lossy(bed: &Testbed) {
     const SIZE: usize = 160_000_000;
-    let cluster = bed.proxied_cluster(3, "continental");
+    let cluster = bed.proxied_cluster(3, "continental", ROUND_TRIP);
     let small = Image::small("lossy");
     Connection::new(registry(&cluster, 0)).push(REPOSITORY, "small", &small);
     make_lossy(&cluster);
@@ -176,8 +175,8 @@ fn push_like_containerd(address: SocketAddr, tag: &str, image: &Image) -> [f64; 
 /// Counts the round trips between regions in a push of a small image.
 pub fn trips(bed: &Testbed) {
     const ROUNDS: usize = 5;
-    let (cluster, round_trip) = (bed.proxied_cluster(3, "global"), Duration::from_millis(150));
-    cluster.set_round_trip(round_trip);
+    let round_trip = Duration::from_millis(150);
+    let cluster = bed.proxied_cluster(3, "global", round_trip);
     let leader = bed.run(cluster.leader());
     let nodes = [
         ("the leader", leader, 4.0),
@@ -220,7 +219,10 @@ fn behind_lossy_link(bed: &Testbed, links: &Links, origin: &Baseline) -> SocketA
 pub fn propagation(bed: &Testbed) {
     const LAYERS: usize = 10;
     const LAYER_SIZE: usize = 10_000_000;
-    let (cluster, links) = (bed.proxied_cluster(2, "continental"), Links::new());
+    let (cluster, links) = (
+        bed.proxied_cluster(2, "continental", ROUND_TRIP),
+        Links::new(),
+    );
     make_lossy(&cluster);
     let mirror_of = |origin: &Baseline| Mode::MirrorOf(behind_lossy_link(bed, &links, origin));
     let zot = Baseline::zot(Mode::Plain);

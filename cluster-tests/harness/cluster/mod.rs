@@ -159,15 +159,18 @@ impl Cluster {
             .await
     }
 
-    /// Starts a cluster that runs `binary`, with or without proxies between the regions.
+    /// Starts a cluster that runs `binary`. With a `round_trip`, proxies connect the regions and
+    /// delay them from the start, because a node remembers its shortest round trip for minutes.
     #[allow(dead_code, reason = "the bench uses it")]
     pub async fn start_for_bench(
         regions: usize,
         env: &[(&str, &str)],
-        use_proxies: bool,
+        round_trip: Option<Duration>,
         binary: PathBuf,
     ) -> Cluster {
-        Cluster::start_with_options(Links::new(), regions, env, use_proxies, false, binary).await
+        let links = Links::new();
+        links.set_round_trip(round_trip.unwrap_or_default());
+        Cluster::start_with_options(links, regions, env, round_trip.is_some(), false, binary).await
     }
 
     async fn start_with_options(
