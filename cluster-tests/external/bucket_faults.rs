@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::harness::catch_up::read_log;
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::flaky::{Fault, Flaky, is_list};
@@ -20,12 +21,16 @@ async fn the_inventory_finishes_although_some_listings_fail() {
         is_list(method, uri) && listings.fetch_add(1, Ordering::Relaxed).is_multiple_of(50)
     });
     let cluster = Cluster::start_each(&[objects.settings_through("r1", flaky.address)], &[]).await;
+    eventually("the inventory has finished", TIMEOUT, || async {
+        let log = read_log(&cluster, 0);
+        log.contains("compared local blob files").then_some(())
+    })
+    .await;
+    assert!(flaky.faults() > 0);
     let (client, image) = (cluster.client(0), Image::small("listed"));
-    // A node issues no receipts before its inventory has finished.
     eventually("a push is acknowledged", TIMEOUT, || async {
         let status = client.push("listed/app", "v1", &image).await.ok()?;
         (status == 201).then_some(())
     })
     .await;
-    assert!(flaky.faults() > 0);
 }
