@@ -37,7 +37,7 @@ const MAX_SINGLE_THREAD_BYTES: usize = 32 << 10;
 pub(super) const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// A staging file that is being written. Dropping the upload without finishing or parking it
-/// deletes the file in the background, unless [`Upload::keep_on_drop`] was called.
+/// deletes the file in the background, unless `Upload::keep_on_drop` was called.
 ///
 /// When the volume stalls, calls fail with `ResourceBusy`. The upload can continue after the stall.
 pub struct Upload {
@@ -141,7 +141,7 @@ impl WriterState {
 }
 
 /// A staging file whose digest has been verified. Dropping it without storing it deletes the file,
-/// unless [`Upload::keep_on_drop`] was called.
+/// unless `Upload::keep_on_drop` was called.
 pub struct Staged {
     digest: Digest,
     path: Option<PathBuf>,
@@ -425,7 +425,7 @@ impl Staged {
         self.size
     }
 
-    /// Deletes the file in the background, even if [`Upload::keep_on_drop`] was called.
+    /// Deletes the file in the background, even if `Upload::keep_on_drop` was called.
     pub(crate) fn discard(mut self) {
         if let Some(path) = self.path.take() {
             discard(path, &self.file);

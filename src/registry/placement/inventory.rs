@@ -7,8 +7,8 @@
 //! the node gone (unreachable), and once a day (A6). Corrupt and missing files are reported as soon
 //! as any reader finds them (D8), and each is also tracked as a finding until it is repaired.
 //!
-//! Invariant: after a start or a snapshot, the node issues no receipts until it has reported its
-//! missing files (A3), and its replicas count only after the inventory is complete (A5).
+//! Invariant: after installing a snapshot, the node issues no receipts until it has reported its
+//! missing files (A3). After a start, its replicas count only once the inventory is complete (A5).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
