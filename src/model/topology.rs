@@ -146,6 +146,18 @@ impl From<pb::Role> for Role {
     }
 }
 
+/// When a node transfers a blob as a delta against a similar blob, instead of in full.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DeltaMode {
+    /// For background transfers, and for a waiting client only if the link is slow.
+    #[default]
+    Auto,
+    /// Whenever a delta saves bytes.
+    Always,
+    /// Never. The node neither sends nor accepts deltas.
+    Off,
+}
+
 /// A request extension that holds the remote address of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Client(pub SocketAddr);

@@ -435,6 +435,7 @@ async fn start_registry(
         scrub_bytes_per_second: config.scrub_rate,
         cache_bytes: config.cache_max,
         prefetch: config.prefetch,
+        delta_mode: config.delta_mode,
         has_accounts: config.accounts,
     });
     registry.map_err(NodeError::State)

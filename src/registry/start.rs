@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
+use crate::model::topology::DeltaMode;
 use crate::net::peers::Peers;
 use crate::registry::admission::cache::AdmissionCaches;
 use crate::registry::engine::warm_up::keep_connections_warm;
@@ -65,6 +66,8 @@ pub struct Parts {
     pub cache_bytes: Option<u64>,
     /// Whether reading a manifest starts fetching its missing blobs.
     pub prefetch: bool,
+    /// When blobs are transferred as deltas.
+    pub delta_mode: DeltaMode,
     /// If false, every client may do everything.
     pub has_accounts: bool,
 }
@@ -80,6 +83,7 @@ impl Registry {
             peers: parts.peers,
             metrics: parts.metrics,
             tasks: parts.tasks,
+            delta_mode: parts.delta_mode,
             inventoried_snapshot: AtomicU64::new(0),
             missing_files: Default::default(),
         });

@@ -155,6 +155,7 @@ impl Draft {
             profile: self.profile.unwrap_or(Profile::Continental),
             snapshot_rate: self.snapshot_rate.unwrap_or(50 << 20),
             meta_cache: self.meta_cache.unwrap_or(256 << 20),
+            delta_mode: self.delta_mode.unwrap_or_default(),
             repair_rate: self.repair_rate.unwrap_or(DEFAULT_REPAIR_RATE),
             scrub_rate: self.scrub_rate.unwrap_or(DEFAULT_SCRUB_RATE),
             cache_max: self.cache_max,

@@ -10,7 +10,7 @@ use reqwest::Url;
 
 use crate::blobs::Backend;
 use crate::consensus::Profile;
-use crate::model::topology::{RegionName, Role};
+use crate::model::topology::{DeltaMode, RegionName, Role};
 use crate::node::config::networks::Networks;
 use crate::node::config::node::JoinTokenSource;
 
@@ -49,6 +49,7 @@ pub struct Draft {
     pub snapshot_rate: Option<u64>,
     /// Bytes.
     pub meta_cache: Option<u64>,
+    pub delta_mode: Option<DeltaMode>,
     /// Bytes per second.
     pub repair_rate: Option<u64>,
     /// Bytes per second.

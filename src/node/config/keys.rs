@@ -296,6 +296,15 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.store_redirect, boolean(v)),
     ),
     key(
+        "replication",
+        "delta",
+        default("\"auto\""),
+        "When to transfer a layer between regions as a delta against a similar layer: auto (unless \
+         that would slow a waiting client), always (fewest bytes) or off (this node neither sends \
+         nor accepts deltas).",
+        |d, v| put(&mut d.delta_mode, delta_mode(v)),
+    ),
+    key(
         "repair",
         "mib_per_second",
         default("100"),

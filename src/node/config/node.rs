@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::blobs::{Access, Backend};
 use crate::consensus::Profile;
-use crate::model::topology::{RegionName, Role};
+use crate::model::topology::{DeltaMode, RegionName, Role};
 use crate::net::certs::{CertFiles, PeerFiles};
 use crate::node::config::networks::Networks;
 
@@ -48,6 +48,8 @@ pub struct Config {
     pub snapshot_rate: u64,
     /// The size of the in-memory metadata cache in bytes.
     pub meta_cache: u64,
+    /// When blobs are transferred as deltas.
+    pub delta_mode: DeltaMode,
     /// The limit for background replication in bytes per second, or 0 for no limit.
     pub repair_rate: u64,
     /// The read limit of the blob integrity check in bytes per second, or 0 for no limit.

@@ -7,6 +7,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use crate::model::topology::DeltaMode;
 use crate::node::config::*;
 
 fn parse_file(content: &str) -> (Draft, Vec<String>) {
@@ -93,6 +94,22 @@ fn the_environment_overrides_the_file() {
     assert_eq!(problems.len(), 1);
     assert_eq!(problems[0].place, "ROADSTEAD_NODE__ROLL");
     assert_first_contains(&problems, "did you mean role?");
+}
+
+#[test]
+fn delta_mode_is_auto_always_or_off() {
+    let parse = |mode: &str| parse_file(&format!("[replication]\ndelta = \"{mode}\"\n"));
+    for (text, mode) in [
+        ("auto", DeltaMode::Auto),
+        ("always", DeltaMode::Always),
+        ("off", DeltaMode::Off),
+    ] {
+        assert_eq!(parse(text).0.delta_mode, Some(mode));
+    }
+    assert_eq!(
+        parse("on").1,
+        ["node.toml:2: replication.delta must be auto, always or off, not \"on\""]
+    );
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use reqwest::Url;
 
 use crate::consensus::Profile;
-use crate::model::topology::Role;
+use crate::model::topology::{DeltaMode, Role};
 use crate::model::units;
 use crate::node::config::node::JoinTokenSource;
 
@@ -177,6 +177,15 @@ pub(super) fn role(value: Value) -> Result<Role, String> {
         other => Err(format!(
             "must be voter, learner, witness or standby, not {other:?}"
         )),
+    }
+}
+
+pub(super) fn delta_mode(value: Value) -> Result<DeltaMode, String> {
+    match text(value)?.as_str() {
+        "auto" => Ok(DeltaMode::Auto),
+        "always" => Ok(DeltaMode::Always),
+        "off" => Ok(DeltaMode::Off),
+        other => Err(format!("must be auto, always or off, not {other:?}")),
     }
 }
 

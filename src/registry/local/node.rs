@@ -15,7 +15,7 @@ use prometheus_client::metrics::counter::Counter;
 use crate::blobs::{BlobStore, ByteStream};
 use crate::consensus::{Metadata, WriteError};
 use crate::model::proto::state::v1::command::Body;
-use crate::model::topology::{NodeId, RegionName};
+use crate::model::topology::{DeltaMode, NodeId, RegionName};
 use crate::net::peers::Peers;
 use crate::registry::error::Error;
 use crate::registry::local::missing::MissingFiles;
@@ -32,6 +32,7 @@ pub(crate) struct LocalNode {
     pub peers: Peers,
     pub metrics: Metrics,
     pub tasks: Tasks,
+    pub delta_mode: DeltaMode,
     /// The number of installed snapshots when the last inventory reported missing files.
     pub inventoried_snapshot: AtomicU64,
     pub missing_files: MissingFiles,
@@ -94,6 +95,17 @@ impl LocalNode {
     /// Like [`Self::count_sent`], for a stream that is received from another region.
     pub fn count_received(&self, bytes: ByteStream, from: &RegionName, kind: &str) -> ByteStream {
         metered(bytes, self.metrics.bytes_between(from, self.region(), kind))
+    }
+
+    /// Counts the `bytes` that a delta saved on the way to another region. Only the sender calls
+    /// this, so that a saving is counted once.
+    pub fn count_saved(&self, to: &RegionName, kind: &'static str, bytes: u64) {
+        self.metrics.record_saved(self.region(), to, kind, bytes);
+    }
+
+    /// Counts a delta transfer whose `result` is `ok`, `no_gain` or `failed`.
+    pub fn count_delta(&self, result: &'static str) {
+        self.metrics.record_delta(result);
     }
 
     /// Returns whether this node stores its region's blobs. A standby does not, and acknowledges an

@@ -58,6 +58,7 @@ async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
         peers,
         metrics: Metrics::new(),
         tasks,
+        delta_mode: Default::default(),
         inventoried_snapshot: AtomicU64::new(0),
         missing_files: Default::default(),
     })

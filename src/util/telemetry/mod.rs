@@ -47,6 +47,13 @@ pub struct CopyResult {
     pub result: String,
 }
 
+/// The label of `delta_transfers`.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct DeltaResult {
+    /// `ok`, `no_gain` (no part of the blob shrank) or `failed` (fell back to a plain transfer).
+    pub result: &'static str,
+}
+
 /// The label of `leader_questions`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct LeaderQueryKind {
@@ -57,6 +64,8 @@ pub struct LeaderQueryKind {
 
 /// The labels of `region_bytes`. Only the node that starts a transfer counts it: the receiver for
 /// the kinds `fetch` and `repair`, and the sender for `push` and `handed` (a forwarded upload).
+///
+/// Also the labels of `region_saved_bytes`, which only the sender counts, for every kind.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord, EncodeLabelSet)]
 pub struct RegionBytes {
     pub from: String,
@@ -188,8 +197,41 @@ pub fn log_to_stderr(level: &str, json: bool, traces: Option<&Traces>) -> io::Re
     Ok(())
 }
 
-/// The counters of `region_bytes`, tracked separately because a `Family` cannot be iterated.
-type Transfers = Arc<Mutex<BTreeMap<RegionBytes, Counter>>>;
+/// The counters of a metric with [`RegionBytes`] labels, tracked separately because a `Family`
+/// cannot be iterated.
+#[derive(Clone, Debug, Default)]
+struct RegionCounters(Arc<Mutex<BTreeMap<RegionBytes, Counter>>>);
+
+impl RegionCounters {
+    /// Returns the counter of `family` with these labels, and tracks it.
+    fn track(
+        &self,
+        family: &Family<RegionBytes, Counter>,
+        from: &RegionName,
+        to: &RegionName,
+        kind: &str,
+    ) -> Counter {
+        let labels = RegionBytes {
+            from: from.to_string(),
+            to: to.to_string(),
+            kind: kind.to_owned(),
+        };
+        let counter = family.get_or_create(&labels).clone();
+        let mut counters = self.0.lock().expect("no panic while held");
+        counters.insert(labels, counter.clone());
+        counter
+    }
+
+    /// Returns the sum over all kinds for each pair of source and target region.
+    fn totals(&self) -> BTreeMap<(String, String), u64> {
+        let mut totals = BTreeMap::new();
+        for (labels, counter) in &*self.0.lock().expect("no panic while held") {
+            let regions = (labels.from.clone(), labels.to.clone());
+            *totals.entry(regions).or_default() += counter.get();
+        }
+        totals
+    }
+}
 
 /// Defines [`Metrics`] from lines of the form `name: Type = "help" [by constructor];`.
 macro_rules! metrics {
@@ -198,7 +240,8 @@ macro_rules! metrics {
         #[derive(Clone, Debug)]
         pub struct Metrics {
             registry: Arc<Registry>,
-            transfers: Transfers,
+            transfers: RegionCounters,
+            savings: RegionCounters,
             pub(crate) jobs: JobRecords,
             pub(crate) scanners: ScannerMetrics,
             pub(crate) store: StoreMetrics,
@@ -216,7 +259,8 @@ macro_rules! metrics {
                     scanners: ScannerMetrics::register(&mut registry),
                     store: StoreMetrics::register(&mut registry),
                     registry: Arc::new(registry),
-                    transfers: Transfers::default(),
+                    transfers: RegionCounters::default(),
+                    savings: RegionCounters::default(),
                     jobs: JobRecords::default(),
                     $($name,)*
                 };
@@ -256,6 +300,8 @@ metrics! {
     round_trip_seconds: Family<Region, Gauge<f64, AtomicU64>> = "Smoothed round-trip time to the target region, in seconds";
     clock_ahead_seconds: Gauge<f64, AtomicU64> = "Offset of this region's clock from the median of all regions, in seconds (positive if ahead)";
     region_bytes: Family<RegionBytes, Counter> = "Blob bytes transferred between regions, by kind of transfer";
+    region_saved_bytes: Family<RegionBytes, Counter> = "Blob bytes that this node did not have to send to other regions because it sent deltas, by kind of transfer";
+    delta_transfers: Family<DeltaResult, Counter> = "Number of blob transfers for which a delta was tried, by result";
     blobs_short: Gauge = "Number of referenced blobs that are under-replicated";
     quotas_nearly_full: Gauge = "Number of prefixes that use at least 85% of a quota";
     unmet_pushes: Gauge = "Number of pushes that were accepted with fewer regions than required and are still under-replicated";
@@ -339,6 +385,9 @@ impl Metrics {
         for result in ["started", "over_budget"].map(owned) {
             drop(self.blob_prefetches.get_or_create(&FetchResult { result }));
         }
+        for result in ["ok", "no_gain", "failed"] {
+            drop(self.delta_transfers.get_or_create(&DeltaResult { result }));
+        }
         for kind in ["missing", "unrecorded"].map(owned) {
             let difference = InventoryDifference { kind };
             drop(self.inventory_differences.get_or_create(&difference));
@@ -384,15 +433,19 @@ impl Metrics {
 
     /// Returns the byte counter for transfers of one `kind` between two regions.
     pub fn bytes_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
-        let labels = RegionBytes {
-            from: from.to_string(),
-            to: to.to_string(),
-            kind: kind.to_owned(),
-        };
-        let counter = self.region_bytes.get_or_create(&labels).clone();
-        let mut transfers = self.transfers.lock().expect("no panic while held");
-        transfers.insert(labels, counter.clone());
-        counter
+        self.transfers.track(&self.region_bytes, from, to, kind)
+    }
+
+    /// Counts the `bytes` that a delta saved in a transfer of one `kind` between two regions.
+    pub(crate) fn record_saved(&self, from: &RegionName, to: &RegionName, kind: &str, bytes: u64) {
+        let counter = self.savings.track(&self.region_saved_bytes, from, to, kind);
+        counter.inc_by(bytes);
+    }
+
+    /// Counts a blob transfer for which a delta was tried.
+    pub(crate) fn record_delta(&self, result: &'static str) {
+        let transfers = &self.delta_transfers;
+        transfers.get_or_create(&DeltaResult { result }).inc();
     }
 
     /// Returns the counter of bytes fetched from an upstream registry.
@@ -411,12 +464,12 @@ impl Metrics {
 
     /// Returns the blob bytes transferred since startup for each pair of source and target region.
     pub fn traffic(&self) -> BTreeMap<(String, String), u64> {
-        let mut traffic = BTreeMap::new();
-        for (labels, counter) in &*self.transfers.lock().expect("no panic while held") {
-            let regions = (labels.from.clone(), labels.to.clone());
-            *traffic.entry(regions).or_default() += counter.get();
-        }
-        traffic
+        self.transfers.totals()
+    }
+
+    /// Like [`Self::traffic`], for the bytes that this node has saved by sending deltas.
+    pub fn saved_traffic(&self) -> BTreeMap<(String, String), u64> {
+        self.savings.totals()
     }
 
     /// Counts a request in `held_requests` until the returned guard is dropped.
