@@ -297,6 +297,18 @@ fn bootstrap_region_accepts_join_addresses() {
 }
 
 #[test]
+fn delta_mode_is_written_to_config() {
+    // A values file with an unquoted `off` yields false.
+    for (value, mode) in [("always", "always"), ("off", "off"), ("false", "off")] {
+        let set = format!("cluster.region=r1,cluster.bootstrap=true,replication.delta={value}");
+        let rendered = run_checked(helm(&TEMPLATE).args(["--set", IMAGE, "--set", set.as_str()]));
+        let config = extract_config(&rendered);
+        let section = format!("[replication]\ndelta = \"{mode}\"");
+        assert!(config.contains(&section), "{config}");
+    }
+}
+
+#[test]
 fn chart_readme_matches_values() {
     let generated = run_checked(go_command("helm-docs").current_dir(helm_dir()).args([
         "--dry-run",

@@ -238,6 +238,11 @@ recovery:
   # -- PersistentVolumeClaim to mount read-only at `/backup` in recovery mode, such as `registry-roadstead-backup`.
   backupClaim: ""
 
+replication:
+  # -- When to transfer a layer between regions as a delta against a similar layer: `auto` (unless that would slow a waiting
+  # client), `always` (fewest bytes) or `off` (this region neither sends nor accepts deltas).
+  delta: auto
+
 drills:
   # -- Allow `roadstead drill` to simulate outages, link faults and stalled disks in this region. Each fault expires automatically.
   enabled: false

@@ -169,6 +169,9 @@ volumes:
 -}}
 {{- if and .Values.persistence.blobs.adopt (eq (int .Values.replicas) 1) }}{{ $_ := set $config.node "adopt_blobs" true }}{{ end -}}
 {{- if ne (int .Values.terminationGracePeriodSeconds) 90 }}{{ $_ := set $config.node "finish_seconds" (max 5 (sub (int .Values.terminationGracePeriodSeconds) 30)) }}{{ end -}}
+{{- /* YAML reads an unquoted `off` as false. */ -}}
+{{- $delta := dig "delta" "auto" (default dict .Values.replication) | default "off" -}}
+{{- if ne $delta "auto" }}{{ $_ := set $config "replication" (dict "delta" $delta) }}{{ end -}}
 {{- with .Values.traces.collector }}{{ $_ := set $config "traces" (dict "collector" .) }}{{ end -}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy .Values.extraConfig) }}
 [{{ $section }}]
