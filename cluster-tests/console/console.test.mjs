@@ -398,11 +398,12 @@ test('a region dies, and comes back, while the page is open', async () => {
   await page.locator('.events').getByText('ap-south is up').waitFor();
 });
 
-test('the map and the table show a relayed link and a stalled disk', async () => {
+test('the map and the table show a relayed link, a stalled disk and traffic', async () => {
   await page.route('**/api/v1/status', async route => {
     const status = await (await route.fetch()).json();
     status.broken_links = [{ from: 'us-east', to: 'ap-south', relays: ['eu-west'] }];
     status.regions.find(region => region.name === 'ap-south').nodes[0].stalled_volumes = [{ kind: 'blobs', directory: '/data/blobs' }];
+    status.traffic = [{ from: 'us-east', to: 'eu-west', bytes: 1 << 20, incomplete: true, saved_bytes: 9 << 20 }];
     await route.fulfill({ json: status });
   });
   await go('regions');
@@ -412,6 +413,8 @@ test('the map and the table show a relayed link and a stalled disk', async () =>
   await row('Regions', 'ap-south').getByText('disk stalled').waitFor();
   await row('Regions', 'us-east').getByText(/^ap-south .* via eu-west$/).waitFor();
   assert.equal(await row('Regions', 'ap-south').getByText('via').count(), 0, 'the other direction is direct');
+  const traffic = row('Traffic between regions', 'us-east to eu-west').getByRole('cell');
+  assert.deepEqual(await traffic.allTextContents(), ['at least 1.0 MiB', '9.0 MiB']);
   await accessible(page);
   await page.unrouteAll({ behavior: 'ignoreErrors' });
 });

@@ -244,6 +244,7 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::CutOffRequest>,
     only_decode::<pb::CutOffResponse>,
     only_decode::<pb::Traffic>,
+    only_decode::<pb::Savings>,
     only_decode::<pb::ScannerStatus>,
     only_decode::<pb::SimulateFaultRequest>,
     only_decode::<pb::SimulateFaultResponse>,

@@ -3,17 +3,22 @@
 //! The status includes two background activities: repair, which creates missing replicas, and
 //! scrubs, which check the integrity of stored blobs.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::{CANNOT_FOLLOW_LEADER, ObjectStorage, Region, Repair, State, Status};
+use crate::api::types::{
+    CANNOT_FOLLOW_LEADER, ObjectStorage, Region, Repair, State, Status, Traffic,
+};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of region pairs whose traffic is shown without `--traffic`. Three regions have six.
+const MAX_TRAFFIC_ROWS: usize = 6;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -22,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
   roadstead status --round-trips")]
 pub struct Args {
     /// Exit with code 1 if the cluster is not healthy
-    #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips"])]
+    #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips", "traffic"])]
     check: bool,
     /// Wait until the cluster is healthy; exit with code 1 on timeout
     #[arg(long)]
@@ -36,6 +41,9 @@ pub struct Args {
     /// Show the round-trip time between each pair of regions
     #[arg(long, conflicts_with = "wait_healthy")]
     round_trips: bool,
+    /// Show the blob bytes sent and saved between each pair of regions
+    #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips"])]
+    traffic: bool,
 }
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
@@ -44,6 +52,10 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
         let status: Status = client.get("/api/v1/status").await?;
         if let (true, Format::Table) = (args.round_trips, format) {
             return output::print(&render_round_trips(&status));
+        }
+        if let (true, Format::Table) = (args.traffic, format) {
+            let text = render_traffic(&status.traffic, usize::MAX);
+            return output::print(text.as_deref().unwrap_or("no blob traffic is reported\n"));
         }
         format.show(&status, render)?;
         return if status.healthy || !args.check {
@@ -135,7 +147,42 @@ fn render(status: &Status) -> String {
     if !(has_no_issues && status.repair.is_none() && scrubs.is_none()) {
         text.push('\n');
     }
-    text + &render_last_backups(status)
+    text.push_str(&render_last_backups(status));
+    if let Some(traffic) = render_traffic(&status.traffic, MAX_TRAFFIC_ROWS) {
+        text.push_str(&format!("\n{traffic}"));
+    }
+    text
+}
+
+/// Formats the traffic of the `max_rows` pairs of regions that sent the most. Returns `None` if
+/// there was no traffic.
+fn render_traffic(traffic: &[Traffic], max_rows: usize) -> Option<String> {
+    let is_used = |pair: &&Traffic| pair.bytes > 0 || pair.saved_bytes > Some(0);
+    let mut pairs: Vec<&Traffic> = traffic.iter().filter(is_used).collect();
+    if pairs.is_empty() {
+        return None;
+    }
+    pairs.sort_by_key(|pair| Reverse(pair.bytes));
+    let omitted = pairs.len().saturating_sub(max_rows);
+    pairs.truncate(max_rows);
+    let table = output::Columns::of(&pairs)
+        .column("FROM", |pair| &pair.from)
+        .column("TO", |pair| &pair.to)
+        .column("SENT", |pair| {
+            let bound = if pair.incomplete { "at least " } else { "" };
+            format!("{bound}{}", output::bytes(pair.bytes))
+        })
+        .optional("SAVED BY DELTAS", |pair| {
+            pair.saved_bytes.map(output::bytes)
+        })
+        .render();
+    let mut text = format!("blob traffic since each node started:\n{table}");
+    if omitted > 0 {
+        text.push_str(&format!(
+            "and {omitted} more; see `roadstead status --traffic`\n"
+        ));
+    }
+    Some(text)
 }
 
 /// Formats the time of the last backup, and of the last metadata-only backup if that is newer.
@@ -397,6 +444,37 @@ mod tests {
             directory: None,
         });
         assert_eq!(state(&stalled), "up, disk stalled");
+    }
+
+    #[test]
+    fn renders_traffic_of_busiest_pairs() {
+        let pair = |to: &str, bytes, saved_bytes: Option<u64>| Traffic {
+            from: "r1".to_owned(),
+            to: to.to_owned(),
+            bytes,
+            incomplete: saved_bytes.is_none(),
+            saved_bytes,
+        };
+        let mut status = status(true);
+        status.traffic = vec![pair("r2", 0, Some(0))];
+        assert!(!render(&status).contains("traffic"));
+        status.traffic.extend([
+            pair("r3", 1, Some(0)),
+            pair("r4", 1 << 10, None),
+            pair("r5", 1 << 20, Some(9 << 20)),
+        ]);
+        assert!(render(&status).ends_with("0 B\n"));
+        let text = render_traffic(&status.traffic, 2).unwrap();
+        assert_eq!(
+            text.lines().collect::<Vec<_>>(),
+            [
+                "blob traffic since each node started:",
+                "FROM  TO  SENT              SAVED BY DELTAS",
+                "r1    r5  1.0 MiB           9.0 MiB",
+                "r1    r4  at least 1.0 KiB  -",
+                "and 1 more; see `roadstead status --traffic`",
+            ]
+        );
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub fn node_status(
         status.registry_urls = registry.urls();
         status.scanners = metadata.scanner_metrics().statuses();
         status.traffic = registry.traffic();
+        status.savings = Some(registry.savings());
         // The progress of a move of this node's blobs from its disk to a bucket.
         status.moving = registry.storage().move_progress();
         // Read after `moving`, so that a move that has just finished does not look canceled.

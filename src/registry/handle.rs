@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::consensus::{Metadata, Read};
 use crate::model::access::Principal;
-use crate::model::proto::peer::v1::Traffic;
+use crate::model::proto::peer::v1::{Savings, Traffic};
 use crate::model::topology::RegionName;
 use crate::registry::admission::cache::AdmissionCaches;
 use crate::registry::error::Error;
@@ -121,6 +121,15 @@ impl Registry {
         let totals = self.node().metrics.traffic().into_iter();
         let traffic = totals.map(|((from, to), bytes)| Traffic { from, to, bytes });
         traffic.collect()
+    }
+
+    /// Returns the blob bytes that this node has saved since it started, by sending deltas.
+    pub(crate) fn savings(&self) -> Savings {
+        let totals = self.node().metrics.saved_traffic().into_iter();
+        let traffic = totals.map(|((from, to), bytes)| Traffic { from, to, bytes });
+        Savings {
+            traffic: traffic.collect(),
+        }
     }
 
     /// Returns the total and free bytes of the blob volume as of its last probe, or zeros if they

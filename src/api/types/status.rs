@@ -318,7 +318,15 @@ pub struct Place {
 pub struct Traffic {
     pub from: String,
     pub to: String,
+    /// Bytes sent since each node started. A delta counts with its own size, not that of the blob.
     pub bytes: u64,
+    /// True if `bytes` may be too low, because a node of either region is unreachable or a region was removed.
+    #[serde(default)]
+    pub incomplete: bool,
+    /// Bytes that deltas have saved since each node of `from` started. Null if one of these nodes is unreachable or
+    /// runs an earlier release, or if the caller lacks `*:admin`.
+    #[serde(default)]
+    pub saved_bytes: Option<u64>,
 }
 
 /// The Raft log index of a test write. Response of `POST /api/v1/probe`.

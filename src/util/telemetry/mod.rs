@@ -433,6 +433,8 @@ impl Metrics {
 
     /// Returns the byte counter for transfers of one `kind` between two regions.
     pub fn bytes_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
+        // A series that starts at zero lets `rate()` see the first saving.
+        self.record_saved(from, to, kind, 0);
         self.transfers.track(&self.region_bytes, from, to, kind)
     }
 
@@ -515,6 +517,20 @@ mod tests {
         });
         let log = std::fs::read_to_string(file).unwrap();
         assert!(log.contains("fatal") && !log.contains("retried"), "{log}");
+    }
+
+    #[test]
+    fn sent_and_saved_bytes_are_summed_separately() {
+        let metrics = Metrics::new();
+        let (r1, r2): (RegionName, RegionName) = ("r1".parse().unwrap(), "r2".parse().unwrap());
+        metrics.bytes_between(&r1, &r2, "push").inc_by(10);
+        let series = r#"roadstead_region_saved_bytes_total{from="r1",to="r2",kind="push"} 0"#;
+        assert!(metrics.encode().unwrap().contains(series));
+        metrics.record_saved(&r1, &r2, "push", 90);
+        metrics.record_saved(&r1, &r2, "repair", 5);
+        let total = |bytes: u64| BTreeMap::from([((r1.to_string(), r2.to_string()), bytes)]);
+        assert_eq!(metrics.traffic(), total(10));
+        assert_eq!(metrics.saved_traffic(), total(95));
     }
 
     #[test]

@@ -23,12 +23,14 @@ pub async fn status(api: &Api) -> io::Result<Status> {
 }
 
 /// Returns the status without upstream errors, which name other teams' registries and repositories,
-/// without the messages of object stores, which name cloud accounts and roles, and without paths.
+/// without the messages of object stores, which name cloud accounts and roles, without paths, and
+/// without the savings of deltas, which reveal how similar the layers of other teams are.
 pub(crate) async fn redacted_status(api: &Api) -> io::Result<Status> {
     let mut inputs = gather(api).await?;
     inputs.shows_paths = false;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
+        status.savings = None;
         if !status.upstream_troubles.is_empty() {
             status.upstream_troubles = vec!["an upstream registry is failing".to_owned()];
         }

@@ -12,11 +12,9 @@ use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
 use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
-    clocks, jobs, links, object_storage, replicas, tolerance, volumes,
+    clocks, jobs, links, object_storage, replicas, tolerance, traffic, volumes,
 };
-use crate::api::types::{
-    CANNOT_FOLLOW_LEADER, Node, Region, State, StateHash, Status, Traffic, VolumeKind,
-};
+use crate::api::types::{CANNOT_FOLLOW_LEADER, Node, Region, State, StateHash, Status, VolumeKind};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::state::v1::MaintenanceRecord;
@@ -111,7 +109,7 @@ impl StatusInputs {
             regions,
             broken_links,
             preferred_leader: self.preferred_leader.clone(),
-            traffic: self.traffic(),
+            traffic: traffic::between_regions(&self.nodes, &self.statuses),
             last_backup_ms: self.last_backups.full_ms,
             last_metadata_backup_ms: self.last_backups.metadata_ms,
         }
@@ -160,20 +158,6 @@ impl StatusInputs {
             .collect();
         let broken = links::broken_pairs(&self.statuses);
         tolerance::with_links(self.raft.voters.len(), &live, &broken)
-    }
-
-    /// Sums the bytes transferred between each pair of regions. Only one end reports each transfer.
-    fn traffic(&self) -> Vec<Traffic> {
-        let mut totals = BTreeMap::new();
-        for transfer in self.statuses.values().flat_map(|status| &status.traffic) {
-            *totals.entry((&transfer.from, &transfer.to)).or_default() += transfer.bytes;
-        }
-        let traffic = totals.into_iter().map(|((from, to), bytes)| Traffic {
-            from: from.clone(),
-            to: to.clone(),
-            bytes,
-        });
-        traffic.collect()
     }
 
     fn region_of(&self, id: NodeId) -> Option<String> {

@@ -15,6 +15,7 @@ mod round_trips;
 #[cfg(test)]
 pub mod tests;
 mod tolerance;
+mod traffic;
 mod volumes;
 
 pub(crate) use gather::redacted_status;

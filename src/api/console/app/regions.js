@@ -41,6 +41,21 @@ function Health({ status }) {
   </section>`;
 }
 
+/// Shows the blob bytes sent and saved for each pair of regions, busiest first.
+function Traffic({ traffic }) {
+  const pairs = traffic.filter(pair => pair.bytes || pair.saved_bytes).sort((a, b) => b.bytes - a.bytes);
+  if (!pairs.length) return null;
+  const name = pair => `${pair.from} to ${pair.to}`;
+  const columns = [
+    ['Direction', name],
+    ['Sent', pair => `${pair.incomplete ? 'at least ' : ''}${bytes(pair.bytes)}`, 'number'],
+    ['Saved by deltas', pair => bytes(pair.saved_bytes), 'number'],
+  ];
+  return html`<h2>Traffic between regions</h2>
+    <p class="quiet">Blob bytes since each node started.</p>
+    <${Table} of="Traffic between regions" columns=${columns} rows=${pairs} id=${name} />`;
+}
+
 function Regions({ status, events, isAdmin, again }) {
   const rates = useRates(status);
   const via = relays => relays.length ? ` via ${relays.join(', ')}` : '';
@@ -71,7 +86,8 @@ function Regions({ status, events, isAdmin, again }) {
     <h2>Live events</h2>
     ${events.length ? html`<ol class="events">${events.map(({ at, what }) => html`
       <li><time>${new Date(at).toLocaleTimeString()}</time> ${what}</li>`)}</ol>`
-      : html`<p class="quiet">No events since this page was opened.</p>`}`;
+      : html`<p class="quiet">No events since this page was opened.</p>`}
+    <${Traffic} traffic=${status.traffic} />`;
 }
 
 function AddRegion({ done }) {
