@@ -1,0 +1,26 @@
+<!-- The dependencies of a Spring Boot web service. The build script fills in the two versions. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>org.springframework.boot</groupId>
+    <artifactId>spring-boot-starter-parent</artifactId>
+    <version>SPRING_BOOT</version>
+    <relativePath/>
+  </parent>
+  <artifactId>corpus</artifactId>
+  <dependencies>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-web</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-data-jpa</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>org.postgresql</groupId>
+      <artifactId>postgresql</artifactId>
+      <version>POSTGRESQL</version>
+    </dependency>
+  </dependencies>
+</project>
