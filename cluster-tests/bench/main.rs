@@ -1,7 +1,8 @@
 //! Comparative benchmarks. Each one measures Roadstead and its baselines in alternation within one
 //! run, and prints the ratio. They are not tests: a missed target does not fail the run.
 //!
-//! `just bench` runs all benchmarks except `million`, and `just bench NAME...` runs the named ones.
+//! `just bench` runs all benchmarks except `million` and the group `delta`, and `just bench NAME...`
+//! runs the named benchmarks or groups. A benchmark's group is the part of its name before a hyphen.
 //! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
 //! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
 
@@ -16,8 +17,10 @@ mod bucket;
 mod catalog;
 mod chart;
 mod connection;
+mod delta;
 mod identity;
 mod import;
+mod layers;
 mod lineup;
 mod load;
 mod manifests;
@@ -42,7 +45,7 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 21] = [
+const BENCHMARKS: [(&str, Bench); 26] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -64,7 +67,15 @@ const BENCHMARKS: [(&str, Bench); 21] = [
     ("scale", scale::scale),
     ("distinct", scale::distinct_blobs),
     ("million", scale::million),
+    ("delta-sizes", delta::sizes),
+    ("delta-push", delta::slow_push),
+    ("delta-pull", delta::slow_pull),
+    ("delta-controls", delta::controls),
+    ("delta-memory", delta::peak_memory),
 ];
+
+/// The groups that take too long for the default set.
+const OPTIONAL_GROUPS: [&str; 2] = ["million", "delta"];
 
 /// The environment that all benchmarks share.
 pub struct Testbed {
@@ -200,24 +211,30 @@ fn compare(testbed: &mut Testbed, benchmark: (&str, Bench), new: &Path, old: &Pa
     rows.collect()
 }
 
+fn group_of(name: &str) -> &str {
+    name.split_once('-').map_or(name, |(group, _)| group)
+}
+
 /// Returns the benchmarks that the command line names, or the default set.
 fn selected_benchmarks() -> Vec<(&'static str, Bench)> {
-    let all = BENCHMARKS.into_iter();
     let find = |name: String| {
-        all.clone()
-            .find(|(known, _)| *known == name)
-            .unwrap_or_else(|| {
-                let available = BENCHMARKS.map(|(name, _)| name).join(", ");
-                eprintln!("unknown benchmark {name:?}; choose from: {available}");
-                std::process::exit(2)
-            })
+        let mut found = BENCHMARKS.to_vec();
+        found.retain(|(known, _)| *known == name || group_of(known) == name);
+        if found.is_empty() {
+            let available = BENCHMARKS.map(|(name, _)| name).join(", ");
+            eprintln!("unknown benchmark {name:?}; choose from: {available}");
+            std::process::exit(2);
+        }
+        found
     };
     let names = std::env::args()
         .skip(1)
         .filter(|name| !name.starts_with('-'));
-    let named: Vec<_> = names.map(find).collect();
+    let named: Vec<_> = names.flat_map(find).collect();
     if named.is_empty() {
-        all.filter(|(name, _)| *name != "million").collect()
+        let mut default = BENCHMARKS.to_vec();
+        default.retain(|(name, _)| !OPTIONAL_GROUPS.contains(&group_of(name)));
+        default
     } else {
         named
     }

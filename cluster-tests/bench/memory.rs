@@ -12,7 +12,7 @@ use crate::{Testbed, pause, registry};
 const MAX_MIB: f64 = 64.0;
 
 /// Waits until the process has released its startup memory, and returns its resident size in MiB.
-fn idle_rss_mib(pid: u32) -> f64 {
+pub fn idle_rss_mib(pid: u32) -> f64 {
     let mut before = proc_status_mib(pid, "VmRSS");
     loop {
         pause(Duration::from_secs(3));

@@ -74,7 +74,7 @@ pub fn range(bed: &Testbed) {
 }
 
 /// Returns the blob bytes that the nodes have counted as transferred between regions.
-fn transferred_bytes(bed: &Testbed, cluster: &Cluster) -> f64 {
+pub fn transferred_bytes(bed: &Testbed, cluster: &Cluster) -> f64 {
     let mut total = 0.0;
     for i in 0..cluster.len() {
         let client = Client::new(&cluster.ops(i));

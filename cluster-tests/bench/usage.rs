@@ -16,6 +16,11 @@ pub fn proc_status_mib(pid: u32, field: &str) -> f64 {
     kib.expect("the field exists") / 1024.0
 }
 
+/// Resets `VmHWM`, the peak resident size of a process, to its current resident size.
+pub fn reset_peak_rss(pid: u32) {
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("reset the peak resident size");
+}
+
 struct Process {
     pid: u32,
     parent: u32,
