@@ -9,6 +9,7 @@ use crate::model::access::Principal;
 use crate::model::proto::peer::v1::{Savings, Traffic};
 use crate::model::topology::RegionName;
 use crate::registry::admission::cache::AdmissionCaches;
+use crate::registry::delta::service::Deltas;
 use crate::registry::error::Error;
 use crate::registry::gc::collector::GarbageCollector;
 use crate::registry::links::table::Links;
@@ -43,6 +44,7 @@ pub(super) struct Inner {
     pub local_blobs: Arc<LocalBlobs>,
     pub links: Arc<Links>,
     pub claims: Arc<Claims>,
+    pub deltas: Arc<Deltas>,
     pub fetcher: Arc<BlobFetcher>,
     pub prefetcher: Arc<Prefetcher>,
     pub pull_tracker: Arc<PullTracker>,
@@ -78,6 +80,7 @@ impl Registry {
         local_blobs: LocalBlobs,
         links: Links,
         claims: Claims,
+        deltas: Deltas,
         fetcher: BlobFetcher,
         prefetcher: Prefetcher,
         inventory: Inventory,

@@ -8,6 +8,7 @@
 //! | `local` | `LocalNode`, `LocalBlobs` | This node's role, files and receipts |
 //! | `links` | `Links` | Which repository may read which blob |
 //! | `engine` | `Pacers` | Pacing and scheduling of range transfers between regions |
+//! | `delta` | `Deltas` | Transfers of a blob as its difference from a similar blob |
 //! | `pull` | `BlobFetcher`, `Prefetcher`, `PullTracker` | Blob reads from any region; last-pull times |
 //! | `push` | `Replicator`, `ManifestWriter` | Replication of pushed blobs; manifest commits |
 //! | `uploads` | `Uploads` | Upload sessions |
@@ -31,6 +32,7 @@
 //! its client disconnects.
 
 mod admission;
+mod delta;
 mod engine;
 mod error;
 #[cfg(any(fuzzing, test))]
@@ -53,6 +55,8 @@ mod uploads;
 mod upstream;
 
 pub(crate) use admission::check::ManifestRequest;
+pub(crate) use delta::bases::MAX_CANDIDATES;
+pub(crate) use delta::records::FramesRequest;
 pub use error::Error;
 pub use handle::Registry;
 pub(crate) use placement::drain::Uncommitted;

@@ -13,6 +13,7 @@ use crate::consensus::Metadata;
 use crate::model::topology::DeltaMode;
 use crate::net::peers::Peers;
 use crate::registry::admission::cache::AdmissionCaches;
+use crate::registry::delta::service::Deltas;
 use crate::registry::engine::warm_up::keep_connections_warm;
 use crate::registry::gc::collector::GarbageCollector;
 use crate::registry::handle::{Inner, Registry};
@@ -98,9 +99,18 @@ impl Registry {
         let repair_rate = RateLimit::new(parts.repair_bytes_per_second);
         let local = LocalBlobs::new(&node);
         let claims = Claims::new(&node);
-        let fetcher = BlobFetcher::new(&node, &local, &links, &claims, &repairs, repair_rate);
+        let deltas = Deltas::new(&node);
+        let fetcher = BlobFetcher::new(
+            &node,
+            &local,
+            &links,
+            &claims,
+            &repairs,
+            &deltas,
+            repair_rate,
+        );
         let prefetcher = Prefetcher::start(&fetcher, parts.prefetch, parts.cache_bytes);
-        let replicator = Replicator::new(&node, &local, &links, &fetcher);
+        let replicator = Replicator::new(&node, &local, &links, &fetcher, &deltas);
         let uploads = Uploads::new(&node, &local, &links, &replicator, sessions);
         let manifests = Arc::new(ManifestWriter {
             node: node.clone(),
@@ -152,6 +162,7 @@ impl Registry {
             local_blobs: local,
             links,
             claims,
+            deltas,
             fetcher,
             prefetcher,
             inventory,

@@ -5,26 +5,30 @@
 
 use std::convert::Infallible;
 use std::fmt::Display;
+use std::num::NonZero;
 use std::str::FromStr;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use prost::Message;
 use serde::Deserialize;
+use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::io::StreamReader;
 
+use crate::api::peer::gate::Caller;
 use crate::api::peer::uploads::with_idle_timeout;
 use crate::model::oci::{Digest, RepositoryName};
-use crate::net::peers::SIZE_HEADER;
-use crate::registry::{Error, Registry};
+use crate::net::peers::{BASE_HEADER, SIZE_HEADER};
+use crate::registry::{Error, FramesRequest, MAX_CANDIDATES, Registry};
 
 /// The minimum time between two progress reports of one transfer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
@@ -33,10 +37,12 @@ pub fn routes(registry: Registry) -> Router {
     Router::new()
         .route("/blobs/{digest}", get(read))
         .route("/blobs/{digest}/check", post(check))
+        .route("/blobs/{digest}/frames", post(read_frames))
         .route(
             "/copies/{id}",
             post(append).put(receive_range).delete(cancel),
         )
+        .route("/copies/{id}/frames/{base}", put(receive_range))
         .route("/copies/{id}/finish", post(finish))
         .with_state(registry)
 }
@@ -102,6 +108,46 @@ async fn read(
     Ok((headers, Body::from_stream(body)))
 }
 
+#[derive(Deserialize)]
+struct FramesQuery {
+    /// The digests of the possible bases, separated by commas.
+    bases: String,
+    /// The bytes per second that the encoder must reach, or 0.
+    rate: u64,
+    repair: bool,
+}
+
+/// Streams a local blob as delta frames. Responds with 204 if it must be fetched plain.
+async fn read_frames(
+    State(registry): State<Registry>,
+    Extension(Caller(from)): Extension<Caller>,
+    Path(digest): Path<String>,
+    Query(query): Query<FramesQuery>,
+    body: Body,
+) -> Result<Response, ErrorResponse> {
+    let digest: Digest = parse(&digest)?;
+    let bases = query.bases.split(',').take(MAX_CANDIDATES);
+    let request = FramesRequest {
+        from,
+        candidates: bases.map(parse).collect::<Result<_, _>>()?,
+        min_rate: NonZero::new(query.rate),
+        kind: if query.repair { "repair" } else { "fetch" },
+    };
+    let reports = StreamReader::new(with_idle_timeout(body));
+    let received = stream::unfold(reports, |mut reports| async move {
+        Some((reports.read_u64().await.ok()?, reports))
+    });
+    let blob = registry.local_blobs().open(&digest, 0).await;
+    let (_, bytes) = blob.map_err(error_response)?;
+    let served = registry.deltas().serve(bytes, request, received.boxed());
+    Ok(match served.await {
+        Some((base, frames)) => {
+            ([(BASE_HEADER, base.to_string())], Body::from_stream(frames)).into_response()
+        }
+        None => StatusCode::NO_CONTENT.into_response(),
+    })
+}
+
 /// Verifies a local blob against its digest. Responds with 404 if it is missing or was corrupt.
 async fn check(
     State(registry): State<Registry>,
@@ -137,23 +183,38 @@ async fn append(
     Ok(received.map_err(error_response)?.to_string())
 }
 
+#[derive(Deserialize)]
+struct RangePath {
+    id: String,
+    /// Present if the body is a delta frame against this blob.
+    base: Option<String>,
+}
+
 /// Writes the body to the incoming transfer `id` at any offset.
 ///
 /// The response starts as soon as data is accepted, and repeatedly reports how much of the body has
 /// arrived. The sender paces its transfers by these reports.
 async fn receive_range(
     State(registry): State<Registry>,
-    Path(id): Path<String>,
+    Path(RangePath { id, base }): Path<RangePath>,
     Query(ReceiveQuery { offset, exists }): Query<ReceiveQuery>,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
+    let base: Option<Digest> = base.as_deref().map(parse).transpose()?;
     let (counter, mut length) = watch::channel(0_u64);
     let body = Box::pin(with_idle_timeout(body).inspect_ok(move |chunk| {
         counter.send_modify(|length| *length = length.saturating_add(chunk.len() as u64));
     }));
     let mut receiving = async move {
         let replicator = registry.replicator();
-        let received = replicator.receive_range(&id, offset, exists, body).await;
+        let received = match &base {
+            Some(base) => {
+                replicator
+                    .receive_frame(&id, offset, exists, base, body)
+                    .await
+            }
+            None => replicator.receive_range(&id, offset, exists, body).await,
+        };
         received.map_err(error_response)
     }
     .boxed();

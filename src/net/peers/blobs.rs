@@ -5,13 +5,16 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::num::NonZero;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
 use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::Method;
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
@@ -35,6 +38,18 @@ const FAILOVER_SILENCE: Duration = Duration::from_secs(1);
 const MAX_PROGRESS_LINE_BYTES: usize = 64 << 10;
 /// Response header with the total size of the blob, also when only a range is returned.
 pub const SIZE_HEADER: &str = "roadstead-blob-size";
+/// Response header with the digest of the blob that delta frames refer to.
+pub(crate) const BASE_HEADER: &str = "roadstead-delta-base";
+
+/// The target of a request that sends one range of a transfer.
+pub(crate) struct CopyRange<'a> {
+    pub id: &'a str,
+    pub offset: u64,
+    /// Whether the receiver has already confirmed data of this transfer.
+    pub exists: bool,
+    /// If set, the body is a delta frame against this blob.
+    pub base: Option<&'a Digest>,
+}
 
 impl Peers {
     /// Reads a blob from `offset` on. Returns the blob's total size and the streaming response.
@@ -63,6 +78,39 @@ impl Peers {
             }
         };
         Ok((size, truncated(response, range.end - range.start)))
+    }
+
+    /// Requests a blob as delta frames against one of `bases`. Returns the base that the holder has
+    /// chosen and its response, or `None` if it offers no delta. The holder gives up if it encodes
+    /// fewer than `min_rate` bytes per second.
+    ///
+    /// The request body reports how much of the response has arrived, in 8 big-endian bytes.
+    pub(crate) async fn read_frames(
+        &self,
+        from: NodeId,
+        digest: &Digest,
+        bases: &[Digest],
+        min_rate: Option<NonZero<u64>>,
+        is_repair: bool,
+    ) -> Result<Option<(Digest, BoxStream<'static, io::Result<Bytes>>)>, PeerError> {
+        let names: Vec<String> = bases.iter().map(Digest::to_string).collect();
+        let (names, rate) = (names.join(","), min_rate.map_or(0, NonZero::get));
+        let path = format!("/blobs/{digest}/frames?bases={names}&rate={rate}&repair={is_repair}");
+        let (counter, received) = watch::channel(0_u64);
+        let reports = WatchStream::from_changes(received)
+            .map(|len| io::Result::Ok(len.to_be_bytes().to_vec()));
+        let request = self.http_request(from, Method::POST, &path)?;
+        let response = send_data(from, request, reqwest::Body::wrap_stream(reports)).await?;
+        let chosen = response.headers().get(BASE_HEADER);
+        let is_chosen = |base: &&Digest| chosen.is_some_and(|chosen| *chosen == base.to_string());
+        let Some(base) = bases.iter().find(is_chosen).cloned() else {
+            return Ok(None);
+        };
+        let count = move |chunk: &Bytes| counter.send_modify(|len| *len += chunk.len() as u64);
+        Ok(Some((
+            base,
+            Box::pin(truncated(response, u64::MAX).inspect_ok(count)),
+        )))
     }
 
     /// Waits until neither pings nor other data arrive from `node`. A request on a pooled connection
@@ -141,21 +189,27 @@ impl Peers {
         send_data(to, request, body).await.map(drop)
     }
 
-    /// Sends one range of the transfer `id`, and waits until the receiver has written it. Calls
-    /// `confirm` with the bytes of the range that have arrived, whenever the receiver reports them.
-    /// `exists` tells the receiver that it has already confirmed data of this transfer.
+    /// Sends one range of a transfer, and waits until the receiver has written it. Calls `confirm`
+    /// with the bytes of `body` that have arrived, whenever the receiver reports them.
     ///
     /// An earlier release rejects the request.
     pub(crate) async fn send_range(
         &self,
         to: NodeId,
-        id: &str,
-        offset: u64,
-        exists: bool,
+        range: CopyRange<'_>,
         body: reqwest::Body,
         mut confirm: impl FnMut(u64),
     ) -> Result<(), PeerError> {
-        let path = format!("/copies/{id}?offset={offset}&exists={exists}");
+        let CopyRange {
+            id,
+            offset,
+            exists,
+            base,
+        } = range;
+        let frame = base
+            .map(|base| format!("/frames/{base}"))
+            .unwrap_or_default();
+        let path = format!("/copies/{id}{frame}?offset={offset}&exists={exists}");
         let request = self.http_request(to, Method::PUT, &path)?;
         let mut response = send_data(to, request, body).await?;
         let broken = |error: reqwest::Error| PeerError::Unclear(to, describe_chain(&error));

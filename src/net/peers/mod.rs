@@ -30,6 +30,7 @@ mod tests;
 mod uploads;
 
 pub use blobs::SIZE_HEADER;
+pub(crate) use blobs::{BASE_HEADER, CopyRange};
 pub use client::Peers;
 pub use connect::{Connector, Io};
 pub(crate) use dial::{TUNNEL_PATH, TUNNEL_PROTOCOL};

@@ -139,6 +139,8 @@ struct FlowState {
     /// The unconfirmed bytes of the tickets.
     in_flight: u64,
     confirmed: u64,
+    /// The difference between the bytes to send and the upload's length, due to delta encoding.
+    backlog_adjustment: i64,
     activity: Activity,
 }
 
@@ -161,6 +163,7 @@ impl FlowState {
     fn backlog(&self) -> u64 {
         match self.upload.as_ref().map(|upload| *upload.borrow()) {
             Some(Progress::Growing { len } | Progress::Done { len }) => {
+                let len = len.saturating_add_signed(self.backlog_adjustment);
                 len.saturating_sub(self.confirmed)
             }
             Some(Progress::Failed) | None => 0,
@@ -189,6 +192,11 @@ impl Link {
     fn target_delay(&self) -> Duration {
         let inferred = self.min_delay.unwrap_or_default();
         TARGET_QUEUE_DELAY + self.round_trip.max(inferred.min(MAX_INFERRED_ROUND_TRIP)) * 2
+    }
+
+    /// Returns the rate that the window corresponds to, in bytes per second.
+    fn rate(&self) -> f64 {
+        self.window as f64 / self.target_delay().as_secs_f64()
     }
 
     fn other_flows(&self, id: u64) -> impl Iterator<Item = &FlowState> {
@@ -351,11 +359,17 @@ impl Pacer {
         let link = self.link.borrow();
         match link.saturated_at {
             Some(at) if at.elapsed() < SLOW_LINK_MEMORY => {
-                let rate = link.window as f64 / link.target_delay().as_secs_f64();
-                (FAST_LINK_RATE / rate).log2() as u32
+                (FAST_LINK_RATE / link.rate()).log2() as u32
             }
             _ => 0,
         }
+    }
+
+    /// Returns the link's rate in bytes per second, if it has ever been saturated. A faster transfer
+    /// since then has raised the result.
+    pub fn measured_rate(&self) -> Option<u64> {
+        let link = self.link.borrow();
+        link.saturated_at.map(|_| link.rate() as u64)
     }
 }
 
@@ -390,6 +404,16 @@ impl Flow {
     /// Sets whether the flow yields to the flows that clients are waiting for.
     pub fn set_background(&self, is_background: bool) {
         self.update(|flow| flow.is_background = is_background);
+    }
+
+    /// Adds `bytes` to the flow's backlog. A negative number removes bytes that need not be sent.
+    pub fn adjust_backlog(&self, bytes: i64) {
+        self.pacer.link.send_if_modified(|link| {
+            if let Some(flow) = link.flows.get_mut(&self.id) {
+                flow.backlog_adjustment += bytes;
+            }
+            bytes < 0
+        });
     }
 
     /// Returns the length that the flow's next range should have.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, Once};
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
 use crate::blobs::{Assembly, ByteStream, CopyError};
-use crate::model::oci::Digest;
+use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::pull::fetcher::{BlobFetcher, Fetch};
@@ -20,6 +21,10 @@ use crate::registry::types::Source;
 pub(super) struct Download {
     pub fetcher: Arc<BlobFetcher>,
     pub digest: Digest,
+    /// The repository whose blobs may serve as the base of a delta.
+    pub repository: Option<RepositoryName>,
+    /// The offset from which a delta is expected to deliver the blob, or else the blob's size.
+    pub delta_start: AtomicU64,
     pub fetch: Arc<Fetch>,
     pub assembly: Assembly,
     pub source: watch::Sender<Option<Source>>,
@@ -52,10 +57,16 @@ impl Download {
         let node = &self.fetcher.node;
         let response = node.peers.read_range(from, &self.digest, range).await;
         let (size, bytes) = response.ok()?;
-        let (region, _) = node.peers.address(from)?;
         if size != self.fetch.size {
             return None;
         }
+        self.accept(from, bytes)
+    }
+
+    /// Records that node `from` has responded with `bytes`, and counts them as they arrive.
+    pub fn accept(&self, from: NodeId, bytes: ByteStream) -> Option<ByteStream> {
+        let node = &self.fetcher.node;
+        let (region, _) = node.peers.address(from)?;
         let mut senders = self.senders.lock().expect("no panic while held");
         senders.insert(from);
         let bytes = node.count_received(bytes, &region, self.kind);
@@ -94,7 +105,7 @@ impl Download {
     }
 
     /// Throttles a stream from node `from` until the fetch has a reader.
-    fn throttled(&self, bytes: ByteStream, from: NodeId) -> ByteStream {
+    pub fn throttled(&self, bytes: ByteStream, from: NodeId) -> ByteStream {
         let start = (bytes, self.fetcher.clone(), self.fetch.clone());
         Box::pin(stream::unfold(
             start,

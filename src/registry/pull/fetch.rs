@@ -8,13 +8,14 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 
-use crate::model::oci::Digest;
+use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::pull::download::Download;
@@ -29,6 +30,25 @@ use crate::registry::upstream::origin::Origin;
 const CLAIM_TTL: Duration = Duration::from_secs(600);
 /// The most bytes for which finishing a running response is faster than requesting ranges.
 const MAX_SEQUENTIAL_BYTES: u64 = 1 << 20;
+/// The number of a blob's repositories among which a repair looks for one that is no recycle bin.
+const MAX_REPAIR_REPOSITORIES: usize = 4;
+
+/// Where a blob is fetched for.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    /// The repository whose blobs may serve as the base of a delta. `None` rules out a delta.
+    pub repository: Option<&'a RepositoryName>,
+    /// The upstream that may supply the blob.
+    pub origin: Option<&'a Origin>,
+}
+
+impl<'a> Scope<'a> {
+    /// Returns the scope of a fetch that is served only by other regions.
+    fn of(repository: Option<&'a RepositoryName>) -> Self {
+        let origin = None;
+        Scope { repository, origin }
+    }
+}
 
 /// The reason for a fetch, which determines its priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +87,7 @@ impl BlobFetcher {
         digest: &Digest,
         size: u64,
         purpose: Purpose,
-        origin: Option<&Origin>,
+        scope: Scope<'_>,
         local_copy: LocalCopy,
         wanted: Option<&Arc<Range<u64>>>,
     ) -> io::Result<Option<Arc<Fetch>>> {
@@ -96,7 +116,7 @@ impl BlobFetcher {
             wanted: watch::Sender::new(wanted.into_iter().map(Arc::downgrade).collect()),
             has_reader: AtomicBool::new(purpose == Purpose::Read),
             size,
-            origin: origin.cloned(),
+            origin: scope.origin.cloned(),
             source: source_rx,
             status: status_rx,
             failure: OnceLock::new(),
@@ -105,6 +125,8 @@ impl BlobFetcher {
         let download = Arc::new(Download {
             fetcher: self.clone(),
             digest: digest.clone(),
+            repository: scope.repository.cloned(),
+            delta_start: AtomicU64::new(size),
             fetch: fetch.clone(),
             assembly,
             source,
@@ -197,10 +219,18 @@ impl BlobFetcher {
     /// and the round may have consisted of a single request whose connection broke.
     async fn transfer_from_holders(&self, download: &Arc<Download>) -> Result<(), Error> {
         let mut may_repeat = true;
+        let nearest = self.nearest_holders(&download.digest)?;
+        let mut delta = download.plan_delta(&nearest).await;
         loop {
             let (before, source) = (download.assembly.bytes(), download.source.subscribe());
             let nearest = self.nearest_holders(&download.digest)?;
-            self.transfer_from(download, &nearest).await?;
+            let plain = self.transfer_from(download, &nearest);
+            if let Some(plan) = delta.take() {
+                download.delta_start.store(0, Ordering::Relaxed);
+                tokio::try_join!(Box::pin(download.read_delta(plan)).map(Ok), plain)?;
+            } else {
+                plain.await?;
+            }
             if !download.is_complete() {
                 let others = self.other_sources(&download.digest, &nearest).await?;
                 self.transfer_from(download, &others).await?;
@@ -247,17 +277,28 @@ impl BlobFetcher {
         digest: &Digest,
         size: u64,
     ) -> Result<(), Error> {
-        self.fetch_and_wait(digest, size, Purpose::Repair, None)
-            .await
+        let names = self
+            .node
+            .view()
+            .repositories_with(digest, MAX_REPAIR_REPOSITORIES)?;
+        let repository: Option<RepositoryName> = names.iter().find_map(|name| name.parse().ok());
+        self.fetch_and_wait(
+            digest,
+            size,
+            Purpose::Repair,
+            Scope::of(repository.as_ref()),
+        )
+        .await
     }
 
     /// Like [`Self::fetch_for_repair`], for a cached copy.
     pub(super) async fn prefetch_blob(
         self: &Arc<Self>,
+        repository: &RepositoryName,
         digest: &Digest,
         size: u64,
     ) -> Result<(), Error> {
-        self.fetch_and_wait(digest, size, Purpose::Prefetch, None)
+        self.fetch_and_wait(digest, size, Purpose::Prefetch, Scope::of(Some(repository)))
             .await
     }
 
@@ -266,9 +307,9 @@ impl BlobFetcher {
         digest: &Digest,
         size: u64,
         purpose: Purpose,
-        origin: Option<&Origin>,
+        scope: Scope<'_>,
     ) -> Result<(), Error> {
-        let fetch = self.start_or_join(digest, size, purpose, origin, LocalCopy::Missing, None);
+        let fetch = self.start_or_join(digest, size, purpose, scope, LocalCopy::Missing, None);
         match fetch.await? {
             Some(fetch) => fetch.finished().await,
             None => Ok(()),
@@ -288,7 +329,11 @@ impl BlobFetcher {
         let Some(size) = origin.blob_size(digest).await? else {
             return Ok(false);
         };
-        self.fetch_and_wait(digest, size, Purpose::Read, Some(origin))
+        let scope = Scope {
+            repository: Some(&origin.repository),
+            origin: Some(origin),
+        };
+        self.fetch_and_wait(digest, size, Purpose::Read, scope)
             .await?;
         self.links.create(&origin.repository, digest, index).await?;
         Ok(true)

@@ -20,6 +20,7 @@ use crate::blobs::{DigestLocks, RangeSet, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
+use crate::registry::delta::service::Deltas;
 use crate::registry::engine::pacer::Pacers;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
@@ -60,6 +61,7 @@ pub(crate) struct BlobFetcher {
     pub(super) links: Arc<Links>,
     pub(super) claims: Arc<Claims>,
     pub(super) repairs: Arc<RepairQueue>,
+    pub(super) deltas: Arc<Deltas>,
     pub(super) fetches: Fetches,
     pub(super) pacers: Pacers,
     /// The bandwidth limit that all background fetches share.
@@ -73,6 +75,7 @@ impl BlobFetcher {
         links: &Arc<Links>,
         claims: &Arc<Claims>,
         repairs: &Arc<RepairQueue>,
+        deltas: &Arc<Deltas>,
         repair_rate: RateLimit,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -81,6 +84,7 @@ impl BlobFetcher {
             links: links.clone(),
             claims: claims.clone(),
             repairs: repairs.clone(),
+            deltas: deltas.clone(),
             fetches: Fetches::default(),
             pacers: Pacers::new(INITIAL_WINDOW_BYTES),
             repair_rate,

@@ -2,10 +2,12 @@
 //!
 //! Start with `replica`, which chooses the source. `fetch` stores a remote blob while `read`
 //! streams it to clients, and `pass_through` proxies a blob that cannot be stored. `parallel` spreads
-//! a fetch over several connections and holders, and `prefetch` starts fetches ahead of clients.
+//! a fetch over several connections and holders, `delta` requests it as a difference from a local
+//! blob, and `prefetch` starts fetches ahead of clients.
 
+mod delta;
 mod download;
-mod fetch;
+pub(super) mod fetch;
 pub(super) mod fetcher;
 mod parallel;
 mod pass_through;

@@ -226,6 +226,10 @@ impl ParallelFetch {
         let fetch = &self.download.fetch;
         let arrived = fetch.written.borrow().clone();
         let mut schedule = Schedule::new(fetch.size, arrived, fetch.wanted_ranges());
+        let delta_start = self.download.delta_start.load(Ordering::Relaxed);
+        if delta_start < fetch.size {
+            schedule.claim(delta_start..fetch.size, false);
+        }
         for request in self.requests.values() {
             if !request.is_reassigned {
                 schedule.claim(request.range.clone(), request.is_urgent);

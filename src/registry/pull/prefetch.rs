@@ -160,10 +160,10 @@ impl Prefetcher {
                 continue;
             }
             self.count("started");
-            let fetcher = self.fetcher.clone();
+            let (fetcher, repository) = (self.fetcher.clone(), repository.clone());
             node.tasks.spawn_until_stop(async move {
                 // A client's own request retries, and reports a failure.
-                let _ = fetcher.prefetch_blob(&blob.0, blob.1).await;
+                let _ = fetcher.prefetch_blob(&repository, &blob.0, blob.1).await;
                 drop(permit);
             });
         }

@@ -17,7 +17,7 @@ use futures_util::{StreamExt, stream};
 use crate::blobs::{ByteStream, Progress};
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
-use crate::registry::pull::fetch::{LocalCopy, Purpose};
+use crate::registry::pull::fetch::{LocalCopy, Purpose, Scope};
 use crate::registry::pull::fetcher::{
     BlobFetcher, Fetch, FetchStatus, HELD_BACK_BYTES, RETRY_INTERVAL, holders_unreachable,
 };
@@ -42,7 +42,7 @@ fn is_unwritable(error: &io::Error) -> bool {
 }
 
 impl BlobFetcher {
-    /// Reads a range from another region or from the upstream `origin`, and caches the blob if
+    /// Reads a range from another region or from the upstream of `scope`, and caches the blob if
     /// `may_store` is set. Returns once a source responds, and retries within the budget until
     /// then.
     pub(super) async fn read_from_peer(
@@ -50,10 +50,11 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        (may_store, origin): (bool, Option<&Origin>),
+        (may_store, scope): (bool, Scope<'_>),
         mut local_copy: LocalCopy,
         budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
+        let origin = scope.origin;
         if !may_store {
             return self.pass_through(digest, range, size, origin, budget).await;
         }
@@ -70,7 +71,7 @@ impl BlobFetcher {
                 digest,
                 size,
                 Purpose::Read,
-                origin,
+                scope,
                 local_copy,
                 Some(&wanted),
             );
@@ -196,7 +197,11 @@ impl BlobFetcher {
                     let fails_over = chunk.is_err() && !has_failed_over;
                     if fails_over && let Err(error) = &chunk {
                         tracing::warn!(%digest, %error, "failed to read the local replica; continuing from another region");
-                        let (fallback, budget) = ((may_store, origin.as_ref()), Budget::default());
+                        let scope = Scope {
+                            repository: None,
+                            origin: origin.as_ref(),
+                        };
+                        let (fallback, budget) = ((may_store, scope), Budget::default());
                         let read = fetcher.read_from_peer(
                             &digest,
                             offset..end,

@@ -13,10 +13,9 @@ use futures_util::{StreamExt, stream};
 use crate::blobs::{ByteStream, ReadError};
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
-use crate::registry::pull::fetch::LocalCopy;
+use crate::registry::pull::fetch::{LocalCopy, Scope};
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::types::Source;
-use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
 
 /// How often the bucket is tried again while no other region delivers the blob.
@@ -31,12 +30,13 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        fallback: (bool, Option<&Origin>),
+        fallback: (bool, Scope<'_>),
         mut budget: Budget,
         store_timeout: Option<Duration>,
     ) -> Result<(Source, ByteStream), Error> {
         let is_in_bucket = self.node.blobs.location().is_in_bucket();
         let local = |bytes| {
+            let fallback = (fallback.0, fallback.1.origin);
             let body = self.with_peer_fallback(digest, range.clone(), size, fallback, bytes);
             (Source::Local, body)
         };

@@ -3,6 +3,7 @@
 //!
 //! A receipt is a node's promise that it has synced a blob and will keep it for a while.
 
+mod delta;
 mod incoming;
 pub(super) mod late_blobs;
 pub(super) mod manifest;
@@ -11,6 +12,7 @@ mod parts;
 pub(super) mod receipts;
 mod receivers;
 pub(super) mod replicator;
+mod requests;
 mod sender;
 mod shortfall;
 pub(super) mod transfer;

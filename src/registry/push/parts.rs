@@ -2,15 +2,17 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, stream};
-use tokio::sync::watch;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::blobs::ByteStream;
+use crate::registry::delta::encoder::Piece;
 use crate::registry::engine::pacer::{Flow, Ticket};
 use crate::registry::push::transfer::Transfer;
 
@@ -18,19 +20,34 @@ use crate::registry::push::transfer::Transfer;
 const FILL_TIMEOUT: Duration = Duration::from_millis(50);
 /// The size of a part within a sequential body, whose progress is visible only between parts.
 const MAX_SEQUENTIAL_PART_BYTES: u64 = 256 << 10;
+/// Limits the memory that both nodes use for the frames of one transfer.
+const MAX_FRAMES_IN_FLIGHT: usize = 6;
+
+pub(super) type Pieces = BoxStream<'static, io::Result<Piece>>;
+
+/// Returns `bytes` as pieces without frames.
+pub(super) fn plain(bytes: ByteStream) -> Pieces {
+    Box::pin(bytes.map_ok(Piece::plain))
+}
 
 /// A range of a blob that may be sent now.
 pub(super) struct Part {
     pub offset: u64,
     pub chunks: Vec<Bytes>,
+    /// The delta to send in place of `chunks`.
+    pub frame: Option<(Bytes, OwnedSemaphorePermit)>,
+    /// Covers `chunks`, or else the start of `frame`.
     pub ticket: Ticket,
 }
 
 struct Splitter {
-    bytes: ByteStream,
+    pieces: Pieces,
     has_ended: bool,
     pending: VecDeque<Bytes>,
     pending_len: u64,
+    /// The segment that follows the pending data, and its frame.
+    delta: Option<(Bytes, Bytes)>,
+    frame_permits: Arc<Semaphore>,
     /// The offset of the pending data. `None` before the first part.
     offset: Option<u64>,
     max_len: u64,
@@ -40,28 +57,50 @@ struct Splitter {
 
 impl Splitter {
     async fn read(&mut self) -> io::Result<()> {
-        match self.bytes.next().await.transpose()? {
-            Some(chunk) => {
-                self.pending_len += chunk.len() as u64;
-                self.pending.push_back(chunk);
+        match self.pieces.try_next().await? {
+            Some(Piece { bytes, frame: None }) => {
+                self.pending_len += bytes.len() as u64;
+                self.pending.push_back(bytes);
             }
+            Some(Piece { bytes, frame }) => self.delta = frame.map(|frame| (bytes, frame)),
             None => self.has_ended = true,
         }
         Ok(())
     }
 
+    fn can_read(&self) -> bool {
+        !self.has_ended && self.delta.is_none()
+    }
+
+    /// Returns `None` if the flow is closed.
+    async fn frame_part(&mut self, bytes: Bytes, frame: Bytes) -> Option<Part> {
+        let permit = self.frame_permits.clone().acquire_owned().await.ok()?;
+        let offset = self.offset.unwrap_or(0);
+        self.offset = Some(offset + bytes.len() as u64);
+        Some(Part {
+            offset,
+            chunks: vec![bytes],
+            ticket: self.flow.reserve(frame.len() as u64).await?,
+            frame: Some((frame, permit)),
+        })
+    }
+
     async fn next_part(&mut self) -> io::Result<Option<Part>> {
-        while !self.has_ended && self.pending_len == 0 {
+        while self.can_read() && self.pending_len == 0 {
             self.read().await?;
         }
         let deadline = Instant::now() + FILL_TIMEOUT;
-        while !self.has_ended && self.pending_len < self.flow.range_len().min(self.max_len) {
+        while self.can_read() && self.pending_len < self.flow.range_len().min(self.max_len) {
             match tokio::time::timeout_at(deadline, self.read()).await {
                 Ok(read) => read?,
                 Err(_) => break,
             }
         }
         let closed = || io::Error::other("the transfer has ended");
+        if let Some((bytes, frame)) = self.delta.take_if(|_| self.pending_len == 0) {
+            let part = self.frame_part(bytes, frame).await;
+            return part.map(Some).ok_or_else(closed);
+        }
         if self.pending_len == 0 && self.offset.is_some() {
             // After this flow has closed, `transfer` may describe another receiver.
             self.flow.activity().ok_or_else(closed)?;
@@ -86,21 +125,24 @@ impl Splitter {
         Ok(Some(Part {
             offset,
             chunks,
+            frame: None,
             ticket,
         }))
     }
 }
 
-/// Returns `bytes` in parts of up to `max_len`, and records in `transfer` when they end. An empty
-/// blob has one empty part.
+/// Returns each piece with a frame as one part, and the others in parts of up to `max_len`. Records
+/// in `transfer` when they end. An empty blob has one empty part.
 pub(super) fn split(
-    bytes: ByteStream,
+    pieces: Pieces,
     max_len: u64,
     flow: Flow,
     transfer: watch::Sender<Transfer>,
 ) -> BoxStream<'static, io::Result<Part>> {
     let splitter = Splitter {
-        bytes,
+        pieces,
+        delta: None,
+        frame_permits: Arc::new(Semaphore::new(MAX_FRAMES_IN_FLIGHT)),
         has_ended: false,
         pending: VecDeque::new(),
         pending_len: 0,
@@ -122,7 +164,7 @@ pub(super) fn sequential(
     flow: Flow,
     transfer: watch::Sender<Transfer>,
 ) -> ByteStream {
-    let parts = split(bytes, MAX_SEQUENTIAL_PART_BYTES, flow, transfer);
+    let parts = split(plain(bytes), MAX_SEQUENTIAL_PART_BYTES, flow, transfer);
     let start = (parts, None::<Ticket>);
     Box::pin(stream::try_unfold(start, |(mut parts, sent)| async move {
         if let Some(mut ticket) = sent {
@@ -169,7 +211,7 @@ mod tests {
                 chunks.push(Bytes::from(vec![random.u8(..); random.usize(0..300)]));
             }
             let (bytes, open, transfer) = start(chunks.clone());
-            let mut parts = split(bytes, random.u64(1..500), open.0.clone(), transfer);
+            let mut parts = split(plain(bytes), random.u64(1..500), open.0.clone(), transfer);
             let (mut received, mut count) = (Vec::<u8>::new(), 0);
             while let Some(part) = parts.next().await {
                 let part = part.unwrap();
@@ -184,7 +226,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_unconfirmed_bytes_and_storing_count_as_waiting() {
         let (bytes, open, transfer) = start(vec![Bytes::from_static(b"abc")]);
-        let mut parts = split(bytes, u64::MAX, open.0.clone(), transfer.clone());
+        let mut parts = split(plain(bytes), u64::MAX, open.0.clone(), transfer.clone());
         tokio::time::sleep(PAUSE).await;
         assert_eq!(transfer.borrow().waited(), Duration::ZERO);
         let mut part = parts.next().await.unwrap().unwrap();

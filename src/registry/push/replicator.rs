@@ -14,11 +14,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{TryStreamExt, stream};
 use tokio::sync::watch;
 
 use crate::blobs::{Assembly, ByteStream, CopyError};
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::proto::state::v1::Receipt;
+use crate::registry::delta::codec::MAX_SEGMENT_BYTES;
+use crate::registry::delta::service::Deltas;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
@@ -47,6 +50,7 @@ pub(crate) struct Replicator {
     pub(super) local: Arc<LocalBlobs>,
     pub(super) links: Arc<Links>,
     pub(super) fetcher: Arc<BlobFetcher>,
+    pub(super) deltas: Arc<Deltas>,
     pub transfers: Transfers,
     incoming: IncomingReplicas,
 }
@@ -57,12 +61,14 @@ impl Replicator {
         local: &Arc<LocalBlobs>,
         links: &Arc<Links>,
         fetcher: &Arc<BlobFetcher>,
+        deltas: &Arc<Deltas>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: node.clone(),
             local: local.clone(),
             links: links.clone(),
             fetcher: fetcher.clone(),
+            deltas: deltas.clone(),
             transfers: Transfers::default(),
             incoming: IncomingReplicas::default(),
         })
@@ -232,6 +238,32 @@ impl Replicator {
         let assembly = request.assembly.get_or_try_init(create).await?;
         let end = assembly.write_stream(offset, body).await;
         Ok(end.map_err(copy_error)? - offset)
+    }
+
+    /// Like [`Self::receive_range`], for a body that is a delta frame against the blob `base`.
+    pub async fn receive_frame(
+        &self,
+        id: &str,
+        offset: u64,
+        exists: bool,
+        base: &Digest,
+        mut body: ByteStream,
+    ) -> Result<u64, Error> {
+        let request = self.incoming.begin(id, !exists)?;
+        let create = || self.create_assembly();
+        let assembly = request.assembly.get_or_try_init(create).await?;
+        let mut frame = Vec::new();
+        while let Some(chunk) = body.try_next().await.map_err(Error::ClientGone)? {
+            frame.extend_from_slice(&chunk);
+            if frame.len() > MAX_SEGMENT_BYTES {
+                return Err(Error::SizeMismatch("the frame is too large".to_owned()));
+            }
+        }
+        let len = frame.len() as u64;
+        let decoded = self.deltas.decode(base, frame.into()).await;
+        let bytes = decoded.map_err(|error| Error::Unavailable(error.to_string()))?;
+        let written = assembly.write_stream(offset, Box::pin(stream::iter([Ok(bytes)])));
+        written.await.map(|_| len).map_err(copy_error)
     }
 
     /// Waits for the rest of a replica's data, verifies and stores it, links it at log index

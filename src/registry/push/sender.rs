@@ -6,14 +6,9 @@
 //! Invariant: a transfer is abandoned when its receiver stalls or reports a storage failure, but
 //! never for being slow. An upload is then sent to another region from the beginning (A12).
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,8 +19,9 @@ use crate::model::topology::NodeId;
 use crate::net::peers::PeerError;
 use crate::registry::engine::pacer::Flow;
 use crate::registry::push::outgoing::StreamedUpload;
-use crate::registry::push::parts::{Part, sequential, split};
+use crate::registry::push::parts::{sequential, split};
 use crate::registry::push::replicator::Replicator;
+use crate::registry::push::requests::has_advanced;
 use crate::registry::push::transfer::{
     LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
 };
@@ -37,18 +33,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces `STALL_TIMEOUT` if pings show that the connection is lost, and there is an alternative.
 const LOST_LINK_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-fn chunk_stream(chunks: &[Bytes]) -> ByteStream {
-    let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
-    Box::pin(stream::iter(chunks))
-}
-
-/// Returns whether the receiver has confirmed data after `since`. A connection attempt that failed
-/// in that time was probably queued behind the transfer's own data, and is worth repeating.
-fn has_advanced(flow: &Flow, since: Instant) -> bool {
-    let confirmed_at = flow.activity().and_then(|activity| activity.confirmed_at);
-    confirmed_at.is_some_and(|at| at > since)
-}
 
 impl Replicator {
     /// Streams an upload to one region after another, until one issues a receipt.
@@ -138,7 +122,7 @@ impl Replicator {
         let length = upload.map(|upload| upload.growing.progress());
         let flow = self.transfers.pacer(to).open(round_trip, length);
         transfer.send_modify(|transfer| transfer.start(to, flow.0.clone()));
-        let sent = self.send_data(to, &id, bytes, &flow.0, transfer);
+        let sent = self.send_data(to, &id, repository, bytes, &flow.0, transfer);
         let finished = async {
             let blob = blob.await.ok_or("the upload was abandoned")?;
             wait_until_all_sent(transfer.subscribe()).await;
@@ -195,6 +179,7 @@ impl Replicator {
         &self,
         to: NodeId,
         id: &str,
+        repository: &RepositoryName,
         bytes: ByteStream,
         flow: &Flow,
         transfer: &watch::Sender<Transfer>,
@@ -204,7 +189,10 @@ impl Replicator {
         // version, they are recognized by the health report in their ping responses.
         let is_upgraded = self.node.view().is_at_least_v13().unwrap_or(false);
         if !is_local && (is_upgraded || peers.health(to).is_some()) {
-            return self.send_parts(to, id, bytes, flow, transfer).await;
+            let encoded = self.encode(to, repository, bytes, flow).await;
+            let (pieces, delta) = encoded.map_err(|error| error.to_string())?;
+            let parts = split(pieces, u64::MAX, flow.clone(), transfer.clone());
+            return self.send_parts(to, id, parts, delta.as_deref(), flow).await;
         }
         let bytes = sequential(bytes, flow.clone(), transfer.clone());
         if is_local {
@@ -216,67 +204,6 @@ impl Replicator {
             sent = send => sent.map_err(|error| error.to_string()),
             () = wait_for_drain_timeout(transfer.subscribe()) => {
                 Err("the receiver did not acknowledge the end of the data".to_owned())
-            }
-        }
-    }
-
-    fn metered_body(&self, to: NodeId, bytes: ByteStream) -> reqwest::Body {
-        reqwest::Body::wrap_stream(match self.node.peers.address(to) {
-            Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
-            None => bytes,
-        })
-    }
-
-    /// Sends the data in concurrent requests, as many as the link's pacer allows.
-    async fn send_parts(
-        &self,
-        to: NodeId,
-        id: &str,
-        bytes: ByteStream,
-        flow: &Flow,
-        transfer: &watch::Sender<Transfer>,
-    ) -> Result<(), String> {
-        let mut parts = split(bytes, u64::MAX, flow.clone(), transfer.clone());
-        let mut requests = FuturesUnordered::<BoxFuture<'_, Result<(), String>>>::new();
-        loop {
-            tokio::select! {
-                part = parts.next() => match part {
-                    Some(Ok(part)) => requests.push(Box::pin(self.send_part(to, id, part, flow))),
-                    Some(Err(error)) => return Err(error.to_string()),
-                    None => break,
-                },
-                Some(sent) = requests.next() => sent?,
-            }
-        }
-        while let Some(sent) = requests.next().await {
-            sent?;
-        }
-        Ok(())
-    }
-
-    /// Sends one part. Repeats it once if its connection breaks, and whenever connecting fails while
-    /// other parts are arriving.
-    async fn send_part(&self, to: NodeId, id: &str, part: Part, flow: &Flow) -> Result<(), String> {
-        let (offset, mut ticket, mut may_retry) = (part.offset, part.ticket, true);
-        // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
-        let last = ticket.bytes().saturating_sub(1);
-        loop {
-            let activity = flow.activity().unwrap_or_default();
-            let exists = activity.confirmed_at.is_some();
-            let body = self.metered_body(to, chunk_stream(&part.chunks));
-            let confirm = |received: u64| ticket.confirm(received.min(last));
-            let (peers, started_at) = (&self.node.peers, Instant::now());
-            let sent = peers
-                .send_range(to, id, offset, exists, body, confirm)
-                .await;
-            match sent {
-                Ok(()) => {
-                    ticket.confirm(u64::MAX);
-                    return Ok(());
-                }
-                Err(PeerError::Unclear(..)) if may_retry => may_retry = false,
-                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
-                Err(error) => return Err(error.to_string()),
             }
         }
     }
@@ -342,29 +269,5 @@ impl Replicator {
                 return "the transfer stalled";
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::registry::engine::pacer::Pacers;
-
-    #[tokio::test(start_paused = true)]
-    async fn connection_attempt_is_repeated_only_after_new_confirmation() {
-        let pacer = Pacers::new(1 << 20).get(NodeId(2));
-        let open = pacer.open(Duration::ZERO, None);
-        let mut other_part = open.0.force(100);
-        let first_attempt = Instant::now();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!has_advanced(&open.0, first_attempt));
-
-        other_part.confirm(50);
-        assert!(has_advanced(&open.0, first_attempt));
-
-        let second_attempt = Instant::now();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        other_part.confirm(50);
-        assert!(!has_advanced(&open.0, second_attempt), "no new bytes");
     }
 }

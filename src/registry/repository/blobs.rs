@@ -16,6 +16,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
+use crate::registry::pull::fetch::Scope;
 use crate::registry::push::late_blobs::is_over_quota;
 use crate::registry::range::{RangeSpec, resolve};
 use crate::registry::repository::handle::Repository;
@@ -198,7 +199,11 @@ impl Repository {
         let range = resolve(range, size)?;
         let may_store = registry.node().may_store(digest, Some(&self.name))?
             && !(origin.is_some() && self.exceeds_cache_quota(digest)?);
-        let fallback = (may_store, origin.as_ref());
+        let scope = Scope {
+            repository: Some(&self.name),
+            origin: origin.as_ref(),
+        };
+        let fallback = (may_store, scope);
         // Recorded here, so that a read that starts a fetch counts too.
         registry.local_blobs().last_read.record(digest);
         let fetcher = registry.fetcher();

@@ -16,6 +16,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::Role;
 use crate::net::peers::{Connector, Peers};
+use crate::registry::delta::service::Deltas;
 use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
@@ -67,8 +68,17 @@ async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
 fn new_uploads(node: &Arc<LocalNode>) -> Arc<Uploads> {
     let (links, local) = (Links::new(node).unwrap(), LocalBlobs::new(node));
     let (claims, repairs) = (Claims::new(node), Arc::new(RepairQueue::new().0));
-    let fetcher = BlobFetcher::new(node, &local, &links, &claims, &repairs, RateLimit::new(0));
-    let replicator = Replicator::new(node, &local, &links, &fetcher);
+    let deltas = Deltas::new(node);
+    let fetcher = BlobFetcher::new(
+        node,
+        &local,
+        &links,
+        &claims,
+        &repairs,
+        &deltas,
+        RateLimit::new(0),
+    );
+    let replicator = Replicator::new(node, &local, &links, &fetcher, &deltas);
     let staging = node.blobs.staging().clone();
     let sessions = Sessions::load(node.id(), node.metadata.local(), staging).unwrap();
     Uploads::new(node, &local, &links, &replicator, sessions)

@@ -3,6 +3,7 @@
 //! A blob is *absent* from a repository if a manifest lists it but the repository has no *link* to
 //! it, which is the permission to read it. This happens with sparse pushes and cached images.
 
+use std::cmp::Reverse;
 use std::io;
 
 use bytes::Bytes;
@@ -22,6 +23,9 @@ pub struct StoredManifest {
     pub bytes: Bytes,
 }
 
+/// The keys are ordered by digest, so the first ones are a random sample.
+const MAX_RECENCY_SAMPLE: usize = 10_000;
+
 /// A partial `ManifestRecord`, so that a pull does not have to decode the blob list.
 #[derive(prost::Message)]
 struct MediaType {
@@ -40,8 +44,29 @@ impl View {
         &self,
         repository: &RepositoryName,
     ) -> io::Result<Vec<(Digest, pb::RepositoryManifestRecord)>> {
+        self.first_manifests(repository, usize::MAX)
+    }
+
+    /// Returns up to `limit` recently pushed manifests, newest first. In a repository with more than
+    /// `MAX_RECENCY_SAMPLE` manifests, they are the newest of a sample.
+    pub(crate) fn recent_manifests(
+        &self,
+        repository: &RepositoryName,
+        limit: usize,
+    ) -> io::Result<Vec<Digest>> {
+        let mut manifests = self.first_manifests(repository, MAX_RECENCY_SAMPLE)?;
+        manifests.sort_by_key(|(_, record)| Reverse(record.pushed_at_ms));
+        let newest = manifests.into_iter().take(limit);
+        Ok(newest.map(|(digest, _)| digest).collect())
+    }
+
+    fn first_manifests(
+        &self,
+        repository: &RepositoryName,
+        limit: usize,
+    ) -> io::Result<Vec<(Digest, pb::RepositoryManifestRecord)>> {
         let prefix = keys::manifests_of(repository.as_str());
-        let found = self.tree.prefix_page(&prefix, None, usize::MAX)?;
+        let found = self.tree.prefix_page(&prefix, None, limit)?;
         let decode_entry = |(key, value): &(Bytes, Bytes)| {
             let digest = keys::take_digest(&key[prefix.len()..]);
             let (digest, _) = digest.ok_or_else(|| invalid("invalid repository manifest key"))?;

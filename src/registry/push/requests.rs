@@ -1,0 +1,190 @@
+//! Sends the parts of an outgoing transfer, each in its own request.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesUnordered};
+use futures_util::{StreamExt, stream};
+use tokio::time::Instant;
+
+use crate::blobs::ByteStream;
+use crate::model::topology::NodeId;
+use crate::net::peers::{CopyRange, PeerError};
+use crate::registry::delta::outcome::Outcome;
+use crate::registry::engine::paced_body::PacedBody;
+use crate::registry::engine::pacer::{Flow, Ticket};
+use crate::registry::push::parts::Part;
+use crate::registry::push::replicator::Replicator;
+
+fn chunk_stream(chunks: &[Bytes]) -> ByteStream {
+    let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
+    Box::pin(stream::iter(chunks))
+}
+
+/// Returns whether the receiver has confirmed data after `since`. A connection attempt that failed
+/// in that time was probably queued behind the transfer's own data, and is worth repeating.
+pub(super) fn has_advanced(flow: &Flow, since: Instant) -> bool {
+    let confirmed_at = flow.activity().and_then(|activity| activity.confirmed_at);
+    confirmed_at.is_some_and(|at| at > since)
+}
+
+/// Returns the target of a request for the bytes at `offset`.
+fn copy_range<'a>(id: &'a str, offset: u64, flow: &Flow) -> CopyRange<'a> {
+    let activity = flow.activity().unwrap_or_default();
+    CopyRange {
+        id,
+        offset,
+        exists: activity.confirmed_at.is_some(),
+        base: None,
+    }
+}
+
+impl Replicator {
+    pub(super) fn metered_body(&self, to: NodeId, bytes: ByteStream) -> reqwest::Body {
+        reqwest::Body::wrap_stream(match self.node.peers.address(to) {
+            Some((region, _)) => self.node.count_sent(bytes, &region, "push"),
+            None => bytes,
+        })
+    }
+
+    /// Sends the parts in concurrent requests, as many as the link's pacer allows.
+    pub(super) async fn send_parts(
+        &self,
+        to: NodeId,
+        id: &str,
+        mut parts: BoxStream<'static, io::Result<Part>>,
+        delta: Option<&Outcome>,
+        flow: &Flow,
+    ) -> Result<(), String> {
+        let mut requests = FuturesUnordered::<BoxFuture<'_, Result<(), String>>>::new();
+        loop {
+            tokio::select! {
+                part = parts.next() => match part {
+                    Some(Ok(part)) => requests.push(Box::pin(self.send_part(to, id, part, delta, flow))),
+                    Some(Err(error)) => return Err(error.to_string()),
+                    None => break,
+                },
+                Some(sent) = requests.next() => sent?,
+            }
+        }
+        while let Some(sent) = requests.next().await {
+            sent?;
+        }
+        Ok(())
+    }
+
+    /// Sends the frame of a part. If there is none, or it fails, sends the part's bytes.
+    async fn send_part(
+        &self,
+        to: NodeId,
+        id: &str,
+        part: Part,
+        delta: Option<&Outcome>,
+        flow: &Flow,
+    ) -> Result<(), String> {
+        let (mut offset, chunks) = (part.offset, part.chunks);
+        let Some(((frame, _permit), delta)) = part.frame.zip(delta) else {
+            return self
+                .send_range(to, id, offset, &chunks, part.ticket, flow)
+                .await;
+        };
+        let len: usize = chunks.iter().map(Bytes::len).sum();
+        let (saved, base) = (len - frame.len(), Some(&delta.base));
+        let range = CopyRange {
+            base,
+            ..copy_range(id, offset, flow)
+        };
+        match self.send_frame(to, range, frame, part.ticket, flow).await {
+            Ok(()) => {
+                delta.save(to, "push", saved as u64);
+                return Ok(());
+            }
+            Err(error) => delta.fail(&error),
+        }
+        flow.adjust_backlog(len as i64);
+        let mut bytes = Bytes::from(chunks.concat());
+        while !bytes.is_empty() {
+            let ticket = flow.reserve(bytes.len() as u64).await;
+            let ticket = ticket.ok_or("the transfer has ended")?;
+            let chunk = [bytes.split_to(ticket.bytes() as usize)];
+            self.send_range(to, id, offset, &chunk, ticket, flow)
+                .await?;
+            offset += chunk[0].len() as u64;
+        }
+        Ok(())
+    }
+
+    async fn send_frame(
+        &self,
+        to: NodeId,
+        range: CopyRange<'_>,
+        frame: Bytes,
+        ticket: Ticket,
+        flow: &Flow,
+    ) -> Result<(), PeerError> {
+        // The last byte stays unconfirmed, so a request that hangs is a stall, and the time for
+        // decoding does not count as a delay of the link.
+        let (last, paced) = (frame.len() as u64 - 1, PacedBody::default());
+        let bytes = paced.stream(flow.clone(), chunk_stream(&[frame]), Some(ticket));
+        let confirm = |received: u64| paced.confirm(received.min(last));
+        let body = self.metered_body(to, bytes);
+        self.node.peers.send_range(to, range, body, confirm).await
+    }
+
+    /// Sends one range. Repeats it once if its connection breaks, and whenever connecting fails while
+    /// other ranges are arriving.
+    async fn send_range(
+        &self,
+        to: NodeId,
+        id: &str,
+        offset: u64,
+        chunks: &[Bytes],
+        mut ticket: Ticket,
+        flow: &Flow,
+    ) -> Result<(), String> {
+        // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
+        let (last, mut may_retry) = (ticket.bytes().saturating_sub(1), true);
+        loop {
+            let range = copy_range(id, offset, flow);
+            let body = self.metered_body(to, chunk_stream(chunks));
+            let confirm = |received: u64| ticket.confirm(received.min(last));
+            let (peers, started_at) = (&self.node.peers, Instant::now());
+            match peers.send_range(to, range, body, confirm).await {
+                Ok(()) => {
+                    ticket.confirm(u64::MAX);
+                    return Ok(());
+                }
+                Err(PeerError::Unclear(..)) if may_retry => may_retry = false,
+                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::registry::engine::pacer::Pacers;
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_attempt_is_repeated_only_after_new_confirmation() {
+        let pacer = Pacers::new(1 << 20).get(NodeId(2));
+        let open = pacer.open(Duration::ZERO, None);
+        let mut other_part = open.0.force(100);
+        let first_attempt = Instant::now();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(!has_advanced(&open.0, first_attempt));
+
+        other_part.confirm(50);
+        assert!(has_advanced(&open.0, first_attempt));
+
+        let second_attempt = Instant::now();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        other_part.confirm(50);
+        assert!(!has_advanced(&open.0, second_attempt), "no new bytes");
+    }
+}
