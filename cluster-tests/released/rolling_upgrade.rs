@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::harness::admin::{call, expect_ok, put_policy};
 use crate::harness::client::Image;
 use crate::harness::cluster::{Cluster, ROADSTEAD};
+use crate::harness::deltas::{DELTA_MODE, delta_transfers, push_base, rebuilt_blob};
 use crate::harness::images::run;
 use crate::harness::load::Load;
 use crate::harness::scanner::{Adapter, pull};
@@ -139,6 +140,20 @@ impl PullPolicies {
     }
 }
 
+fn rebuilt_image(build: usize) -> Image {
+    Image::new("rebuilt", vec![rebuilt_blob(1, build, 512 << 10)])
+}
+
+/// Pushes a rebuilt layer to `region`, and pulls it in every region.
+async fn check_rebuilt_layer(cluster: &Cluster, region: usize, build: usize) {
+    let (image, tag) = (rebuilt_image(build), format!("v{build}"));
+    let pushed = cluster.client(region).push("rebuilt", &tag, &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+    for client in REGIONS.map(|i| cluster.client(i)) {
+        client.pull("rebuilt", &tag, &image).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binary of the release before: just long upgrade"]
 async fn upgrade_can_be_rolled_back_until_finalized() {
@@ -155,6 +170,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     let mut steps = vec![(0, &new), (1, &new), (1, &old), (0, &old)];
     steps.extend(REGIONS.map(|i| (i, &new)));
     let policies = PullPolicies::set(&cluster).await;
+    push_base(&cluster, "rebuilt", &rebuilt_image(0)).await;
     for (step, (i, binary)) in steps.into_iter().enumerate() {
         let to = if *binary == new {
             "the new release"
@@ -163,7 +179,16 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
         };
         println!("  {} to {to}", cluster.name(i));
         cluster.set_binary(i, binary.clone());
+        let mode = (*binary == new).then(|| (DELTA_MODE.to_owned(), "always".to_owned()));
+        cluster.set_region_env(i, mode.into_iter().collect());
         restart(&mut cluster, &load, i).await;
+        check_rebuilt_layer(&cluster, i, step + 1).await;
+        if step == 0 {
+            for result in ["ok", "failed"] {
+                let count = delta_transfers(&cluster, i, result).await;
+                assert_eq!(count, 0, "a delta was sent to the old release");
+            }
+        }
         policies.check(&cluster, i, &format!("v{step}")).await;
         wait_for_same_state(&cluster).await;
     }
@@ -189,6 +214,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     load.take_out_of_service(2).await;
     cluster.stop(2);
     cluster.set_binary(2, old);
+    cluster.set_region_env(2, Vec::new());
     cluster.allow_error("is of a kind that this release does not know");
     cluster.allow_error("Raft has ended");
     cluster.run(2);

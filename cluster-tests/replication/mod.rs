@@ -1,5 +1,6 @@
 //! Blob placement between regions: replicas, on-demand fetches, repair and scrubbing.
 
+mod delta;
 mod lazy_fetch;
 mod repair;
 pub mod replicas;
