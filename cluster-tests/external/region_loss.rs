@@ -1,13 +1,17 @@
 //! Kills a region immediately after it acknowledges a push. The other regions must still serve the
-//! image (P1, P2).
+//! image (P1, P2), and a rebuilt layer that they may have received as a delta.
 
 use std::time::{Duration, Instant};
 
 use rand::{RngExt, SeedableRng};
 
+use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
+use crate::harness::deltas::{ALWAYS_DELTA, delta_transfers, push_base, rebuilt_gzip_layer};
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::{images, rounds, seed};
+
+const REBUILT_REPOSITORY: &str = "loss/rebuilt";
 
 /// Failure counts over all rounds. All must be zero.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,7 +36,7 @@ fn pull_and_compare(registry: &str, name: &str, image: &std::path::Path, failure
 
 #[tokio::test(flavor = "multi_thread")]
 async fn image_survives_loss_of_receiving_region() {
-    lose_regions(Cluster::start(3).await, rounds(5)).await;
+    lose_regions(Cluster::start_with(3, &[ALWAYS_DELTA]).await, rounds(5)).await;
 }
 
 /// The same scenario with blobs in S3 and Azure. `.ci/run` selects this test by name.
@@ -40,7 +44,7 @@ async fn image_survives_loss_of_receiving_region() {
 async fn it_does_so_where_blobs_are_in_buckets() {
     let (s3, azure) = (TestObjectStore::s3().await, TestObjectStore::azure().await);
     let region_settings = [Vec::new(), s3.settings("r2"), azure.settings("r3")];
-    let cluster = Cluster::start_each(&region_settings, &[]).await;
+    let cluster = Cluster::start_each(&region_settings, &[ALWAYS_DELTA]).await;
     lose_regions(cluster, rounds(3)).await;
 }
 
@@ -48,6 +52,9 @@ async fn lose_regions(mut cluster: Cluster, rounds: usize) {
     let mut rng = rand::rngs::StdRng::seed_from_u64(seed("region_loss"));
     let mut failures = Failures::default();
     let mut slowest_write = Duration::ZERO;
+    let rebuilt = |build| Image::new("rebuilt", vec![rebuilt_gzip_layer(1, build)]);
+    push_base(&cluster, REBUILT_REPOSITORY, &rebuilt(0)).await;
+    let mut deltas = 0;
     for round in 0..rounds {
         let lost = rng.random_range(0..3);
         // Use the large image in every tenth round, or in the last round of a short run.
@@ -61,6 +68,16 @@ async fn lose_regions(mut cluster: Cluster, rounds: usize) {
         } else {
             images::busybox()
         };
+        let (build, tag) = (rebuilt(round + 1), format!("v{round}"));
+        let (client, before) = (
+            cluster.client(lost),
+            delta_transfers(&cluster, lost, "ok").await,
+        );
+        assert_eq!(
+            client.push(REBUILT_REPOSITORY, &tag, &build).await.unwrap(),
+            201
+        );
+        deltas += delta_transfers(&cluster, lost, "ok").await - before;
         let name = format!("loss/round{round}:v1");
         let push = images::skopeo_push(image, &cluster.registry(lost), &name);
         cluster.kill(lost);
@@ -84,6 +101,10 @@ async fn lose_regions(mut cluster: Cluster, rounds: usize) {
             killed.elapsed() < Duration::from_secs(60),
             "no push within the minute"
         );
+        for survivor in survivors {
+            let client = cluster.client(survivor);
+            client.pull(REBUILT_REPOSITORY, &tag, &build).await.unwrap();
+        }
         cluster.run(lost);
         cluster.wait_ready(Duration::from_secs(60)).await;
         pull_and_compare(&cluster.registry(lost), &name, image, &mut failures);
@@ -95,7 +116,8 @@ async fn lose_regions(mut cluster: Cluster, rounds: usize) {
         );
     }
     println!(
-        "region_loss: {rounds} rounds, {failures:?}, slowest from kill to the next acknowledged push {slowest_write:?}"
+        "region_loss: {rounds} rounds, {deltas} deltas, {failures:?}, slowest from kill to the next acknowledged push {slowest_write:?}"
     );
     assert_eq!(failures, Failures::default());
+    assert!(deltas > 0, "no push used a delta");
 }

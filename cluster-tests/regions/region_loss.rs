@@ -5,15 +5,29 @@ use std::time::Duration;
 
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
+use crate::harness::deltas::{
+    ALWAYS_DELTA, corrupt_block, delta_transfers, push_base, rebuilt_blob,
+};
+use crate::harness::replicas::blob_file;
 use crate::harness::rounds;
 use crate::harness::wait::eventually;
 
+/// Each image has a layer that is sent plain, and one that is sent as a delta unless its base is corrupt.
 #[tokio::test(flavor = "multi_thread")]
 async fn image_survives_region_loss_right_after_push() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, &[ALWAYS_DELTA]).await;
+    let rebuilt = |build| rebuilt_blob(u64::MAX, build, 3 << 19);
+    let mut next = Image::new("base", vec![rebuilt(0)]);
+    push_base(&cluster, "loss/app", &next).await;
+    let mut used_deltas = false;
     for round in 0..rounds(3) {
         let (lost, tag) = (round % 3, format!("v{round}"));
-        let image = Image::new(&tag, vec![random_bytes(round as u64, 4 << 20)]);
+        if round % 2 == 1 {
+            let region = round / 2 % 3;
+            corrupt_block(&blob_file(&cluster, region, next.blobs[1].0.hex()));
+        }
+        let layers = vec![random_bytes(round as u64, 4 << 20), rebuilt(2 * round + 1)];
+        let image = Image::new(&tag, layers);
         let pushed = cluster.client(lost).push("loss/app", &tag, &image).await;
         cluster.kill(lost);
         assert_eq!(pushed.unwrap(), 201);
@@ -21,9 +35,11 @@ async fn image_survives_region_loss_right_after_push() {
         for survivor in &survivors {
             survivor.pull("loss/app", &tag, &image).await.unwrap();
         }
-        let next = Image::small(&format!("after {tag}"));
+        next = Image::new(&format!("after {tag}"), vec![rebuilt(2 * round + 2)]);
         let pushed = survivors[0].push("loss/app", "latest", &next).await;
         assert_eq!(pushed.unwrap(), 201);
+        // The counters of the lost region are gone.
+        used_deltas |= delta_transfers(&cluster, (lost + 1) % 3, "ok").await > 0;
 
         cluster.run(lost);
         cluster.wait_ready(Duration::from_secs(60)).await;
@@ -31,6 +47,7 @@ async fn image_survives_region_loss_right_after_push() {
         restarted.pull("loss/app", &tag, &image).await.unwrap();
         restarted.pull("loss/app", "latest", &next).await.unwrap();
     }
+    assert!(used_deltas, "no transfer used a delta");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use reqwest::StatusCode;
 
 use super::expectation::Service;
-use super::images::{Class, Pull};
+use super::images::{Class, Layer, Pull};
 use super::report::Report;
 use super::requests::send;
-use super::workload::{SMALL_LAYER_BYTES, Workload};
+use super::workload::Workload;
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 
@@ -34,9 +34,7 @@ pub async fn check_availability(
     let pushed = join_all(regions_with(Service::Pushes).map(|i| {
         probe(report, "required pushes", i, async move {
             let client = cluster.client(i);
-            let image = workload
-                .images
-                .push(&client, Class::Release, SMALL_LAYER_BYTES);
+            let image = workload.images.push(&client, Class::Release, Layer::Small);
             let [local, linearizable] = &workload.tags;
             let (id, (), ()) = tokio::try_join!(
                 image,

@@ -12,6 +12,7 @@ use super::report::Report;
 use super::requests::{push, send};
 use crate::harness::admin::put_policy;
 use crate::harness::client::{Client, Image, random_bytes, sha256};
+use crate::harness::deltas::rebuilt_blob;
 use crate::harness::signer::Signer;
 
 pub const REPOSITORY: &str = "team/app";
@@ -23,6 +24,15 @@ pub enum Class {
     /// A signed image that retention deletes when there are enough newer ones.
     PullRequest,
     Unsigned,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Layer {
+    Small,
+    /// A layer that resembles no other, and is therefore sent plain.
+    Large,
+    /// A layer of two segments that resembles the other rebuilt layers.
+    Rebuilt,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +49,8 @@ pub struct Entry {
     pub class: Class,
     pub tag: String,
     pub digest: Digest,
+    /// The digest of the layer, if it is a rebuilt one.
+    pub rebuilt_layer: Option<Digest>,
     pub started: Duration,
     pub acknowledged: Option<Duration>,
     /// Whether the push of the signature was acknowledged.
@@ -86,13 +98,8 @@ impl Images {
     }
 
     /// Pushes a new image and its signature, and returns its ID.
-    pub async fn push(
-        &self,
-        client: &Client,
-        class: Class,
-        layer_bytes: usize,
-    ) -> Result<usize, String> {
-        let result = self.try_push(client, class, layer_bytes).await;
+    pub async fn push(&self, client: &Client, class: Class, layer: Layer) -> Result<usize, String> {
+        let result = self.try_push(client, class, layer).await;
         let outcome = if result.is_ok() {
             "acknowledged"
         } else {
@@ -102,13 +109,8 @@ impl Images {
         result
     }
 
-    async fn try_push(
-        &self,
-        client: &Client,
-        class: Class,
-        layer_bytes: usize,
-    ) -> Result<usize, String> {
-        let (id, tag, image) = self.register(class, layer_bytes);
+    async fn try_push(&self, client: &Client, class: Class, layer: Layer) -> Result<usize, String> {
+        let (id, tag, image) = self.register(class, layer);
         push(client, REPOSITORY, &tag, &image).await?;
         self.ledger.lock().unwrap()[id].acknowledged = Some(self.report.now());
         if class != Class::Unsigned {
@@ -125,7 +127,7 @@ impl Images {
         Ok(id)
     }
 
-    fn register(&self, class: Class, layer_bytes: usize) -> (usize, String, Image) {
+    fn register(&self, class: Class, layer: Layer) -> (usize, String, Image) {
         let mut ledger = self.ledger.lock().unwrap();
         let id = ledger.len();
         let tag = match class {
@@ -133,11 +135,17 @@ impl Images {
             Class::PullRequest => format!("pr-{id}"),
             Class::Unsigned => format!("unsigned-{id}"),
         };
-        let image = Image::new(&tag, vec![random_bytes(id as u64, layer_bytes)]);
+        let bytes = match layer {
+            Layer::Small => random_bytes(id as u64, 2 << 10),
+            Layer::Large => random_bytes(id as u64, 1 << 20),
+            Layer::Rebuilt => rebuilt_blob(u64::MAX, id, 3 << 19),
+        };
+        let image = Image::new(&tag, vec![bytes]);
         ledger.push(Entry {
             class,
             tag: tag.clone(),
             digest: image.digest.clone(),
+            rebuilt_layer: (layer == Layer::Rebuilt).then(|| image.blobs[1].0.clone()),
             started: self.report.now(),
             acknowledged: None,
             is_signed: false,

@@ -1,11 +1,12 @@
 //! A seeded run of combined link, disk and process faults on three and on five regions, under a
-//! client load with a signature policy and tag retention.
+//! client load with a signature policy, tag retention, garbage collection and delta replication.
 //!
 //! Each round injects one to three faults, checks availability 20 s later, and repairs them. The
 //! run continues after a violation, so that it reports all of them. `ROADSTEAD_ROUNDS` sets the
 //! number of faults.
 
 mod availability;
+mod deltas;
 mod expectation;
 mod faults;
 mod history;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use availability::check_availability;
+use deltas::{check_delta_push, corrupt_base, record_deltas};
 use expectation::expected_service;
 use faults::{Fault, schedule};
 use injection::{Injected, wait_for_recovery};
@@ -32,6 +34,7 @@ use workload::Workload;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, roadstead};
+use crate::harness::deltas::ALWAYS_DELTA;
 use crate::harness::{rounds, seed};
 
 /// The time after which a cluster must have adapted to a fault.
@@ -42,6 +45,18 @@ const CLUSTER_SIZES: [usize; 5] = [3, 5, 3, 5, 3];
 
 /// A run uses one cluster for this many faults, and at least one cluster of each size.
 const FAULTS_PER_CLUSTER: usize = 100;
+
+/// In a run of this many rounds, the clients of a cluster must have caused a delta transfer.
+const LONG_RUN_ROUNDS: usize = 10;
+
+/// Garbage is collected after about a minute. Receipts and links still outlast a round.
+const ENV: [(&str, &str); 5] = [
+    ("ROADSTEAD_RAFT__PROFILE", "continental"),
+    ("ROADSTEAD_TEST__GC_GRACE", "30"),
+    ("ROADSTEAD_TEST__RECEIPT_TTL", "60"),
+    ("ROADSTEAD_TEST__TICK", "1000"),
+    ALWAYS_DELTA,
+];
 
 #[test]
 fn partial_failures_break_no_guarantee() {
@@ -84,11 +99,11 @@ async fn run_cluster(
     mut rng: StdRng,
     summary: Arc<Summary>,
 ) {
-    let env = [("ROADSTEAD_RAFT__PROFILE", "continental")];
-    let mut cluster = Cluster::start_on_volumes(regions, &env).await;
+    let mut cluster = Cluster::start_on_volumes(regions, &ENV).await;
     let report = Arc::new(Report::new(name, cluster.dir(), summary));
     let workload = Workload::create(&cluster, &report).await;
     let mut clients = workload.start(&mut rng);
+    let mut used_deltas = 0;
     for (round, faults) in schedule.iter().enumerate() {
         let round_trip = Duration::from_millis(rng.random_range(40..=80));
         cluster.set_round_trip(round_trip);
@@ -99,6 +114,12 @@ async fn run_cluster(
             round + 1,
             names.join(", ")
         ));
+        corrupt_base(&cluster, &workload.images, &report);
+        for fault in faults {
+            if let Fault::Killed(i) = *fault {
+                used_deltas += record_deltas(&cluster, i, &report).await;
+            }
+        }
         run_round(&mut cluster, faults, &workload, &report).await;
     }
 
@@ -108,6 +129,13 @@ async fn run_cluster(
         assert!(ended.is_cancelled(), "a client panicked: {ended}");
     }
     cluster.set_round_trip(Duration::ZERO);
+    for i in 0..regions {
+        used_deltas += record_deltas(&cluster, i, &report).await;
+    }
+    if used_deltas == 0 && schedule.len() >= LONG_RUN_ROUNDS {
+        report.violation("no transfer used a delta during the rounds");
+    }
+    check_delta_push(&cluster, &workload.images, &report).await;
     workload.audit().await;
     let verified = roadstead(&cluster, &["verify", "--metadata"]);
     if !verified.status.success() {

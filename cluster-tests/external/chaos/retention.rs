@@ -15,7 +15,8 @@ pub const KEPT_PULL_REQUESTS: usize = 3;
 
 pub async fn set_retention_rule(client: &Client) {
     let keep = format!("!pr-*,pr-*:newest={KEPT_PULL_REQUESTS}");
-    put_policy(client, REPOSITORY, json!({"keep": keep})).await;
+    // The recycle bin would keep the layers of deleted images from being collected.
+    put_policy(client, REPOSITORY, json!({"keep": keep, "bin": "none"})).await;
 }
 
 /// Returns whether enough pull-request images may be newer than `entry` for the rule to delete it.

@@ -9,15 +9,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
-use super::images::{Class, Images, Retention};
+use super::images::{Class, Images, Layer, Retention};
 use super::report::Report;
 use super::retention::{KEPT_PULL_REQUESTS, run_retention, set_retention_rule};
 use super::tags::{SharedTag, TagReads};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
-
-pub const SMALL_LAYER_BYTES: usize = 2 << 10;
-const LARGE_LAYER_BYTES: usize = 1 << 20;
 
 /// Half of the pulls choose among this many of the newest images, which may still be replicating.
 const RECENT_IMAGES: usize = 5;
@@ -62,10 +59,12 @@ impl Workload {
         set_retention_rule(&client).await;
         let classes = [Class::PullRequest; KEPT_PULL_REQUESTS + 1];
         for class in classes.into_iter().chain([Class::Release, Class::Unsigned]) {
-            images
-                .push(&client, class, SMALL_LAYER_BYTES)
-                .await
-                .unwrap();
+            images.push(&client, class, Layer::Small).await.unwrap();
+        }
+        // The first round needs a base to corrupt, and one that stays intact.
+        for _ in 0..2 {
+            let push = images.push(&client, Class::Release, Layer::Rebuilt);
+            push.await.unwrap();
         }
         let clients = (0..cluster.len()).map(|i| cluster.client(i)).collect();
         Arc::new(Workload {
@@ -111,12 +110,12 @@ impl Workload {
             Action::Push => {
                 let class =
                     [Class::Release, Class::PullRequest, Class::Unsigned][rng.random_range(0..3)];
-                let layer_bytes = if rng.random_ratio(1, 4) {
-                    LARGE_LAYER_BYTES
-                } else {
-                    SMALL_LAYER_BYTES
+                let layer = match rng.random_range(0..8) {
+                    0..2 => Layer::Large,
+                    2..5 => Layer::Rebuilt,
+                    _ => Layer::Small,
                 };
-                self.images.push(client, class, layer_bytes).await.map(drop)
+                self.images.push(client, class, layer).await.map(drop)
             }
             Action::Pull => {
                 let ids = self.images.acknowledged();
@@ -149,7 +148,7 @@ impl Workload {
     pub async fn audit(&self) {
         // An earlier run with an unknown outcome may have deleted every image that was due.
         for class in [Class::PullRequest; KEPT_PULL_REQUESTS + 1] {
-            let push = self.images.push(&self.clients[0], class, SMALL_LAYER_BYTES);
+            let push = self.images.push(&self.clients[0], class, Layer::Small);
             if let Err(error) = push.await {
                 self.report
                     .violation(format!("a final push failed: {error}"));
