@@ -126,7 +126,7 @@ impl Registry {
         traffic.collect()
     }
 
-    /// Returns the blob bytes that this node has saved since it started, by sending deltas.
+    /// Returns the blob bytes that deltas have saved in the transfers that this node has started.
     pub(crate) fn savings(&self) -> Savings {
         let totals = self.node().metrics.saved_traffic().into_iter();
         let traffic = totals.map(|((from, to), bytes)| Traffic { from, to, bytes });

@@ -131,7 +131,7 @@ async fn read_frames(
         from,
         candidates: bases.map(parse).collect::<Result<_, _>>()?,
         min_rate: NonZero::new(query.rate),
-        kind: if query.repair { "repair" } else { "fetch" },
+        is_repair: query.repair,
     };
     let reports = StreamReader::new(with_idle_timeout(body));
     let received = stream::unfold(reports, |mut reports| async move {

@@ -323,7 +323,7 @@ pub struct Traffic {
     /// True if `bytes` may be too low, because a node of either region is unreachable or a region was removed.
     #[serde(default)]
     pub incomplete: bool,
-    /// Bytes that deltas have saved since each node of `from` started. Null if one of these nodes is unreachable or
+    /// Bytes that deltas have saved since each node started. Null if a node of either region is unreachable or
     /// runs an earlier release, or if the caller lacks `*:admin`.
     #[serde(default)]
     pub saved_bytes: Option<u64>,

@@ -4,15 +4,18 @@
 //! duration of a transfer reveals nothing about the content of other repositories.
 
 use std::io;
+use std::num::NonZero;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::NodeId;
 use crate::registry::delta::codec::{SKETCH_INPUT_BYTES, Sketch};
-use crate::registry::delta::service::Deltas;
+use crate::registry::delta::service::{Conditions, Deltas, MIN_BLOB_BYTES};
 use crate::state::View;
 
 pub const MAX_CANDIDATES: usize = 24;
@@ -22,6 +25,13 @@ const RECENT_MANIFESTS: usize = 32;
 const MAX_EXAMINED_BLOBS: usize = 1024;
 /// A sketch has at most 1.3 KiB.
 const MAX_CACHED_SKETCHES: usize = 2048;
+/// Limits each stage of the search if it must not slow a client, and otherwise.
+const CLIENT_SEARCH_TIMEOUT: Duration = Duration::from_millis(400);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn search_timeout(min_rate: Option<NonZero<u64>>) -> Duration {
+    min_rate.map_or(SEARCH_TIMEOUT, |_| CLIENT_SEARCH_TIMEOUT)
+}
 
 /// A blob that this node stores.
 #[derive(Clone)]
@@ -69,23 +79,36 @@ fn best(overlaps: &[usize]) -> Option<usize> {
 }
 
 impl Deltas {
-    /// Returns the possible bases for a transfer between this node and `peer`, newest first.
+    /// Returns the possible bases for a transfer between this node and `peer`, newest first. There
+    /// are none if the search fails or takes too long.
     pub async fn candidates(
         &self,
         repository: &RepositoryName,
         peer: NodeId,
-        min_size: u64,
-    ) -> io::Result<Vec<Digest>> {
+        conditions: Conditions,
+    ) -> Vec<Digest> {
         let (view, repository) = (self.node.view(), repository.clone());
+        // A much smaller base cannot save enough.
+        let min_size = (conditions.min_size / 2).max(MIN_BLOB_BYTES);
         let nodes = [self.node.id(), peer];
-        let find = move || shared_blobs(&view, &repository, nodes, min_size);
-        self.run(find).await?
+        let find = self.run(move || shared_blobs(&view, &repository, nodes, min_size));
+        match timeout(search_timeout(conditions.min_rate), find).await {
+            Ok(Ok(Ok(found))) => found,
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the best base for a blob that starts with `head`, if any candidate resembles it.
-    pub(super) async fn choose(&self, head: Bytes, candidates: &[Digest]) -> Option<Base> {
-        let sketches = join_all(candidates.iter().map(|digest| self.sketch(digest))).await;
-        let mut sketches: Vec<_> = sketches.into_iter().flatten().collect();
+    /// Ignores the candidates that cannot be read in time.
+    pub(super) async fn choose(
+        &self,
+        head: Bytes,
+        candidates: &[Digest],
+        min_rate: Option<NonZero<u64>>,
+    ) -> Option<Base> {
+        let sketch = |digest| timeout(search_timeout(min_rate), self.sketch(digest));
+        let sketches = join_all(candidates.iter().map(sketch).collect::<Vec<_>>()).await;
+        let mut sketches: Vec<_> = sketches.into_iter().flatten().flatten().collect();
         if sketches.is_empty() {
             return None;
         }

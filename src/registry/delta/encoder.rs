@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
+use futures_util::{StreamExt, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use crate::blobs::ByteStream;
 use crate::model::oci::Digest;
 use crate::registry::delta::bases::Base;
 use crate::registry::delta::codec::{BaseIndex, MAX_SEGMENT_BYTES, Segment, Syntax};
-use crate::registry::delta::outcome::Outcome;
 use crate::registry::delta::service::{
     Deltas, MAX_DELAY_DIVISOR, MIN_BLOB_BYTES, START_TIME, STEP_TIMEOUT,
 };
@@ -27,16 +26,24 @@ const MIN_SAVING_DIVISOR: usize = 10;
 /// plus the size of the base divided by `FUTILE_SHARE_DIVISOR`.
 const MIN_FUTILE_BYTES: u64 = 4 << 20;
 const FUTILE_SHARE_DIVISOR: u64 = 8;
+/// Limits the memory that both nodes use for the frames of one transfer.
+const MAX_FRAMES_IN_FLIGHT: usize = 6;
 
 /// Consecutive bytes of a blob, and the frame to send in their place, if there is one.
 pub(crate) struct Piece {
     pub bytes: Bytes,
     pub frame: Option<Bytes>,
+    /// Held until the frame has been decoded.
+    pub permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Piece {
     pub fn plain(bytes: Bytes) -> Piece {
-        Piece { bytes, frame: None }
+        Piece {
+            bytes,
+            frame: None,
+            permit: None,
+        }
     }
 
     /// Returns the number of bytes that cross the link.
@@ -50,17 +57,20 @@ pub(crate) struct Input {
     buffer: BytesMut,
     /// `None` after the end of the blob.
     rest: Option<ByteStream>,
+    /// Whether reading has failed. `rest` then yields the error.
+    has_failed: bool,
 }
 
 impl Input {
     /// Reads the start of a blob.
-    pub async fn open(bytes: ByteStream) -> io::Result<Input> {
+    pub async fn open(bytes: ByteStream) -> Input {
         let mut input = Input {
             buffer: BytesMut::new(),
             rest: Some(bytes),
+            has_failed: false,
         };
-        input.fill(MIN_BLOB_BYTES as usize).await?;
-        Ok(input)
+        input.fill(MIN_BLOB_BYTES as usize).await;
+        input
     }
 
     /// Returns the start of a blob that has just been opened, unless it is too small to be encoded.
@@ -69,17 +79,20 @@ impl Input {
         head.map(Bytes::copy_from_slice)
     }
 
-    /// Buffers at least `len` bytes, unless the blob ends first. Safe to cancel.
-    async fn fill(&mut self, len: usize) -> io::Result<()> {
+    /// Buffers at least `len` bytes, unless the blob ends or fails first. Safe to cancel.
+    async fn fill(&mut self, len: usize) {
         while self.buffer.len() < len
+            && !self.has_failed
             && let Some(rest) = &mut self.rest
         {
-            match rest.try_next().await? {
-                Some(chunk) => self.buffer.extend_from_slice(&chunk),
+            match rest.next().await {
+                Some(Ok(chunk)) => self.buffer.extend_from_slice(&chunk),
+                Some(error) => {
+                    (self.rest, self.has_failed) = (Some(stream::iter([error]).boxed()), true)
+                }
                 None => self.rest = None,
             }
         }
-        Ok(())
     }
 
     pub fn into_stream(self) -> ByteStream {
@@ -96,7 +109,7 @@ struct Tally {
     saved: u64,
     /// The bytes since the last frame.
     futile: u64,
-    /// The time spent encoding, including waits for the base and for a thread.
+    /// The time spent encoding, including waits for the base, for a thread and for the decoder.
     busy: Duration,
 }
 
@@ -127,7 +140,7 @@ pub(crate) struct Encoder {
     index: Option<BaseIndex>,
     syntax: Syntax,
     tally: Tally,
-    outcome: Arc<Outcome>,
+    frames: Arc<Semaphore>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -142,12 +155,11 @@ impl Deltas {
     ) -> Option<Encoder> {
         let permit = self.encoders.clone().try_acquire_owned();
         let permit = permit.ok().filter(|_| self.is_enabled())?;
-        let choose = self.choose(head, candidates);
-        let base = timeout(STEP_TIMEOUT, choose).await.ok()??;
+        let base = self.choose(head, candidates, min_rate).await?;
         Some(Encoder {
             deltas: self.clone(),
             index: Some(BaseIndex::new(base.size)),
-            outcome: Arc::new(Outcome::new(&self.node, base.digest.clone())),
+            frames: Arc::new(Semaphore::new(MAX_FRAMES_IN_FLIGHT)),
             base,
             min_rate,
             syntax: Syntax::default(),
@@ -158,30 +170,26 @@ impl Deltas {
 }
 
 impl Encoder {
-    /// Returns the result of the encoding, through which a sender reports a refused frame.
-    pub fn outcome(&self) -> &Arc<Outcome> {
-        &self.outcome
+    pub fn base(&self) -> &Digest {
+        &self.base.digest
     }
 
-    /// Removes the next segment from `input` and encodes it. Returns `None` if the rest of `input`,
-    /// which may be empty, is to be sent plain. Fails only if `input` does.
+    /// Removes the next segment from `input` and encodes it. After `None` or an error, the rest of
+    /// `input`, which may be empty, is to be sent plain.
     pub async fn next(&mut self, input: &mut Input) -> io::Result<Option<Piece>> {
-        while !self.outcome.has_failed() && self.tally.is_promising(self.base.size, self.min_rate) {
-            let filled = timeout(FILL_TIMEOUT, input.fill(MAX_SEGMENT_BYTES)).await;
-            filled.unwrap_or(Ok(()))?;
-            if input.buffer.is_empty() && input.rest.is_none() {
+        while self.tally.is_promising(self.base.size, self.min_rate) {
+            let _ = timeout(FILL_TIMEOUT, input.fill(MAX_SEGMENT_BYTES)).await;
+            if input.has_failed || (input.buffer.is_empty() && input.rest.is_none()) {
                 break;
             }
             let started_at = Instant::now();
-            let step = timeout(STEP_TIMEOUT, self.step(input)).await;
+            let permit = self.frames.clone().acquire_owned().await.ok();
+            let piece = timeout(STEP_TIMEOUT, self.step(input)).await??;
             self.tally.busy += started_at.elapsed();
-            match step.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(Some(piece)) => {
-                    self.tally.add(&piece);
-                    return Ok(Some(piece));
-                }
-                Ok(None) => {}
-                Err(error) => self.outcome.fail(&error),
+            if let Some(mut piece) = piece {
+                piece.permit = permit.filter(|_| piece.frame.is_some());
+                self.tally.add(&piece);
+                return Ok(Some(piece));
             }
         }
         Ok(None)
@@ -220,6 +228,7 @@ impl Encoder {
         Ok(Some(Piece {
             bytes: input.buffer.split_to(len).freeze(),
             frame: frame.filter(|frame| frame.len() < len - len / MIN_SAVING_DIVISOR),
+            permit: None,
         }))
     }
 }
@@ -233,7 +242,10 @@ mod tests {
     fn add(tally: &mut Tally, count: u64, frame: Option<&'static [u8]>) {
         let bytes = Bytes::from(vec![0; MIB as usize]);
         let frame = frame.map(Bytes::from_static);
-        let piece = Piece { bytes, frame };
+        let piece = Piece {
+            frame,
+            ..Piece::plain(bytes)
+        };
         (0..count).for_each(|_| tally.add(&piece));
     }
 

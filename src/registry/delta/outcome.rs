@@ -1,47 +1,48 @@
-//! Records the result of one outgoing delta transfer in the log and the metrics.
+//! Records the result of a delta transfer in the log and the metrics of the node that started it.
 
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::model::oci::Digest;
-use crate::model::topology::NodeId;
-use crate::registry::local::node::LocalNode;
+use prometheus_client::metrics::counter::Counter;
 
-/// The result of a transfer so far, which is counted when the last of its frames has been sent.
+use crate::model::oci::Digest;
+use crate::util::telemetry::Metrics;
+
+/// The result of a transfer so far. Dropping it counts the transfer.
 pub(crate) struct Outcome {
-    node: Arc<LocalNode>,
     pub base: Digest,
+    metrics: Metrics,
+    saved_bytes: Counter,
     has_saved: AtomicBool,
     has_failed: AtomicBool,
 }
 
 impl Outcome {
-    pub(super) fn new(node: &Arc<LocalNode>, base: Digest) -> Outcome {
-        Outcome {
-            node: node.clone(),
+    pub fn new(base: Digest, metrics: &Metrics, saved_bytes: Counter) -> Arc<Outcome> {
+        Arc::new(Outcome {
             base,
+            metrics: metrics.clone(),
+            saved_bytes,
             has_saved: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
-        }
+        })
     }
 
-    /// Records that a frame for node `to` was `bytes` shorter than its segment.
-    pub fn save(&self, to: NodeId, kind: &'static str, bytes: u64) {
-        if let Some((region, _)) = self.node.peers.address(to).filter(|_| bytes > 0) {
-            self.has_saved.store(true, Ordering::Relaxed);
-            self.node.count_saved(&region, kind, bytes);
-        }
+    /// Records that the receiver has decoded a frame that was `bytes` shorter than its segment.
+    pub fn save(&self, bytes: usize) {
+        self.has_saved.store(true, Ordering::Relaxed);
+        self.saved_bytes.inc_by(bytes as u64);
     }
 
-    /// Ends the encoding, because either node could not read the base or process a frame.
+    /// Records that either node could not read the base or process a frame.
     pub fn fail(&self, error: &dyn Display) {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
-            tracing::info!(base = %self.base, %error, "failed to send a delta; sending the rest of the blob in full");
+            tracing::info!(base = %self.base, %error, "failed to transfer a delta; the rest of the blob is sent in full");
         }
     }
 
-    pub(super) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
 }
@@ -53,6 +54,6 @@ impl Drop for Outcome {
             (false, true) => "ok",
             (false, false) => "no_gain",
         };
-        self.node.count_delta(result);
+        self.metrics.record_delta(result);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, TryStreamExt, stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
@@ -28,8 +28,8 @@ pub(crate) struct FramesRequest {
     /// The possible bases, newest first.
     pub candidates: Vec<Digest>,
     pub min_rate: Option<NonZero<u64>>,
-    /// The `kind` label of the traffic metrics.
-    pub kind: &'static str,
+    /// Whether the response yields to those that clients are waiting for.
+    pub is_repair: bool,
 }
 
 pub(crate) struct Record {
@@ -74,32 +74,25 @@ impl Deltas {
         request: FramesRequest,
         received: BoxStream<'static, u64>,
     ) -> Option<(Digest, ByteStream)> {
-        let (to, kind) = (request.from, request.kind);
-        let input = Input::open(bytes).await.ok()?;
+        let to = request.from;
+        let input = Input::open(bytes).await;
         let encoder = self.encoder(input.head()?, &request.candidates, request.min_rate);
         let encoder = encoder.await?;
-        let outcome = encoder.outcome().clone();
-        let base = outcome.base.clone();
+        let base = encoder.base().clone();
         let next = |(mut encoder, mut input): (Encoder, Input)| async move {
             let piece = encoder.next(&mut input).await?;
             Ok::<_, io::Error>(piece.map(|piece| (piece, (encoder, input))))
         };
-        let records = stream::try_unfold((encoder, input), next).map(move |piece| {
-            let piece = piece?;
-            outcome.save(to, kind, piece.bytes.len() as u64 - piece.wire_len());
-            Ok(write_record(piece))
-        });
+        let records = stream::try_unfold((encoder, input), next).map_ok(write_record);
         let round_trip = self.node.peers.min_round_trip(to).unwrap_or_default();
         let flow = self.pacers.get(to).open(round_trip, None);
-        flow.0.set_background(kind == "repair");
+        flow.0.set_background(request.is_repair);
         Some((base, PacedBody::respond(flow, Box::pin(records), received)))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::TryStreamExt;
-
     use super::*;
 
     async fn parse(response: &[u8]) -> io::Result<Vec<(u64, Bytes)>> {
@@ -115,8 +108,8 @@ mod tests {
         let (bytes, frame) = (Bytes::from("segment"), Bytes::from("abc"));
         let plain = write_record(Piece::plain(bytes.clone()));
         let delta = write_record(Piece {
-            bytes,
             frame: Some(frame.clone()),
+            ..Piece::plain(bytes)
         });
         let response = [plain, delta].concat();
         let records = parse(&response).await.unwrap();

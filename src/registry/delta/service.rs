@@ -100,10 +100,12 @@ impl Deltas {
         self.is_enabled().then_some(Conditions::ANY)
     }
 
-    /// Returns the conditions for a transfer over `link` that a client waits for. `latency` is the
-    /// network delay that an attempt adds.
-    pub fn for_client(&self, link: &Pacer, latency: Duration) -> Option<Conditions> {
-        Conditions::for_client(self.node.delta_mode, link.measured_rate(), latency)
+    /// Returns the conditions for a transfer that a client waits for. A delta would use the first of
+    /// `links`, and a plain transfer all of them. `latency` is the network delay that an attempt adds.
+    pub fn for_client(&self, links: &[Pacer], latency: Duration) -> Option<Conditions> {
+        let is_limited = links.first().is_some_and(Pacer::has_been_saturated);
+        let rate = is_limited.then(|| links.iter().filter_map(Pacer::measured_rate).sum());
+        Conditions::for_client(self.node.delta_mode, rate, latency)
     }
 
     /// Runs `work` on a blocking thread, once fewer than the maximum are busy.

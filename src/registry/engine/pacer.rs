@@ -112,6 +112,7 @@ pub(crate) struct Pacer {
 
 struct Link {
     window: u64,
+    initial_window: u64,
     /// The round-trip time without queuing, as pings measured it.
     round_trip: Duration,
     /// The shortest delay of a confirmation since the link was last idle.
@@ -175,6 +176,7 @@ impl Link {
     fn new(window: u64) -> Link {
         Link {
             window,
+            initial_window: window,
             round_trip: Duration::ZERO,
             min_delay: None,
             best_sample: window,
@@ -365,11 +367,16 @@ impl Pacer {
         }
     }
 
-    /// Returns the link's rate in bytes per second, if it has ever been saturated. A faster transfer
-    /// since then has raised the result.
+    /// Returns whether the link has ever limited its transfers.
+    pub fn has_been_saturated(&self) -> bool {
+        self.link.borrow().saturated_at.is_some()
+    }
+
+    /// Returns the link's rate in bytes per second, unless it still has its initial window. This is
+    /// only a lower bound if the link has never been saturated.
     pub fn measured_rate(&self) -> Option<u64> {
         let link = self.link.borrow();
-        link.saturated_at.map(|_| link.rate() as u64)
+        (link.window != link.initial_window).then(|| link.rate() as u64)
     }
 }
 

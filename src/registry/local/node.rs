@@ -97,17 +97,6 @@ impl LocalNode {
         metered(bytes, self.metrics.bytes_between(from, self.region(), kind))
     }
 
-    /// Counts the `bytes` that a delta saved on the way to another region. Only the sender calls
-    /// this, so that a saving is counted once.
-    pub fn count_saved(&self, to: &RegionName, kind: &'static str, bytes: u64) {
-        self.metrics.record_saved(self.region(), to, kind, bytes);
-    }
-
-    /// Counts a delta transfer whose `result` is `ok`, `no_gain` or `failed`.
-    pub fn count_delta(&self, result: &'static str) {
-        self.metrics.record_delta(result);
-    }
-
     /// Returns whether this node stores its region's blobs. A standby does not, and acknowledges an
     /// upload only when another node has stored it.
     pub fn is_active(&self) -> bool {

@@ -7,146 +7,230 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::timeout;
+use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
 
-use crate::blobs::ByteStream;
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
+use crate::registry::delta::outcome::Outcome;
 use crate::registry::delta::records::{Record, read_records};
-use crate::registry::delta::service::{Conditions, MIN_BLOB_BYTES, STEP_TIMEOUT};
+use crate::registry::delta::service::{Conditions, STEP_TIMEOUT};
 use crate::registry::pull::download::Download;
+use crate::registry::pull::parallel::MAX_CONCURRENT_HOLDERS;
 
-/// How long a holder may send nothing if a delta must not slow the client, plus four round trips.
-const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A delta that must not slow its client is compared with the link once in this period, plus four
+/// round trips.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+/// Any other delta ends below this rate, in bytes per second, if a client waits and another holder
+/// could be faster.
+const MIN_CLIENT_RATE: u64 = 100_000;
 const MAX_CONCURRENT_FRAMES: usize = 2;
 
-/// A decision to request a delta.
-pub(super) struct DeltaPlan {
+/// The delta part of a fetch.
+pub(super) struct DeltaFetch {
+    download: Arc<Download>,
     from: NodeId,
-    /// The other holders.
+    /// The other holders, nearest first.
     others: VecDeque<NodeId>,
-    candidates: Vec<Digest>,
-    conditions: Conditions,
+    /// The length of the response so far.
+    received: Arc<AtomicU64>,
+    /// Set when the holder has chosen a base.
+    outcome: OnceLock<Arc<Outcome>>,
 }
 
-impl Download {
-    /// Returns the conditions for a delta from node `from`, if the fetch meets them. `wanted` are
-    /// the ranges that clients are reading.
-    fn delta_conditions(&self, from: NodeId, wanted: &[Weak<Range<u64>>]) -> Option<Conditions> {
-        let (fetcher, size) = (&self.fetcher, self.fetch.size);
+impl DeltaFetch {
+    /// Prepares a delta from the first of `holders`, if one is worth trying. Until [`Self::run`] has
+    /// returned, the parallel fetch then requests only the bytes that the delta skips.
+    pub fn claim(download: &Arc<Download>, holders: &[NodeId]) -> Option<DeltaFetch> {
+        let (&from, others) = holders.split_first()?;
+        // Only the releases that report their health serve deltas.
+        download.fetcher.node.peers.health(from)?;
+        let delta = DeltaFetch {
+            download: download.clone(),
+            from,
+            others: others.iter().copied().collect(),
+            received: Arc::default(),
+            outcome: OnceLock::new(),
+        };
+        let has_suspect = download.fetcher.fetches.has_suspect(&download.digest);
+        let conditions = delta.conditions(&download.fetch.wanted.borrow());
+        conditions.filter(|_| !has_suspect)?;
+        download.delta_start.store(0, Ordering::Relaxed);
+        Some(delta)
+    }
+
+    /// Returns the conditions for the delta, if the fetch meets them. `wanted` are the ranges that
+    /// clients are reading.
+    fn conditions(&self, wanted: &[Weak<Range<u64>>]) -> Option<Conditions> {
+        let Download {
+            fetcher,
+            fetch,
+            kind,
+            ..
+        } = &*self.download;
         let mut wanted = wanted.iter().filter_map(Weak::upgrade);
-        if wanted.any(|range| *range != (0..size)) {
+        if fetch.base_repository().is_none() || wanted.any(|range| *range != (0..fetch.size)) {
             return None;
         }
         // A client follows a prefetch at once.
-        let conditions = if self.kind == "repair" && self.fetch.is_background() {
+        let conditions = if *kind == "repair" && fetch.is_background() {
             fetcher.deltas.in_background()
         } else {
-            let round_trip = fetcher.node.peers.min_round_trip(from).unwrap_or_default();
-            let link = fetcher.pacers.get(from);
-            fetcher.deltas.for_client(&link, round_trip)
+            let holders = std::iter::once(&self.from).chain(&self.others);
+            let links = holders.map(|node| fetcher.pacers.get(*node));
+            let links: Vec<_> = links.take(MAX_CONCURRENT_HOLDERS).collect();
+            fetcher.deltas.for_client(&links, self.round_trip())
         };
-        conditions.filter(|conditions| size >= conditions.min_size)
+        conditions.filter(|conditions| fetch.size >= conditions.min_size)
     }
 
-    /// Returns how to request a delta from the first of `holders`, if that is worth trying.
-    pub async fn plan_delta(&self, holders: &[NodeId]) -> Option<DeltaPlan> {
-        let (fetcher, repository) = (&self.fetcher, self.repository.as_ref()?);
-        let (&from, others) = holders.split_first()?;
-        // Only the releases that report their health serve deltas.
-        fetcher.node.peers.health(from)?;
-        if self.assembly.bytes() > 0 || fetcher.fetches.has_suspect(&self.digest) {
-            return None;
-        }
-        let conditions = self.delta_conditions(from, &self.fetch.wanted.borrow())?;
-        let find = fetcher.deltas.candidates(repository, from, MIN_BLOB_BYTES);
-        let mut candidates = timeout(CLIENT_IDLE_TIMEOUT, find).await.ok()?.ok()?;
-        candidates.retain(|candidate| *candidate != self.digest);
-        (!candidates.is_empty()).then(|| DeltaPlan {
-            from,
-            others: others.iter().copied().collect(),
-            candidates,
-            conditions,
-        })
+    fn round_trip(&self) -> Duration {
+        let peers = &self.download.fetcher.node.peers;
+        peers.min_round_trip(self.from).unwrap_or_default()
     }
 
-    /// Receives a delta, and then leaves all missing bytes to the parallel fetch. The caller must
-    /// have set `delta_start` to 0.
-    pub async fn read_delta(self: &Arc<Self>, plan: DeltaPlan) {
-        let node = &self.fetcher.node;
-        let mut wanted = self.fetch.wanted.subscribe();
-        let is_unsuitable = |wanted: &Vec<_>| self.delta_conditions(plan.from, wanted).is_none();
+    /// Receives the delta, and then leaves all missing bytes to the parallel fetch.
+    pub async fn run(self) {
+        let Download {
+            fetcher,
+            fetch,
+            delta_start,
+            ..
+        } = &*self.download;
+        let mut wanted = fetch.wanted.subscribe();
+        let is_unsuitable = |wanted: &Vec<_>| self.conditions(wanted).is_none();
         let result = tokio::select! {
-            result = self.receive_frames(&plan) => result,
+            result = self.receive() => result,
             () = async { drop(wanted.wait_for(is_unsuitable).await) } => Ok(()),
-            () = node.peers.wait_for_failover(Some(plan.from), &plan.others) => {
+            () = self.wait_until_slow() => Err(io::Error::other("the delta is too slow")),
+            () = fetcher.node.peers.wait_for_failover(Some(self.from), &self.others) => {
                 Err(io::Error::other("the holder is unreachable"))
             }
         };
-        if let Err(error) = result {
-            node.count_delta("failed");
-            let (digest, from) = (&self.digest, plan.from);
-            tracing::info!(%digest, %from, %error, "failed to fetch a delta; fetching the rest of the blob in full");
+        match (result, self.outcome.get()) {
+            (Err(error), Some(outcome)) => outcome.fail(&error),
+            (Err(error), None) => tracing::debug!(%error, "failed to request a delta"),
+            (Ok(()), _) => {}
         }
-        self.delta_start.store(self.fetch.size, Ordering::Relaxed);
+        delta_start.store(fetch.size, Ordering::Relaxed);
         // Wakes the parallel fetch.
-        self.fetch.wanted.send_modify(|_| ());
+        fetch.wanted.send_modify(|_| ());
     }
 
-    async fn receive_frames(self: &Arc<Self>, plan: &DeltaPlan) -> io::Result<()> {
-        let (peers, min_rate) = (&self.fetcher.node.peers, plan.conditions.min_rate);
-        let idle_timeout = min_rate.map_or(STEP_TIMEOUT, |_| {
-            CLIENT_IDLE_TIMEOUT + peers.round_trip(plan.from).unwrap_or_default() * 4
-        });
-        let (digest, is_repair) = (&self.digest, self.kind == "repair");
-        let request = peers.read_frames(plan.from, digest, &plan.candidates, min_rate, is_repair);
-        let response = timeout(idle_timeout, request).await?;
-        let Some((base, bytes)) = response.map_err(io::Error::other)? else {
+    /// Waits until the delta has stalled, or a plain transfer would serve its client better.
+    async fn wait_until_slow(&self) {
+        let Download {
+            fetcher,
+            fetch,
+            delta_start,
+            ..
+        } = &*self.download;
+        let progress =
+            || delta_start.load(Ordering::Relaxed) + self.received.load(Ordering::Relaxed);
+        let is_responsive = |node: &NodeId| fetcher.node.peers.is_responsive(*node);
+        loop {
+            let conditions = self.conditions(&fetch.wanted.borrow());
+            let (period, rate) = match conditions.and_then(|conditions| conditions.min_rate) {
+                // Progress comes in whole segments, so one period can fall short of the average.
+                Some(rate) => (PROGRESS_PERIOD + self.round_trip() * 4, rate.get() / 2),
+                None if fetch.is_background() || !self.others.iter().any(is_responsive) => {
+                    (STEP_TIMEOUT, 0)
+                }
+                None => (STEP_TIMEOUT, MIN_CLIENT_RATE),
+            };
+            let before = progress();
+            tokio::time::sleep(period).await;
+            if (progress() - before) as f64 <= rate as f64 * period.as_secs_f64() {
+                return;
+            }
+        }
+    }
+
+    async fn receive(&self) -> io::Result<()> {
+        let (download, from) = (&*self.download, self.from);
+        let Download {
+            fetcher,
+            fetch,
+            digest,
+            kind,
+            delta_start,
+            ..
+        } = download;
+        let (node, conditions) = (&fetcher.node, self.conditions(&fetch.wanted.borrow()));
+        let (Some(conditions), Some(repository), Some((region, _))) = (
+            conditions,
+            fetch.base_repository(),
+            node.peers.address(from),
+        ) else {
             return Ok(());
         };
-        let bytes = tokio_stream::StreamExt::timeout(bytes, idle_timeout).map(|chunk| chunk?);
-        let bytes = self.accept(plan.from, Box::pin(bytes));
-        let bytes = self.throttled(bytes.ok_or(io::ErrorKind::NotFound)?, plan.from);
+        let mut bases = fetcher
+            .deltas
+            .candidates(repository, from, conditions)
+            .await;
+        bases.retain(|base| base != digest);
+        if bases.is_empty() {
+            return Ok(());
+        }
+        let (min_rate, is_repair) = (conditions.min_rate, *kind == "repair");
+        let response = node
+            .peers
+            .read_frames(from, digest, &bases, min_rate, is_repair);
+        let Some((base, bytes)) = response.await.map_err(io::Error::other)? else {
+            return Ok(());
+        };
+        let saved = node.metrics.saved_between(&region, node.region(), kind);
+        let outcome = self
+            .outcome
+            .get_or_init(|| Outcome::new(base, &node.metrics, saved));
+        let received = self.received.clone();
+        let count = move |chunk: &Bytes| {
+            received.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        };
+        let bytes = download.accept(from, region, Box::pin(bytes.inspect_ok(count)));
         let mut offset = 0;
         let written = read_records(bytes).map_ok(|record| {
             let range = offset..offset + record.len;
             offset = range.end;
-            self.clone().write_record(base.clone(), record, range)
+            self.write(record, range, outcome)
         });
         let mut written = pin!(written.try_buffered(MAX_CONCURRENT_FRAMES));
-        while self.delta_start.load(Ordering::Relaxed) < self.fetch.size
+        while delta_start.load(Ordering::Relaxed) < fetch.size
             && let Some(end) = written.try_next().await?
         {
-            self.delta_start.store(end, Ordering::Relaxed);
+            delta_start.store(end, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Decodes and writes the frame of `record`, if it has one. Returns the end of its `range`.
-    async fn write_record(
-        self: Arc<Self>,
-        base: Digest,
-        record: Record,
-        range: Range<u64>,
-    ) -> io::Result<u64> {
+    async fn write(&self, record: Record, range: Range<u64>, outcome: &Outcome) -> io::Result<u64> {
+        let Download { fetcher, fetch, .. } = &*self.download;
         let mismatch = || io::Error::other("a delta frame does not fit the blob");
-        if range.end > self.fetch.size {
+        if range.end > fetch.size {
             return Err(mismatch());
         }
-        if !record.frame.is_empty() {
-            let bytes = self.fetcher.deltas.decode(&base, record.frame).await?;
-            if bytes.len() as u64 != record.len {
-                return Err(mismatch());
-            }
-            let bytes: ByteStream = Box::pin(stream::iter([Ok(bytes)]));
-            let written = self.write(range.clone(), bytes).await;
-            written.map_err(io::Error::other)?;
+        let frame_len = record.frame.len();
+        if frame_len == 0 {
+            return Ok(range.end);
         }
+        if fetch.is_background() {
+            fetcher.throttle(self.from, frame_len as u64).await;
+        }
+        let bytes = fetcher.deltas.decode(&outcome.base, record.frame).await?;
+        if bytes.len() as u64 != record.len {
+            return Err(mismatch());
+        }
+        let saved = bytes.len() - frame_len;
+        let written = self
+            .download
+            .write(range.clone(), Box::pin(stream::iter([Ok(bytes)])));
+        written.await.map_err(io::Error::other)?;
+        outcome.save(saved);
         Ok(range.end)
     }
 }

@@ -11,8 +11,8 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
 use crate::blobs::{Assembly, ByteStream, CopyError};
-use crate::model::oci::{Digest, RepositoryName};
-use crate::model::topology::NodeId;
+use crate::model::oci::Digest;
+use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
 use crate::registry::pull::fetcher::{BlobFetcher, Fetch};
 use crate::registry::types::Source;
@@ -21,8 +21,6 @@ use crate::registry::types::Source;
 pub(super) struct Download {
     pub fetcher: Arc<BlobFetcher>,
     pub digest: Digest,
-    /// The repository whose blobs may serve as the base of a delta.
-    pub repository: Option<RepositoryName>,
     /// The offset from which a delta is expected to deliver the blob, or else the blob's size.
     pub delta_start: AtomicU64,
     pub fetch: Arc<Fetch>,
@@ -57,21 +55,18 @@ impl Download {
         let node = &self.fetcher.node;
         let response = node.peers.read_range(from, &self.digest, range).await;
         let (size, bytes) = response.ok()?;
-        if size != self.fetch.size {
-            return None;
-        }
-        self.accept(from, bytes)
+        let (region, _) = node.peers.address(from)?;
+        (size == self.fetch.size).then(|| self.accept(from, region, bytes))
     }
 
     /// Records that node `from` has responded with `bytes`, and counts them as they arrive.
-    pub fn accept(&self, from: NodeId, bytes: ByteStream) -> Option<ByteStream> {
+    pub fn accept(&self, from: NodeId, region: RegionName, bytes: ByteStream) -> ByteStream {
         let node = &self.fetcher.node;
-        let (region, _) = node.peers.address(from)?;
         let mut senders = self.senders.lock().expect("no panic while held");
         senders.insert(from);
         let bytes = node.count_received(bytes, &region, self.kind);
         self.source.send_replace(Some(Source::Peer(region)));
-        Some(bytes)
+        bytes
     }
 
     /// Writes `bytes` as the content of `range`, until the stream ends, fails or exceeds the range.
@@ -105,7 +100,7 @@ impl Download {
     }
 
     /// Throttles a stream from node `from` until the fetch has a reader.
-    pub fn throttled(&self, bytes: ByteStream, from: NodeId) -> ByteStream {
+    fn throttled(&self, bytes: ByteStream, from: NodeId) -> ByteStream {
         let start = (bytes, self.fetcher.clone(), self.fetch.clone());
         Box::pin(stream::unfold(
             start,

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
+use crate::registry::pull::delta::DeltaFetch;
 use crate::registry::pull::download::Download;
 use crate::registry::pull::fetcher::{
     BlobFetcher, Fetch, FetchStatus, MAX_UPSTREAM_ATTEMPTS, RETRY_INTERVAL, not_cached,
@@ -95,6 +96,8 @@ impl BlobFetcher {
         if let Some(fetch) = self.fetches.get(digest) {
             if purpose == Purpose::Read {
                 fetch.has_reader.store(true, Ordering::Relaxed);
+                let is_other = scope.repository != fetch.repository.as_ref();
+                fetch.is_shared.fetch_or(is_other, Ordering::Relaxed);
             }
             if let Some(range) = wanted {
                 fetch.want(range);
@@ -116,6 +119,8 @@ impl BlobFetcher {
             wanted: watch::Sender::new(wanted.into_iter().map(Arc::downgrade).collect()),
             has_reader: AtomicBool::new(purpose == Purpose::Read),
             size,
+            repository: scope.repository.cloned(),
+            is_shared: AtomicBool::new(false),
             origin: scope.origin.cloned(),
             source: source_rx,
             status: status_rx,
@@ -125,7 +130,6 @@ impl BlobFetcher {
         let download = Arc::new(Download {
             fetcher: self.clone(),
             digest: digest.clone(),
-            repository: scope.repository.cloned(),
             delta_start: AtomicU64::new(size),
             fetch: fetch.clone(),
             assembly,
@@ -220,14 +224,13 @@ impl BlobFetcher {
     async fn transfer_from_holders(&self, download: &Arc<Download>) -> Result<(), Error> {
         let mut may_repeat = true;
         let nearest = self.nearest_holders(&download.digest)?;
-        let mut delta = download.plan_delta(&nearest).await;
+        let mut delta = DeltaFetch::claim(download, &nearest);
         loop {
             let (before, source) = (download.assembly.bytes(), download.source.subscribe());
             let nearest = self.nearest_holders(&download.digest)?;
             let plain = self.transfer_from(download, &nearest);
-            if let Some(plan) = delta.take() {
-                download.delta_start.store(0, Ordering::Relaxed);
-                tokio::try_join!(Box::pin(download.read_delta(plan)).map(Ok), plain)?;
+            if let Some(delta) = delta.take() {
+                tokio::try_join!(Box::pin(delta.run()).map(Ok), plain)?;
             } else {
                 plain.await?;
             }

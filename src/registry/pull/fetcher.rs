@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::blobs::{DigestLocks, RangeSet, UploadReader};
-use crate::model::oci::Digest;
+use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
 use crate::registry::delta::service::Deltas;
@@ -244,6 +244,10 @@ pub(crate) struct Fetch {
     /// Whether a client is waiting for the blob, in which case the fetch is not throttled.
     pub has_reader: AtomicBool,
     pub size: u64,
+    /// The repository through which the fetch was started.
+    pub repository: Option<RepositoryName>,
+    /// Whether the fetch has been joined through another repository.
+    pub is_shared: AtomicBool,
     /// The upstream that may supply the blob. If set, peers may read from this fetch.
     pub origin: Option<Origin>,
     /// Where the data currently comes from, or `None` until a source responds.
@@ -257,6 +261,12 @@ impl Fetch {
     /// Returns whether no client has asked for the blob yet.
     pub(super) fn is_background(&self) -> bool {
         !self.has_reader.load(Ordering::Relaxed)
+    }
+
+    /// Returns the repository whose blobs may serve as the base of a delta, if there is one.
+    pub(super) fn base_repository(&self) -> Option<&RepositoryName> {
+        let is_shared = self.is_shared.load(Ordering::Relaxed);
+        self.repository.as_ref().filter(|_| !is_shared)
     }
 
     /// Gives priority to `range` until the caller drops it.

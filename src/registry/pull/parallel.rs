@@ -25,7 +25,7 @@ use crate::registry::engine::schedule::Schedule;
 use crate::registry::error::Error;
 use crate::registry::pull::download::Download;
 
-const MAX_CONCURRENT_HOLDERS: usize = 3;
+pub(super) const MAX_CONCURRENT_HOLDERS: usize = 3;
 const MAX_URGENT_REQUESTS: usize = 8;
 /// How often the fetch checks for space in the windows, for late requests and for a new reader.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

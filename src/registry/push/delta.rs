@@ -5,30 +5,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
 use crate::model::topology::NodeId;
 use crate::registry::delta::encoder::{Encoder, Input, Piece};
 use crate::registry::delta::outcome::Outcome;
-use crate::registry::delta::service::{Conditions, STEP_TIMEOUT};
 use crate::registry::engine::pacer::Flow;
 use crate::registry::push::parts::{Pieces, plain};
 use crate::registry::push::replicator::Replicator;
 
-/// Returns the pieces that `encoder` makes of `input`, followed by the rest of `input`.
-fn encoded(encoder: Encoder, input: Input) -> Pieces {
-    let next = |state: Option<(Encoder, Input)>| async move {
-        let Some((mut encoder, mut input)) = state else {
-            return Ok::<_, io::Error>(None);
-        };
-        Ok(Some(match encoder.next(&mut input).await? {
-            Some(piece) => (stream::iter([Ok(piece)]).boxed(), Some((encoder, input))),
-            None => (plain(input.into_stream()), None),
-        }))
-    };
-    Box::pin(stream::try_unfold(Some((encoder, input)), next).try_flatten())
+/// Sends the pieces that `encoder` makes of `input`, followed by the rest of `input`.
+async fn encode_into(
+    pieces: &mpsc::Sender<io::Result<Piece>>,
+    mut encoder: Encoder,
+    mut input: Input,
+    outcome: Arc<Outcome>,
+) {
+    while !outcome.has_failed() {
+        match encoder.next(&mut input).await {
+            Ok(Some(piece)) => drop(pieces.send(Ok(piece)).await),
+            Ok(None) => break,
+            Err(error) => outcome.fail(&error),
+        }
+    }
+    drop(encoder);
+    let mut rest = plain(input.into_stream());
+    while let Some(piece) = rest.next().await {
+        drop(pieces.send(piece).await);
+    }
 }
 
 impl Replicator {
@@ -40,37 +48,46 @@ impl Replicator {
         repository: &RepositoryName,
         bytes: ByteStream,
         flow: &Flow,
-    ) -> io::Result<(Pieces, Option<Arc<Outcome>>)> {
-        let link = self.transfers.pacer(to);
-        let Some(conditions) = self.deltas.for_client(&link, Duration::ZERO) else {
-            return Ok((plain(bytes), None));
+    ) -> (Pieces, Option<Arc<Outcome>>) {
+        let link = [self.transfers.pacer(to)];
+        let conditions = self.deltas.for_client(&link, Duration::ZERO);
+        let Some((conditions, (region, _))) = conditions.zip(self.node.peers.address(to)) else {
+            return (plain(bytes), None);
         };
         // The client must not be throttled for bytes that wait for the rest of their segment, or that
         // a frame has replaced.
         let (reading, sending) = (flow.clone(), flow.clone());
-        let bytes = bytes.inspect_ok(move |chunk| reading.adjust_backlog(-(chunk.len() as i64)));
-        let count = move |piece: &Piece| sending.adjust_backlog(piece.wire_len() as i64);
-        let input = Input::open(Box::pin(bytes)).await?;
-        let encoder = self.encoder(to, repository, input.head(), conditions).await;
-        let outcome = encoder.as_ref().map(|encoder| encoder.outcome().clone());
-        let pieces = match encoder {
-            Some(encoder) => encoded(encoder, input),
-            None => plain(input.into_stream()),
+        let exclude = move |chunk: &Bytes| reading.adjust_backlog(-(chunk.len() as i64));
+        let include = move |piece: &Piece| sending.adjust_backlog(piece.wire_len() as i64);
+        let input = Input::open(Box::pin(bytes.inspect_ok(exclude))).await;
+        let mut encoder = None;
+        if let Some(head) = input.head() {
+            // The size of an upload is unknown, so `min_size` applies only to its base.
+            let candidates = self.deltas.candidates(repository, to, conditions).await;
+            encoder = self
+                .deltas
+                .encoder(head, &candidates, conditions.min_rate)
+                .await;
+        }
+        let Some(encoder) = encoder else {
+            return (
+                Box::pin(plain(input.into_stream()).inspect_ok(include)),
+                None,
+            );
         };
-        Ok((Box::pin(pieces.inspect_ok(count)), outcome))
-    }
-
-    async fn encoder(
-        &self,
-        to: NodeId,
-        repository: &RepositoryName,
-        head: Option<Bytes>,
-        Conditions { min_size, min_rate }: Conditions,
-    ) -> Option<Encoder> {
-        let head = head?;
-        // The size of an upload is unknown, but that of a good base is similar.
-        let find = self.deltas.candidates(repository, to, min_size);
-        let candidates = tokio::time::timeout(STEP_TIMEOUT, find).await.ok()?.ok()?;
-        self.deltas.encoder(head, &candidates, min_rate).await
+        let metrics = &self.node.metrics;
+        let saved = metrics.saved_between(self.node.region(), &region, "push");
+        let outcome = Outcome::new(encoder.base().clone(), metrics, saved);
+        // The encoder has its own task, so it does not hold a worker while the link's window is full.
+        let ((sender, pieces), shared) = (mpsc::channel(1), outcome.clone());
+        self.node.tasks.spawn_until_stop(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                () = encode_into(&sender, encoder, input, shared) => {}
+            }
+        });
+        let pieces = ReceiverStream::new(pieces).inspect_ok(include);
+        (Box::pin(pieces), Some(outcome))
     }
 }

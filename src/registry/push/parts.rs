@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
 use crate::blobs::ByteStream;
@@ -20,8 +19,6 @@ use crate::registry::push::transfer::Transfer;
 const FILL_TIMEOUT: Duration = Duration::from_millis(50);
 /// The size of a part within a sequential body, whose progress is visible only between parts.
 const MAX_SEQUENTIAL_PART_BYTES: u64 = 256 << 10;
-/// Limits the memory that both nodes use for the frames of one transfer.
-const MAX_FRAMES_IN_FLIGHT: usize = 6;
 
 pub(super) type Pieces = BoxStream<'static, io::Result<Piece>>;
 
@@ -35,7 +32,9 @@ pub(super) struct Part {
     pub offset: u64,
     pub chunks: Vec<Bytes>,
     /// The delta to send in place of `chunks`.
-    pub frame: Option<(Bytes, OwnedSemaphorePermit)>,
+    pub frame: Option<Bytes>,
+    /// Limits the frames in flight.
+    pub permit: Option<OwnedSemaphorePermit>,
     /// Covers `chunks`, or else the start of `frame`.
     pub ticket: Ticket,
 }
@@ -45,9 +44,8 @@ struct Splitter {
     has_ended: bool,
     pending: VecDeque<Bytes>,
     pending_len: u64,
-    /// The segment that follows the pending data, and its frame.
-    delta: Option<(Bytes, Bytes)>,
-    frame_permits: Arc<Semaphore>,
+    /// A piece with a frame, which follows the pending data.
+    delta: Option<Piece>,
     /// The offset of the pending data. `None` before the first part.
     offset: Option<u64>,
     max_len: u64,
@@ -58,11 +56,11 @@ struct Splitter {
 impl Splitter {
     async fn read(&mut self) -> io::Result<()> {
         match self.pieces.try_next().await? {
-            Some(Piece { bytes, frame: None }) => {
-                self.pending_len += bytes.len() as u64;
-                self.pending.push_back(bytes);
+            Some(piece) if piece.frame.is_some() => self.delta = Some(piece),
+            Some(piece) => {
+                self.pending_len += piece.wire_len();
+                self.pending.push_back(piece.bytes);
             }
-            Some(Piece { bytes, frame }) => self.delta = frame.map(|frame| (bytes, frame)),
             None => self.has_ended = true,
         }
         Ok(())
@@ -73,15 +71,15 @@ impl Splitter {
     }
 
     /// Returns `None` if the flow is closed.
-    async fn frame_part(&mut self, bytes: Bytes, frame: Bytes) -> Option<Part> {
-        let permit = self.frame_permits.clone().acquire_owned().await.ok()?;
+    async fn frame_part(&mut self, piece: Piece) -> Option<Part> {
         let offset = self.offset.unwrap_or(0);
-        self.offset = Some(offset + bytes.len() as u64);
+        self.offset = Some(offset + piece.bytes.len() as u64);
         Some(Part {
             offset,
-            chunks: vec![bytes],
-            ticket: self.flow.reserve(frame.len() as u64).await?,
-            frame: Some((frame, permit)),
+            ticket: self.flow.reserve(piece.wire_len()).await?,
+            chunks: vec![piece.bytes],
+            frame: piece.frame,
+            permit: piece.permit,
         })
     }
 
@@ -97,8 +95,8 @@ impl Splitter {
             }
         }
         let closed = || io::Error::other("the transfer has ended");
-        if let Some((bytes, frame)) = self.delta.take_if(|_| self.pending_len == 0) {
-            let part = self.frame_part(bytes, frame).await;
+        if let Some(piece) = self.delta.take_if(|_| self.pending_len == 0) {
+            let part = self.frame_part(piece).await;
             return part.map(Some).ok_or_else(closed);
         }
         if self.pending_len == 0 && self.offset.is_some() {
@@ -126,6 +124,7 @@ impl Splitter {
             offset,
             chunks,
             frame: None,
+            permit: None,
             ticket,
         }))
     }
@@ -142,7 +141,6 @@ pub(super) fn split(
     let splitter = Splitter {
         pieces,
         delta: None,
-        frame_permits: Arc::new(Semaphore::new(MAX_FRAMES_IN_FLIGHT)),
         has_ended: false,
         pending: VecDeque::new(),
         pending_len: 0,

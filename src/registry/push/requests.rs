@@ -83,8 +83,8 @@ impl Replicator {
         delta: Option<&Outcome>,
         flow: &Flow,
     ) -> Result<(), String> {
-        let (mut offset, chunks) = (part.offset, part.chunks);
-        let Some(((frame, _permit), delta)) = part.frame.zip(delta) else {
+        let (mut offset, chunks, _permit) = (part.offset, part.chunks, part.permit);
+        let Some((frame, delta)) = part.frame.zip(delta) else {
             return self
                 .send_range(to, id, offset, &chunks, part.ticket, flow)
                 .await;
@@ -97,7 +97,7 @@ impl Replicator {
         };
         match self.send_frame(to, range, frame, part.ticket, flow).await {
             Ok(()) => {
-                delta.save(to, "push", saved as u64);
+                delta.save(saved);
                 return Ok(());
             }
             Err(error) => delta.fail(&error),

@@ -189,8 +189,8 @@ impl Replicator {
         // version, they are recognized by the health report in their ping responses.
         let is_upgraded = self.node.view().is_at_least_v13().unwrap_or(false);
         if !is_local && (is_upgraded || peers.health(to).is_some()) {
-            let encoded = self.encode(to, repository, bytes, flow).await;
-            let (pieces, delta) = encoded.map_err(|error| error.to_string())?;
+            let (pieces, delta) = self.encode(to, repository, bytes, flow).await;
+            transfer.send_modify(|transfer| transfer.is_encoded = delta.is_some());
             let parts = split(pieces, u64::MAX, flow.clone(), transfer.clone());
             return self.send_parts(to, id, parts, delta.as_deref(), flow).await;
         }

@@ -15,6 +15,7 @@ use crate::blobs::{ByteStream, Progress, UploadReader};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
+use crate::registry::delta::service::STEP_TIMEOUT;
 use crate::registry::engine::pacer::Flow;
 
 /// A transfer ends if its upload delivers no data for this long.
@@ -45,6 +46,8 @@ pub(crate) struct Transfer {
     pub(super) flow: Option<Flow>,
     /// Set while the transfer waits for others to the same receiver to finish.
     pub(super) is_queued: bool,
+    /// Set if the data is sent as a delta.
+    pub(super) is_encoded: bool,
     all_sent_at: Option<Instant>,
     /// Set if the client went idle, in which case trying another receiver would not help.
     pub(super) is_paused: bool,
@@ -67,6 +70,7 @@ impl Transfer {
     pub(super) fn start(&mut self, to: NodeId, flow: Flow) {
         self.to = Some(to);
         self.flow = Some(flow);
+        self.is_encoded = false;
         self.all_sent_at = None;
     }
 
@@ -88,7 +92,13 @@ impl Transfer {
     pub(super) fn is_advancing(&self) -> bool {
         let activity = self.flow.as_ref().and_then(Flow::activity);
         let confirmed_at = activity.and_then(|activity| activity.confirmed_at);
-        confirmed_at.is_some_and(|at| at.elapsed() < ADVANCING_WITHIN)
+        // Nothing is confirmed while either node reads the base of a delta from a slow bucket.
+        let max_pause = if self.is_encoded {
+            STEP_TIMEOUT
+        } else {
+            ADVANCING_WITHIN
+        };
+        confirmed_at.is_some_and(|at| at.elapsed() < max_pause)
     }
 
     /// Returns whether the receiver has confirmed every byte, and has yet to issue its receipt.

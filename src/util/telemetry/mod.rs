@@ -434,14 +434,13 @@ impl Metrics {
     /// Returns the byte counter for transfers of one `kind` between two regions.
     pub fn bytes_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
         // A series that starts at zero lets `rate()` see the first saving.
-        self.record_saved(from, to, kind, 0);
+        self.saved_between(from, to, kind);
         self.transfers.track(&self.region_bytes, from, to, kind)
     }
 
-    /// Counts the `bytes` that a delta saved in a transfer of one `kind` between two regions.
-    pub(crate) fn record_saved(&self, from: &RegionName, to: &RegionName, kind: &str, bytes: u64) {
-        let counter = self.savings.track(&self.region_saved_bytes, from, to, kind);
-        counter.inc_by(bytes);
+    /// Returns the counter of bytes that deltas have saved in such transfers.
+    pub(crate) fn saved_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
+        self.savings.track(&self.region_saved_bytes, from, to, kind)
     }
 
     /// Counts a blob transfer for which a delta was tried.
@@ -469,7 +468,7 @@ impl Metrics {
         self.transfers.totals()
     }
 
-    /// Like [`Self::traffic`], for the bytes that this node has saved by sending deltas.
+    /// Like [`Self::traffic`], for the bytes that deltas have saved.
     pub fn saved_traffic(&self) -> BTreeMap<(String, String), u64> {
         self.savings.totals()
     }
@@ -526,8 +525,8 @@ mod tests {
         metrics.bytes_between(&r1, &r2, "push").inc_by(10);
         let series = r#"roadstead_region_saved_bytes_total{from="r1",to="r2",kind="push"} 0"#;
         assert!(metrics.encode().unwrap().contains(series));
-        metrics.record_saved(&r1, &r2, "push", 90);
-        metrics.record_saved(&r1, &r2, "repair", 5);
+        metrics.saved_between(&r1, &r2, "push").inc_by(90);
+        metrics.saved_between(&r1, &r2, "repair").inc_by(5);
         let total = |bytes: u64| BTreeMap::from([((r1.to_string(), r2.to_string()), bytes)]);
         assert_eq!(metrics.traffic(), total(10));
         assert_eq!(metrics.saved_traffic(), total(95));

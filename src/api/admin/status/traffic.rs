@@ -1,7 +1,6 @@
 //! Blob traffic between regions in the cluster status, summed from the counters of the nodes.
 //!
-//! Nothing is counted twice: only the node that starts a transfer counts its bytes, and only the
-//! sender counts what a delta saved.
+//! Nothing is counted twice: only the node that starts a transfer counts the bytes sent and saved.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +29,7 @@ pub(super) fn between_regions(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Ve
     };
     let responded = |node: &NodeInfo| statuses.contains_key(&node.id);
     let is_complete = |region: &str| holds_for_region(nodes, region, responded);
+    let has_savings = |region: &str| holds_for_region(nodes, region, reports_savings);
     let traffic = totals
         .into_iter()
         .map(|((from, to), (bytes, saved))| Traffic {
@@ -37,7 +37,7 @@ pub(super) fn between_regions(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Ve
             to: to.to_owned(),
             bytes,
             incomplete: !(is_complete(from) && is_complete(to)),
-            saved_bytes: holds_for_region(nodes, from, reports_savings).then_some(saved),
+            saved_bytes: (has_savings(from) && has_savings(to)).then_some(saved),
         });
     traffic.collect()
 }
@@ -99,7 +99,7 @@ mod tests {
         statuses.get_mut(&NodeId(2)).unwrap().savings = None;
         assert_eq!(
             rows(&voters(2), &statuses),
-            json!([["r1", "r2", 15, false, 90], ["r2", "r1", 7, false, null]])
+            json!([["r1", "r2", 15, false, null], ["r2", "r1", 7, false, null]])
         );
     }
 
@@ -107,7 +107,7 @@ mod tests {
     fn counters_of_unreachable_or_removed_region_are_unknown() {
         let mut statuses = statuses();
         statuses.remove(&NodeId(1));
-        let expected = json!([["r1", "r2", 5, true, null], ["r2", "r1", 7, true, 0]]);
+        let expected = json!([["r1", "r2", 5, true, null], ["r2", "r1", 7, true, null]]);
         assert_eq!(rows(&voters(2), &statuses), expected);
         assert_eq!(rows(&voters(2)[1..], &statuses), expected);
     }
