@@ -14,6 +14,8 @@ use crate::registry::delta::codec::tokens::{MAX_UNIT_BYTES, Syntax, tokenize};
 
 /// A page ends with the first unit that gives it this many bytes of tokens.
 const PAGE_TOKEN_BYTES: usize = 64 << 10;
+/// The pages of a large base are longer, so that each has about this many anchors.
+const MIN_PAGE_ANCHORS: usize = 8;
 /// With these limits, the index needs at most 30 MiB. The rest of a larger base is not indexed.
 const MAX_PAGES: usize = 1 << 19;
 const MAX_ANCHORS: usize = 7 << 17;
@@ -23,8 +25,8 @@ const MIN_ANCHOR_SPACING: usize = 256;
 /// `LOOKAHEAD_FACTOR`. Indexing gradually keeps a large base from delaying the first segment.
 const MIN_LOOKAHEAD_BYTES: u64 = 3 << 20;
 const LOOKAHEAD_FACTOR: u64 = 3;
-/// A page with fewer shared anchors is not worth the time for reading it.
-const MIN_VOTES: usize = 5;
+/// A page is not worth the time for reading it if its shared anchors represent fewer bytes of tokens.
+const MIN_SHARED_BYTES: usize = 5 * MIN_ANCHOR_SPACING;
 /// The extents of a segment are limited to twice its length plus this.
 const MIN_BUDGET_BYTES: u64 = 256 << 10;
 
@@ -74,11 +76,12 @@ impl BaseIndex {
     /// Indexes the content of the range that [`Self::missing`] returned.
     pub fn add(&mut self, mut bytes: &[u8]) {
         let is_last = self.end().0 + bytes.len() as u64 == self.size;
+        let page_len = PAGE_TOKEN_BYTES.max(MIN_PAGE_ANCHORS * self.spacing);
         let mut tokens = Vec::new();
         while self.starts.len() < MAX_PAGES {
             let ((start, syntax), page) = (self.end(), self.starts.len() as u32 - 1);
             tokens.clear();
-            let (len, next) = tokenize(bytes, syntax, is_last, PAGE_TOKEN_BYTES, &mut tokens);
+            let (len, next) = tokenize(bytes, syntax, is_last, page_len, &mut tokens);
             if len == 0 {
                 return;
             }
@@ -99,7 +102,7 @@ impl BaseIndex {
                 *votes.entry(*page as usize).or_default() += 1;
             }
         }
-        votes.retain(|_, count| *count >= MIN_VOTES);
+        votes.retain(|_, count| *count * self.spacing >= MIN_SHARED_BYTES);
         let mut pages: Vec<usize> = votes.keys().copied().collect();
         pages.sort_by_key(|page| Reverse(votes[page]));
         pages.truncate(MAX_EXTENTS);
