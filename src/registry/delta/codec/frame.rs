@@ -10,6 +10,8 @@
 //! | Number of extents | 1 |
 //! | For each extent of the base: offset, length and syntax | 8 + 4 + 1 |
 //! | The token stream, compressed by zstd with the tokens of the extents as its prefix | The rest |
+//!
+//! Both nodes compute the prefix, so any change to the result of `tokenize` needs a new version.
 
 use std::io;
 use std::ops::Range;
@@ -170,6 +172,9 @@ impl Frame {
         }
         if len > MAX_SEGMENT_BYTES || token_len > MAX_TOKEN_BYTES || base_len > MAX_BASE_BYTES {
             return Err(invalid("too large"));
+        }
+        if len == 0 {
+            return Err(invalid("empty segment"));
         }
         Ok(Frame {
             extents,
