@@ -28,8 +28,8 @@ macro_rules! targets {
 }
 
 targets! {
-    apply credentials envelope files framing headers manifest names paths peer_messages policies
-    queries records sessions
+    apply credentials delta_decode delta_encode envelope files framing headers manifest names paths
+    peer_messages policies queries records sessions
 }
 
 /// Saves the current input to a file if the target panics.

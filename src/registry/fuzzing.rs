@@ -1,4 +1,4 @@
-//! Exposes private upload code to the fuzz targets. Not part of normal builds.
+//! Exposes private upload and delta code to the fuzz targets. Not part of normal builds.
 
 use std::io;
 
@@ -10,6 +10,8 @@ use crate::model::proto::peer::v1::UploadAnswer;
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::uploads::{forward, table};
+
+pub use crate::registry::delta::codec::fuzzing as delta;
 
 /// Decodes a peer's response to a forwarded upload step.
 pub fn answered(answer: UploadAnswer) -> Result<u64, Error> {

@@ -10,6 +10,8 @@
 
 mod bits;
 mod frame;
+#[cfg(any(fuzzing, test))]
+pub mod fuzzing;
 mod huffman;
 mod index;
 mod sketch;
