@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 
-use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::registry::delta::outcome::Outcome;
 use crate::registry::delta::records::{Record, read_records};
