@@ -363,3 +363,23 @@ async fn push_survives_collection_of_its_base() {
     };
     case.push_interrupted(&cluster, collect).await;
 }
+
+#[tokio::test]
+async fn push_prefers_the_region_that_holds_a_base() {
+    let cluster = Cluster::start_with(3, &[ALWAYS_DELTA, NO_PREFETCH, NO_REPAIR]).await;
+    wait_for_all_pings(&cluster).await;
+    let client = cluster.client(SENDER);
+    for holder in [1, 2] {
+        let repository = format!("app{holder}");
+        let build = |build| image_of(rebuilt_blob(holder as u64, build, MIB / 2));
+        for (i, regions) in [format!("r1,r{}", holder + 1), "r1,r2,r3".to_owned()]
+            .iter()
+            .enumerate()
+        {
+            let policy = json!({"regions": regions, "copies": 2, "ack": 2});
+            put_policy(&client, &repository, policy).await;
+            push(&cluster, &repository, &build(i)).await;
+            assert_stored(&cluster, holder, &build(i));
+        }
+    }
+}

@@ -6,12 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 
-use crate::model::oci::Digest;
+use crate::model::oci::{Digest, RepositoryName};
+use crate::model::topology::RegionName;
 use crate::util::telemetry::Metrics;
 
 /// The result of a transfer so far. Dropping it counts the transfer.
 pub(crate) struct Outcome {
     pub base: Digest,
+    repository: RepositoryName,
+    /// The sending and the receiving region.
+    regions: [RegionName; 2],
     metrics: Metrics,
     saved_bytes: Counter,
     has_saved: AtomicBool,
@@ -19,11 +23,20 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub fn new(base: Digest, metrics: &Metrics, saved_bytes: Counter) -> Arc<Outcome> {
+    /// `kind` is the label of the traffic metrics.
+    pub fn new(
+        base: Digest,
+        repository: &RepositoryName,
+        [from, to]: [&RegionName; 2],
+        kind: &str,
+        metrics: &Metrics,
+    ) -> Arc<Outcome> {
         Arc::new(Outcome {
             base,
+            repository: repository.clone(),
+            regions: [from.clone(), to.clone()],
             metrics: metrics.clone(),
-            saved_bytes,
+            saved_bytes: metrics.saved_between(from, to, kind),
             has_saved: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
         })
@@ -38,7 +51,8 @@ impl Outcome {
     /// Records that either node could not read the base or process a frame.
     pub fn fail(&self, error: &dyn Display) {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
-            tracing::info!(base = %self.base, %error, "failed to transfer a delta; the rest of the blob is sent in full");
+            let ([from, to], repository, base) = (&self.regions, &self.repository, &self.base);
+            tracing::info!(%from, %to, %repository, %base, %error, "failed to transfer a delta; the rest of the blob is sent in full");
         }
     }
 

@@ -182,10 +182,14 @@ impl DeltaFetch {
         let Some((base, bytes)) = response.await.map_err(io::Error::other)? else {
             return Ok(());
         };
-        let saved = node.metrics.saved_between(&region, node.region(), kind);
-        let outcome = self
-            .outcome
-            .get_or_init(|| Outcome::new(base, &node.metrics, saved));
+        let outcome = Outcome::new(
+            base,
+            repository,
+            [&region, node.region()],
+            kind,
+            &node.metrics,
+        );
+        let outcome = self.outcome.get_or_init(|| outcome);
         let received = self.received.clone();
         let count = move |chunk: &Bytes| {
             received.fetch_add(chunk.len() as u64, Ordering::Relaxed);

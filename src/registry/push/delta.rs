@@ -75,9 +75,8 @@ impl Replicator {
                 None,
             );
         };
-        let metrics = &self.node.metrics;
-        let saved = metrics.saved_between(self.node.region(), &region, "push");
-        let outcome = Outcome::new(encoder.base().clone(), metrics, saved);
+        let (base, regions) = (encoder.base().clone(), [self.node.region(), &region]);
+        let outcome = Outcome::new(base, repository, regions, "push", &self.node.metrics);
         // The encoder has its own task, so it does not hold a worker while the link's window is full.
         let ((sender, pieces), shared) = (mpsc::channel(1), outcome.clone());
         self.node.tasks.spawn_until_stop(async move {

@@ -1,7 +1,9 @@
 //! Chooses the nodes that receive the replicas of a push.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use crate::model::oci::RepositoryName;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
 
@@ -32,5 +34,35 @@ impl Replicator {
             )
         });
         receivers
+    }
+
+    /// Returns the receiver that shares the most possible delta bases with this node, among those
+    /// that are about as good as the first of `receivers`.
+    pub(super) async fn prefer_bases(
+        &self,
+        repository: &RepositoryName,
+        receivers: &[NodeId],
+    ) -> Option<NodeId> {
+        let (peers, first) = (&self.node.peers, *receivers.first()?);
+        let rate = |node: NodeId| {
+            let link = self.transfers.pacer(node);
+            let rate = link.measured_rate().filter(|_| link.has_been_saturated());
+            rate.unwrap_or(u64::MAX)
+        };
+        let (mut best, mut most_bases) = (first, 0);
+        for &node in receivers.iter().take_while(|_| receivers.len() > 1) {
+            let link = [self.transfers.pacer(node)];
+            if let Some(conditions) = self.deltas.for_client(&link, Duration::ZERO)
+                && peers.is_responsive(node)
+                && peers.relays(node).len() <= peers.relays(first).len()
+                && rate(node) >= rate(first) / 2
+            {
+                let bases = self.deltas.candidates(repository, node, conditions).await;
+                if bases.len() > most_bases {
+                    (best, most_bases) = (node, bases.len());
+                }
+            }
+        }
+        Some(best)
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1::Receipt;
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::PeerError;
 use crate::registry::engine::pacer::Flow;
 use crate::registry::push::outgoing::StreamedUpload;
@@ -43,7 +43,7 @@ impl Replicator {
     ) {
         let mut receipt = None;
         while receipt.is_none() && !upload.is_abandoned() && !transfer.borrow().is_paused {
-            let Some(to) = self.reserve_receiver(&upload) else {
+            let Some(to) = self.reserve_receiver(&upload).await else {
                 break;
             };
             let mut completed = upload.completed.clone();
@@ -64,19 +64,33 @@ impl Replicator {
     }
 
     /// Returns the best receiver in an untried region, and marks that region as tried.
-    fn reserve_receiver(&self, upload: &StreamedUpload) -> Option<NodeId> {
-        let eligible = self.node.eligible_nodes(&upload.repository).ok()?;
-        let mut receivers = self.receivers(&eligible).into_iter();
-        let mut tried = upload.tried.lock().expect("no panic while held");
-        receivers.find_map(|(node, region)| tried.insert(region.clone()).then_some(node))
+    async fn reserve_receiver(&self, upload: &StreamedUpload) -> Option<NodeId> {
+        loop {
+            let mut untried = self.untried_receivers(upload);
+            let nodes: Vec<NodeId> = untried.iter().map(|(node, _)| *node).collect();
+            let best = self.prefer_bases(&upload.repository, &nodes).await?;
+            let (_, region) = untried.swap_remove(nodes.iter().position(|node| *node == best)?);
+            // Another transfer of the upload may have taken the region in the meantime.
+            if upload
+                .tried
+                .lock()
+                .expect("no panic while held")
+                .insert(region)
+            {
+                return Some(best);
+            }
+        }
     }
 
-    fn has_untried_receiver(&self, upload: &StreamedUpload) -> bool {
+    fn untried_receivers(&self, upload: &StreamedUpload) -> Vec<(NodeId, RegionName)> {
         let eligible = self.node.eligible_nodes(&upload.repository);
         let eligible = eligible.unwrap_or_default();
-        let receivers = self.receivers(&eligible);
+        let receivers = self.receivers(&eligible).into_iter();
         let tried = upload.tried.lock().expect("no panic while held");
-        receivers.iter().any(|(_, region)| !tried.contains(*region))
+        let untried = receivers.filter(|(_, region)| !tried.contains(*region));
+        untried
+            .map(|(node, region)| (node, region.clone()))
+            .collect()
     }
 
     /// Sends a blob to node `to`, from this node or else from one of its holders. If `to` is this
@@ -260,7 +274,7 @@ impl Replicator {
             }
             if !is_reachable
                 && (peers.silent_for(to).min(waited) >= STALL_TIMEOUT
-                    || upload.is_some_and(|upload| self.has_untried_receiver(upload)))
+                    || upload.is_some_and(|upload| !self.untried_receivers(upload).is_empty()))
             {
                 return "the receiver is unreachable";
             }

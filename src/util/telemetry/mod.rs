@@ -65,7 +65,7 @@ pub struct LeaderQueryKind {
 /// The labels of `region_bytes`. Only the node that starts a transfer counts it: the receiver for
 /// the kinds `fetch` and `repair`, and the sender for `push` and `handed` (a forwarded upload).
 ///
-/// Also the labels of `region_saved_bytes`, which only the sender counts, for every kind.
+/// Also the labels of `region_saved_bytes`, which the same node counts.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, PartialOrd, Ord, EncodeLabelSet)]
 pub struct RegionBytes {
     pub from: String,
@@ -300,7 +300,7 @@ metrics! {
     round_trip_seconds: Family<Region, Gauge<f64, AtomicU64>> = "Smoothed round-trip time to the target region, in seconds";
     clock_ahead_seconds: Gauge<f64, AtomicU64> = "Offset of this region's clock from the median of all regions, in seconds (positive if ahead)";
     region_bytes: Family<RegionBytes, Counter> = "Blob bytes transferred between regions, by kind of transfer";
-    region_saved_bytes: Family<RegionBytes, Counter> = "Blob bytes that this node did not have to send to other regions because it sent deltas, by kind of transfer";
+    region_saved_bytes: Family<RegionBytes, Counter> = "Blob bytes that deltas saved in the transfers that this node started, by kind of transfer";
     delta_transfers: Family<DeltaResult, Counter> = "Number of blob transfers for which a delta was tried, by result";
     blobs_short: Gauge = "Number of referenced blobs that are under-replicated";
     quotas_nearly_full: Gauge = "Number of prefixes that use at least 85% of a quota";
