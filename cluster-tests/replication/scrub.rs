@@ -213,31 +213,32 @@ async fn scrub_repairs_truncated_files_missing_files_and_checksums() {
         let file = File::options().write(true).open(file).unwrap();
         file.set_len(len).unwrap();
     };
+    let scrub_and_expect = async |expected: [[f64; 4]; 3]| {
+        let output = scrub_all(&cluster);
+        assert!(output.status.success(), "{}", output_text(&output));
+        for (i, expected) in expected.into_iter().enumerate() {
+            let actual = [
+                found_count(&cluster, i, "corrupt").await,
+                found_count(&cluster, i, "missing").await,
+                found_count(&cluster, i, "checksums").await,
+                resolved_count(&cluster, i, "healed").await,
+            ];
+            assert_eq!(actual, expected, "{}", cluster.name(i));
+        }
+    };
+    // Checksums get a pass of their own. Repairing a blob reads other replicas and delta bases, and
+    // would race with the scrubber to find their damaged checksums.
     let inode_before = inode(&file(1, 2));
-    truncate(file(1, 0), 150_000);
-    std::fs::remove_file(file(1, 1)).unwrap();
     std::fs::remove_file(checksums(1, 2)).unwrap();
-    truncate(file(2, 1), 0);
     flip_bit(&checksums(2, 0), 20);
     truncate(checksums(2, 2), 9);
     // A well-formed checksum file that belongs to another blob of the same length.
     std::fs::copy(checksums(0, 0), checksums(2, 3)).unwrap();
-    let output = scrub_all(&cluster);
-    assert!(output.status.success(), "{}", output_text(&output));
-    println!("{}", output_text(&output));
-    for (i, expected) in [
-        (0, [0.0; 4]),
-        (1, [1.0, 1.0, 1.0, 2.0]),
-        (2, [1.0, 0.0, 3.0, 1.0]),
-    ] {
-        let actual = [
-            found_count(&cluster, i, "corrupt").await,
-            found_count(&cluster, i, "missing").await,
-            found_count(&cluster, i, "checksums").await,
-            resolved_count(&cluster, i, "healed").await,
-        ];
-        assert_eq!(actual, expected, "{}", cluster.name(i));
-    }
+    scrub_and_expect([[0.0; 4], [0.0, 0.0, 1.0, 0.0], [0.0, 0.0, 3.0, 0.0]]).await;
+    truncate(file(1, 0), 150_000);
+    std::fs::remove_file(file(1, 1)).unwrap();
+    truncate(file(2, 1), 0);
+    scrub_and_expect([[0.0; 4], [1.0, 1.0, 1.0, 2.0], [1.0, 0.0, 3.0, 1.0]]).await;
     for (n, digest) in digests.iter().enumerate() {
         assert!(is_intact(&cluster, &[0, 1, 2], digest, 3), "{digest}");
         let good = std::fs::read(checksums(0, n)).unwrap();
