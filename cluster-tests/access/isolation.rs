@@ -166,6 +166,8 @@ impl Walker<'_> {
             format!("/v2/acme/app/referrers/{}", shared.digest),
             "/v2/acme/app/manifests/v1".to_owned(),
             "/api/v1/repositories?search=e&limit=1".to_owned(),
+            "/api/v1/search?name=e&cve=CVE-1&limit=1".to_owned(),
+            format!("/api/v1/search?layer={}&limit=1", shared.blobs[1].0),
             "/api/v1/policies/acme?set=keep=x&set=bin=none&set=untagged=1d".to_owned(),
         ] {
             self.page_through(&path).await;
@@ -220,6 +222,7 @@ async fn no_route_reveals_the_names_of_another_prefix() {
     token(&admin, "robot", &["acme/*:pull"]).await;
     put_user(&admin, "reader", PASSWORD, &["acme/*:pull"]).await;
     put_user(&admin, "owner", PASSWORD, &["acme/*:admin"]).await;
+    put_policy(&admin, "acme", json!({"delegate": "retention,audit"})).await;
     // The key's owner may see everything.
     let key = json!({"kind": "key", "grants": grants_json(&["acme/*:admin"])});
     let key = send(&admin, Method::PUT, "accounts/limited", key).await;
@@ -249,7 +252,7 @@ async fn no_route_reveals_the_names_of_another_prefix() {
     // The administrator sees the secrets in each of these lists, so the walk is able to find them.
     let mut control = walker(admin.clone());
     control.walk_reads(&document, &shared).await;
-    let lists = "accounts audit bin groups holds images policies repositories scanners status transfers upstreams usage webhooks";
+    let lists = "accounts audit bin groups holds images policies repositories scanners search status transfers upstreams usage webhooks";
     for list in lists.split(' ') {
         let request = format!("GET /api/v1/{list} ");
         assert!(

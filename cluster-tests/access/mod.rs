@@ -5,6 +5,7 @@ mod accounts;
 mod ci;
 mod clocks;
 mod cves;
+mod delegation;
 mod effects;
 mod forged;
 mod guessing;

@@ -7,6 +7,8 @@ use crate::harness::admin::{call, expect_ok, token};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, run_async};
+use crate::harness::migration::TRANSFER_TIMEOUT;
+use crate::harness::wait::eventually;
 
 const HOSTILE: &str = "x\x1b[31m\r\x7f\u{9b}\u{202e}\nforged";
 
@@ -14,6 +16,7 @@ async fn report(client: &Client, name: &str, differences: Value) {
     let body = json!({"name": name, "report": {
         "is_running": false, "seconds": 1, "images": 9, "same": 0, "copied": 0, "bytes": 0,
         "different": differences.as_array().unwrap().len(), "differences": differences,
+        "every_seconds": 3600,
     }});
     expect_ok(call(client, Method::POST, "/api/v1/transfers", &body).await);
 }
@@ -43,6 +46,16 @@ async fn an_account_cannot_replace_or_evict_the_report_of_another() {
         .map(|entry| json!([entry["by"], entry["report"]["different"]]))
         .collect();
     assert_eq!(reports, json!([["admin", 1], ["eve", 0]]));
+
+    // Only an administrator's report can raise an alert.
+    report(&admin, "import last", json!([])).await;
+    let metrics = eventually("the report is exported", TRANSFER_TIMEOUT, || async {
+        let scraped = reqwest::get(format!("http://{}/metrics", cluster.ops(0)));
+        let text = scraped.await.ok()?.text().await.ok()?;
+        text.contains("import last (by admin)").then_some(text)
+    })
+    .await;
+    assert!(!metrics.contains("(by eve)"), "{metrics}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -234,11 +234,13 @@ login  GET    /accounts
 login  GET    /groups
 login  GET    /images
 login  GET    /repositories
+login  GET    /search
 login  GET    /openapi.json
 pull   GET    /images/{*image}                       /images/acme/app:v1
 pull   GET    /contents/{*image}                     /contents/acme/app:v1
 pull   GET    /repositories/{*name}                  /repositories/acme/app
 push   POST   /pins
+push   POST   /copy
 pull   GET    /history/{*image}                      /history/acme/app:v1
 delete POST   /deletions
 delete POST   /restore
@@ -253,6 +255,12 @@ pull   GET    /sync/{*image}                         /sync/acme/app:v1
 pull   PUT    /sync/{*image}                         /sync/acme/app:v1
 login  GET    /transfers
 login  POST   /transfers
+login  DELETE /transfers                             /transfers?name=none
+all    PUT    /replication-rules/{name}              /replication-rules/nightly
+all    GET    /replication-rules
+all    GET    /replication-rules/{name}              /replication-rules/nightly
+all    POST   /replication-rules/{name}/run          /replication-rules/nightly/run
+all    DELETE /replication-rules/{name}              /replication-rules/nightly
 login  GET    /usage
 prefix GET    /usage/{*prefix}                       /usage/acme
 all    GET    /risk
@@ -343,6 +351,9 @@ all    DELETE /scanners/{name}                       /scanners/trivy
 pull   GET    /findings/{*image}                     /findings/acme/app:v1
 all    PUT    /webhooks/{name}                       /webhooks/ci
 all    GET    /webhooks
+all    GET    /configuration
+all    POST   /configuration/plan
+all    POST   /configuration
 all    GET    /webhooks/{name}                       /webhooks/ci
 all    POST   /webhooks/{name}/replay                /webhooks/ci/replay
 all    POST   /webhooks/{name}/replay/{event}        /webhooks/ci/replay/1
@@ -392,6 +403,9 @@ fn body(method: &str, path: &str) -> Value {
             json!({"kind": "token", "grants": [{"grant": "acme/app:pull"}]})
         }
         ("PUT", "/api/v1/upstreams/hub") => json!({"registry": "http://127.0.0.1:9"}),
+        ("PUT", "/api/v1/replication-rules/nightly") => {
+            json!({"direction": "import", "remote": "http://127.0.0.1:9"})
+        }
         ("PUT", "/api/v1/providers/corp") => {
             json!({"issuer": "http://127.0.0.1:9", "client_id": "registry"})
         }
@@ -402,6 +416,9 @@ fn body(method: &str, path: &str) -> Value {
         ("POST", "/api/v1/webhooks/ci/replay") => json!({"from": 1}),
         ("PUT", path) if path.ends_with("/grants") => json!({"grant": "acme/x:pull"}),
         ("PUT", path) if path.ends_with("/password") => json!({"password": "another-password"}),
+        ("POST", "/api/v1/configuration" | "/api/v1/configuration/plan") => {
+            json!({"configuration": {"groups": {"declared": {}}}})
+        }
         ("PUT", "/api/v1/backup") => json!({"age_ms": 0, "with_blobs": true}),
         ("PUT", "/api/v1/groups/made") => json!({}),
         ("POST", "/api/v1/deletions") => json!({"name": "acme/app", "plan": "outdated"}),
@@ -412,6 +429,7 @@ fn body(method: &str, path: &str) -> Value {
             "is_running": true, "seconds": 1, "images": 1, "same": 0, "copied": 1, "bytes": 1, "different": 0, "differences": [],
         }}),
         ("PUT", "/api/v1/sync/acme/app:v1") => json!({"digest": ""}),
+        ("POST", "/api/v1/copy") => json!({"source": "acme/app:v1", "destination": "acme/app"}),
         ("POST", "/api/v1/pins") => json!({"image": "acme/app:v1", "regions": ["r1"]}),
         ("PUT", "/api/v1/regions/r1/place") => json!({"place": "frankfurt"}),
         ("PUT", "/api/v1/preferred-leader") => json!({"region": "r1"}),

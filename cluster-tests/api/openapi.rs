@@ -95,6 +95,12 @@ async fn responses_match_openapi_document() {
     // These writes also create the resources, such as groups and signing keys, that the reads list.
     let writes: &[(&str, &str, &str, Value)] = &[
         (
+            "post",
+            "/api/v1/configuration",
+            "",
+            json!({"configuration": {"groups": {"declared": {"grants": ["team/*:pull"]}}}}),
+        ),
+        (
             "put",
             "/api/v1/groups/{name}",
             "",
@@ -165,6 +171,13 @@ async fn responses_match_openapi_document() {
             json!({"registry": remote, "allow": ["library/*"]}),
         ),
         ("post", "/api/v1/upstreams/{name}/test", "", Value::Null),
+        (
+            "put",
+            "/api/v1/replication-rules/{name}",
+            "",
+            json!({"direction": "import", "remote": remote}),
+        ),
+        ("delete", "/api/v1/transfers", "?name=none", Value::Null),
         (
             "put",
             "/api/v1/providers/{name}",

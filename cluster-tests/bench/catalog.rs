@@ -37,6 +37,8 @@ impl Blob {
 
 pub struct Catalog {
     repositories: usize,
+    /// The number of prefixes below `bench` that the repositories are spread over, if any.
+    prefixes: Option<usize>,
     /// The number of blobs that a repository uses at each layer position.
     variants: usize,
     config: Blob,
@@ -52,15 +54,26 @@ impl Catalog {
         };
         Catalog {
             repositories,
+            prefixes: None,
             variants: (pool_size / LAYERS / repositories).max(MIN_VARIANTS),
             config: Blob::new("application/vnd.oci.image.config.v1+json", config),
             pool: (0..pool_size).map(layer).collect(),
         }
     }
 
+    /// Spreads the repositories over the prefixes `bench/team0`, `bench/team1` and so on.
+    pub fn with_prefixes(mut self, count: usize) -> Catalog {
+        self.prefixes = Some(count);
+        self
+    }
+
     /// Returns the repository of image `n`.
     pub fn repository(&self, n: usize) -> String {
-        format!("bench/app{}", n % self.repositories)
+        let number = n % self.repositories;
+        match self.prefixes {
+            Some(count) => format!("bench/team{}/app{number}", number % count),
+            None => format!("bench/app{number}"),
+        }
     }
 
     /// Returns one of the blobs that the repository of image `n` uses at `position`.

@@ -1,7 +1,7 @@
 //! Comparative benchmarks. Each one measures Roadstead and its baselines in alternation within one
 //! run, and prints the ratio. They are not tests: a missed target does not fail the run.
 //!
-//! `just bench` runs all benchmarks except `million` and the group `delta`, and `just bench NAME...`
+//! `just bench` runs all benchmarks except those in `OPTIONAL_GROUPS`, and `just bench NAME...`
 //! runs the named benchmarks or groups. A benchmark's group is the part of its name before a hyphen.
 //! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
 //! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
@@ -31,6 +31,7 @@ mod regions;
 mod report;
 mod retention;
 mod scale;
+mod search;
 mod usage;
 
 use std::net::SocketAddr;
@@ -45,7 +46,7 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 26] = [
+const BENCHMARKS: [(&str, Bench); 27] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -67,6 +68,7 @@ const BENCHMARKS: [(&str, Bench); 26] = [
     ("scale", scale::scale),
     ("distinct", scale::distinct_blobs),
     ("million", scale::million),
+    ("search", search::search),
     ("delta-sizes", delta::sizes),
     ("delta-push", delta::slow_push),
     ("delta-pull", delta::slow_pull),
@@ -75,7 +77,7 @@ const BENCHMARKS: [(&str, Bench); 26] = [
 ];
 
 /// The groups that take too long for the default set.
-const OPTIONAL_GROUPS: [&str; 2] = ["million", "delta"];
+const OPTIONAL_GROUPS: [&str; 3] = ["million", "search", "delta"];
 
 /// The environment that all benchmarks share.
 pub struct Testbed {

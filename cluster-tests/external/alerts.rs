@@ -275,3 +275,56 @@ tests:
 fn partial_failure_alerts_fire_for_lasting_faults_and_clear_on_recovery() {
     check_rules(PARTIAL_FAILURE_RULE_TEST);
 }
+
+/// The certificate in r1 enters its last week after 10 minutes, and is renewed after 40. The one in
+/// r2 has expired, and the one in r3 is valid for 90 days.
+const REGISTRY_CERTIFICATE_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_registry_certificate_expires_timestamp_seconds{region="r1"}', values: 605400x40 7776000x5}
+  - {series: 'roadstead_registry_certificate_expires_timestamp_seconds{region="r2"}', values: 1x40 7776000x5}
+  - {series: 'roadstead_registry_certificate_expires_timestamp_seconds{region="r3"}', values: 7776000x46}
+  promql_expr_test:
+  - {expr: 'ALERTS{region="r1"}', eval_time: 9m, exp_samples: []}
+  - expr: ALERTS
+    eval_time: 30m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="RoadsteadRegistryCertificateExpiring",alertstate="firing",severity="critical",region="r1"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadRegistryCertificateExpiring",alertstate="firing",severity="critical",region="r2"}', value: 1}
+  - {expr: ALERTS, eval_time: 42m, exp_samples: []}
+"#;
+
+#[test]
+fn the_registry_certificate_alert_fires_a_week_before_expiry_and_clears_on_renewal() {
+    check_rules(REGISTRY_CERTIFICATE_RULE_TEST);
+}
+
+/// For 21 minutes, the rule `late` is overdue and the rule `denied` fails. The rule `brief` has both
+/// problems, but only for a few minutes.
+const TRANSFER_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_transfer_overdue{name="rule late"}', values: 1x20 0x5}
+  - {series: 'roadstead_transfer_failed{name="rule late"}', values: 0x26}
+  - {series: 'roadstead_transfer_overdue{name="rule denied"}', values: 0x26}
+  - {series: 'roadstead_transfer_failed{name="rule denied"}', values: 1x20 0x5}
+  - {series: 'roadstead_transfer_overdue{name="rule brief"}', values: 0x14 1x5 0x5}
+  - {series: 'roadstead_transfer_failed{name="rule brief"}', values: 0x9 1x10 0x5}
+  promql_expr_test:
+  - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: []}
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 20m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="RoadsteadTransferOverdue",alertstate="firing",severity="warning",name="rule late"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadTransferFailing",alertstate="firing",severity="warning",name="rule denied"}', value: 1}
+  - {expr: ALERTS, eval_time: 22m, exp_samples: []}
+"#;
+
+#[test]
+fn transfer_alerts_fire_for_lasting_problems_and_clear_after_a_successful_run() {
+    check_rules(TRANSFER_RULE_TEST);
+}

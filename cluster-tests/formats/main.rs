@@ -211,6 +211,8 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
         Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
         PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
+        PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
+        ApplyConfiguration ConfigurationStep UpdateAccount ChangeDelegatedPolicy
         RecordBucket BucketRecord BucketClaim
         NoteScan ScanRecord ScanFailure
         Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord

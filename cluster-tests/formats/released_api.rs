@@ -830,3 +830,9 @@ generic_methods! {
 const _: fn(&traces::Traces) = |traces| {
     let _ = tracing_subscriber::registry().with(traces.layer());
 };
+
+// The length of an array is part of its type.
+const _: [policy::Key; 19] = policy::Key::ALL;
+const _: fn(&policy::Effective) = |effective| {
+    let _: [_; 19] = effective.rows();
+};

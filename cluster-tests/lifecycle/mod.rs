@@ -1,5 +1,6 @@
 //! Image lifecycle: policies, deletion, retention, the recycle bin and garbage collection.
 
+mod copy;
 mod deletion;
 mod gc;
 pub mod policies;

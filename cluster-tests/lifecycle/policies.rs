@@ -241,6 +241,7 @@ async fn policies_replicate_and_survive_full_restart() {
         "findings": {"value": "any", "from": null},
         "excepted": {"value": "none", "from": null},
         "unsigned": {"value": "allow", "from": null},
+        "delegate": {"value": "none", "from": null},
     });
     let assert_policies_everywhere = |cluster: &Cluster| {
         for i in 0..3 {

@@ -45,6 +45,9 @@ async fn exported_and_documented_metrics_match() {
     let adapter = Adapter::start().await;
     let added = roadstead(&cluster, &["scanner", "add", "mock", &adapter.url]);
     assert!(added.status.success(), "{}", output_text(&added));
+    // A rule without a schedule has metrics, and never contacts its registry.
+    let added = roadstead(&cluster, &["replication", "add", "in", "import", &address]);
+    assert!(added.status.success(), "{}", output_text(&added));
     let client = cluster.client(0);
     client.pull("near/other/app", "v1", &other).await.unwrap();
     let unavailable = client.manifest("gone/app", "v1").await.unwrap();
@@ -55,10 +58,12 @@ async fn exported_and_documented_metrics_match() {
         "helm/roadstead/files/alerts.yaml",
         "helm/roadstead/files/dashboard.json",
     ];
-    let referenced: BTreeSet<String> = in_use
+    let mut referenced: BTreeSet<String> = in_use
         .iter()
         .flat_map(|name| metrics_in(&read_repo_file(name)))
         .collect();
+    // These nodes serve plain HTTP. If they export this metric, it is reported as undocumented.
+    assert!(referenced.remove("roadstead_registry_certificate_expires_timestamp_seconds"));
     // Per-region metrics appear only after the node has contacted a peer.
     let exported = eventually(
         &format!("a node has all of {referenced:?}"),

@@ -1,5 +1,6 @@
 //! Operating a cluster: status commands, backups, logs, metrics, traces, jobs and webhooks.
 
+mod apply;
 mod backup;
 mod dev_command;
 mod docs;

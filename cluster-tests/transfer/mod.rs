@@ -8,4 +8,5 @@ mod hosted_lists;
 mod link;
 mod progress;
 mod quay;
+mod rules;
 mod selection;

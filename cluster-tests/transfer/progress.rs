@@ -7,7 +7,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, roadstead};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn validates_transfer_report_name() {
+async fn validates_report_name_and_dismisses_report() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(0);
     let report = json!({
@@ -22,4 +22,12 @@ async fn validates_transfer_report_name() {
     }
     let stored = expect_success(&roadstead(&cluster, &["transfers", "-o", "json"]));
     assert_eq!(stored["transfers"].as_array().unwrap().len(), 1);
+
+    let name = stored["transfers"][0]["name"].as_str().unwrap();
+    for is_listed in [true, false] {
+        let dismissed = roadstead(&cluster, &["transfers", "--dismiss", name]);
+        assert_eq!(dismissed.status.success(), is_listed);
+    }
+    let stored = expect_success(&roadstead(&cluster, &["transfers", "-o", "json"]));
+    assert_eq!(stored["transfers"], json!([]));
 }

@@ -111,7 +111,7 @@ pub fn run(text: &str) {
             name == *candidate || name.as_str().starts_with(&format!("{candidate}/"))
         }
     };
-    for (row_key, effective_value, source) in effective.rows() {
+    for (row_key, effective_value, source) in effective.entries() {
         let is_set = row_key == key && is_under;
         assert_eq!(
             source,

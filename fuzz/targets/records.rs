@@ -53,7 +53,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     RepositoryManifestRecord TagRecord BlobRecord HolderRecord NodeRecord PlacementRecord
     RepositoryRecord PolicyRecord RequestsRecord IdentityRecord LinkRecord UploadRecord SnapshotHeader
     PutCa CreateJoinToken UseJoinToken RevokeJoinToken CaRecord JoinTokenRecord
-    CountCopies WantedCopies CopiesWalkRecord StoredWrites StoredWrite
+    ChangeDelegatedPolicy CountCopies WantedCopies CopiesWalkRecord StoredWrites StoredWrite
     Authority PutAccount RemoveAccount SetPassword RotateSecret SetGrant PutGroup RemoveGroup SetMember
     PutSigningKey Used Use AccountRecord SecretRecord GrantRecord CiTrust GroupRecord SigningKeyRecord
     UsedRecord RaiseVersion Drain Resume Remove Forget SetRole Release Met Pushed PreferLeader TakeOver
@@ -63,7 +63,9 @@ const RECORDS: &[fn(&[u8])] = records! {
     Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
     Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
     PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
+    PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
     RecordBucket BucketRecord BucketClaim
+    ApplyConfiguration ConfigurationStep UpdateAccount
     NoteScan ScanRecord ScanFailure
     Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord
     RejectEvent ForgetRejections ResolvePendingTags ResolvedTag RejectedEventRecord

@@ -39,6 +39,7 @@ pub use bootstrap::{ADMIN, PASSWORD_FILE, PASSWORD_VARIABLE, initial_password};
 pub use credentials::Credentials;
 pub use error::Denied;
 pub use forwarded::{RequestOrigin, ReverseProxies};
+pub(crate) use passwords::verify as verify_password;
 pub use passwords::{hash as hash_password, is_bcrypt, is_imported_hash, pbkdf2_hash};
 pub use secret::{SECRET_PREFIX, new_secret, secret_hash};
 pub use sessions::Session;

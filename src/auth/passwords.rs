@@ -115,7 +115,8 @@ pub fn is_imported_hash(stored: &str) -> bool {
     is_bcrypt(stored) || Pbkdf2::parse(stored).is_some()
 }
 
-fn verify(stored: &str, password: &SecretString) -> bool {
+/// Returns whether `password` matches the hash `stored`. Blocks, because hashing is slow by design.
+pub(crate) fn verify(stored: &str, password: &SecretString) -> bool {
     if is_bcrypt(stored) {
         return bcrypt::verify(password.expose_secret(), stored).unwrap_or(false);
     }

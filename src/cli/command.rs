@@ -14,9 +14,9 @@ use crate::cli::images::{image, repo, risk};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
-    audit, backup, certs, config, dev, drill, gc, harbor, help, jobs, login, maintenance, manual,
-    output, paths, policy, region, scanner, scrub, selftest, serve, status, transfer, upgrade,
-    upstream, verify, webhook,
+    apply, audit, backup, certs, config, dev, drill, gc, harbor, help, jobs, login, maintenance,
+    manual, output, paths, policy, region, scanner, scrub, selftest, serve, status, transfer,
+    upgrade, upstream, verify, webhook,
 };
 
 /// A geo-replicated container registry.
@@ -123,6 +123,19 @@ enum Command {
   roadstead upstream test hub
   roadstead upstream client containerd hub")]
     Upstream(upstream::Command),
+    /// Apply a YAML file that declares accounts, policies and integrations
+    ///
+    /// Validates the whole file, shows the changes, and makes all of them or none.
+    #[command(after_help = "Examples:
+  roadstead apply -f registry.yaml --dry-run
+  roadstead apply -f registry.yaml --prune --yes")]
+    Apply(apply::Args),
+    /// Print the cluster's accounts, policies and integrations as YAML
+    ///
+    /// Secrets are written as references to environment variables.
+    #[command(after_help = "Examples:
+  roadstead dump > registry.yaml")]
+    Dump,
     /// Import images from a registry, directory or archive
     ///
     /// To resume an interrupted import, run the same command again.
@@ -134,7 +147,10 @@ enum Command {
     /// Export images to a registry, directory or archive
     Export(transfer::Export),
     /// Show the progress and results of imports and exports
-    Transfers,
+    Transfers(transfer::ListArgs),
+    /// Manage imports and exports that the cluster runs on a schedule
+    #[command(subcommand)]
+    Replication(transfer::rules::Command),
     /// Log in to a registry
     ///
     /// Stores credentials for each `--server` address in the Docker configuration, so Docker and Podman are
@@ -405,10 +421,15 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Scrub(command) => Box::pin(scrub::run(command, connection.open()?, format)),
         Command::Policy(command) => Box::pin(policy::run(command, connection.open()?, format)),
         Command::Upstream(command) => Box::pin(upstream::run(command, connection.open()?, format)),
+        Command::Apply(args) => Box::pin(apply::apply(args, connection.open()?, format)),
+        Command::Dump => Box::pin(apply::dump(connection.open()?, format)),
         Command::Import(args) => Box::pin(transfer::import(args, connection, format)),
         Command::Harbor(args) => Box::pin(harbor::run(args, connection.open()?, format)),
         Command::Export(args) => Box::pin(transfer::export(args, connection.open()?, format)),
-        Command::Transfers => Box::pin(transfer::list(connection.open()?, format)),
+        Command::Transfers(args) => Box::pin(transfer::list(args, connection.open()?, format)),
+        Command::Replication(command) => {
+            Box::pin(transfer::rules::run(command, connection.open()?, format))
+        }
         Command::Region(command) => Box::pin(region::run(command, connection.open()?, format)),
         Command::Drill(command) => Box::pin(drill::run(command, connection, format)),
         Command::Maintenance(command) => {

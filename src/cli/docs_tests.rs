@@ -1,7 +1,7 @@
 //! Keeps the docs consistent with the command line.
 //!
-//! `ROADSTEAD_BLESS=1 cargo test --lib docs_tests` regenerates the CLI reference and the table of
-//! policy keys.
+//! `ROADSTEAD_BLESS=1 cargo test --lib docs_tests` regenerates the CLI reference, the table of
+//! policy keys and the JSON Schema of `apply`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -181,6 +181,13 @@ fn cli_reference_is_current() {
 }
 
 #[test]
+fn apply_schema_is_current() {
+    let schema = schemars::schema_for!(crate::api::types::Configuration);
+    let text = serde_json::to_string_pretty(&schema).unwrap();
+    assert_generated("docs/reference/apply.schema.json", |_| format!("{text}\n"));
+}
+
+#[test]
 fn every_command_is_in_one_group() {
     let root = root_command();
     let visible = root
@@ -201,7 +208,7 @@ fn policy_key_table_is_current() {
     const BEGIN: &str = "<!-- BEGIN policy keys -->\n";
     const END: &str = "<!-- END policy keys -->";
     let mut table = "| Key | Values | Default | Description |\n|---|---|---|---|\n".to_owned();
-    for key in Key::ALL {
+    for key in Key::all() {
         let help = key.help();
         let (values, description) = (markdown(help.values), markdown(help.description));
         table += &format!(

@@ -26,10 +26,11 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "audit",
         ],
     ),
+    ("Configuration commands", &["apply", "dump"]),
     ("Integration commands", &["upstream", "webhook", "scanner"]),
     (
         "Migration commands",
-        &["import", "export", "harbor", "transfers"],
+        &["import", "export", "replication", "harbor", "transfers"],
     ),
     (
         "Cluster commands",

@@ -10,6 +10,7 @@
 //! | 4 | A drill could not confirm that its fault was removed |
 
 mod accounts;
+mod apply;
 mod audit;
 mod backup;
 mod certs;

@@ -8,7 +8,7 @@ use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::consensus::Metadata;
-use crate::net::certs::PeerTls;
+use crate::net::certs::{ListenerTls, PeerTls};
 use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::util::tasks::Tasks;
@@ -54,6 +54,25 @@ pub fn start(gauges: Gauges, tasks: &Tasks) {
                 Err(_) => return,
             }
             tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
+    });
+}
+
+/// Exports the expiry time of the certificate that clients see, and follows its reloads until the
+/// node stops.
+pub(crate) fn start_registry_certificate(tls: ListenerTls, metrics: &Metrics, tasks: &Tasks) {
+    let family = &metrics.registry_certificate_expires_timestamp_seconds;
+    let gauge = family.get_or_create(&Vec::new()).clone();
+    let refresh = move || {
+        let expires_at = tls.expires_at();
+        let expires_at = expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        gauge.set(gauge_value(expires_at.unwrap_or_default().as_secs()));
+    };
+    refresh();
+    tasks.spawn_until_stop(async move {
+        loop {
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            refresh();
         }
     });
 }
@@ -158,5 +177,63 @@ impl Gauges {
             metrics.round_trip_seconds.remove(&Region { to });
         }
         Ok(regions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use secrecy::ExposeSecret;
+
+    use super::*;
+    use crate::net::certs::{
+        Authority, CertFiles, Report, SubjectNames, certificate_pem, write_private,
+    };
+
+    const METRIC: &str = "roadstead_registry_certificate_expires_timestamp_seconds";
+
+    /// Writes a certificate that is valid for `days`, and returns the sample that it should yield.
+    fn issue(files: &CertFiles, days: u64) -> String {
+        let names = SubjectNames {
+            region: "r1".parse().unwrap(),
+            extra: Vec::new(),
+            bound: None,
+        };
+        let lifetime = Duration::from_secs(days * 24 * 3600);
+        let authority = Authority::create("test").unwrap();
+        let (certificate, key) = authority.issue(&names, lifetime).unwrap();
+        write_private(&files.cert, certificate_pem(&certificate).as_bytes()).unwrap();
+        write_private(&files.key, key.expose_secret().as_bytes()).unwrap();
+        let expires_at = Report::parse(&certificate).unwrap().not_after;
+        let seconds = expires_at.duration_since(UNIX_EPOCH).unwrap().as_secs();
+        format!("{METRIC}{{}} {seconds}\n")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn registry_certificate_expiry_follows_the_certificate_in_use() {
+        let (metrics, tasks) = (Metrics::new(), Tasks::new());
+        let is_exported = |text: &str| metrics.encode().unwrap().contains(text);
+        assert!(!is_exported(METRIC));
+
+        let dir = tempfile::tempdir().unwrap();
+        let files = CertFiles {
+            cert: dir.path().join("cert.pem"),
+            key: dir.path().join("key.pem"),
+        };
+        let first = issue(&files, 3);
+        let tls = ListenerTls::open(files.clone(), &tasks).unwrap();
+        start_registry_certificate(tls, &metrics, &tasks);
+        assert!(is_exported(&first));
+
+        // The clock is paused, so these waits take no real time.
+        let reload_time = Duration::from_secs(30);
+        issue(&files, 60);
+        write_private(&files.key, b"broken").unwrap();
+        tokio::time::sleep(reload_time).await;
+        assert!(is_exported(&first), "the reload must have failed");
+
+        let renewed = issue(&files, 90);
+        tokio::time::sleep(reload_time).await;
+        assert!(is_exported(&renewed));
+        tasks.stop_and_wait().await;
     }
 }

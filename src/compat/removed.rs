@@ -10,6 +10,7 @@ use crate::consensus::{self, Metadata};
 use crate::db::kv::{Batch, Tree};
 use crate::jobs::retention::tags::{RunError, delete_tags};
 use crate::model::oci::{Digest, RepositoryName};
+use crate::model::policy::{Effective, Key};
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::{DueTag, Outcome};
 use crate::registry::{self, ManifestRequest, Repository};
@@ -61,6 +62,46 @@ impl Budget {
     #[deprecated = "use `Budget::new` with `remaining`"]
     pub fn capped(&self, limit: Duration) -> Budget {
         Budget::new(self.remaining().min(limit))
+    }
+}
+
+#[doc(hidden)]
+impl Key {
+    /// The keys of release 4d9796c. Their number is part of the type, so it cannot grow.
+    #[deprecated = "use `all`, which includes the newer keys"]
+    pub const ALL: [Key; 19] = [
+        Key::Ack,
+        Key::Copies,
+        Key::Sparse,
+        Key::Immutable,
+        Key::Visibility,
+        Key::Regions,
+        Key::OnUnmet,
+        Key::TagReads,
+        Key::Untagged,
+        Key::MinAge,
+        Key::SignedBy,
+        Key::Keep,
+        Key::Bin,
+        Key::Quota,
+        Key::QuotaTags,
+        Key::Scanners,
+        Key::Findings,
+        Key::Excepted,
+        Key::Unsigned,
+    ];
+}
+
+#[doc(hidden)]
+impl Effective {
+    #[deprecated = "use `entries`, which includes the newer keys"]
+    #[allow(deprecated)]
+    pub fn rows(&self) -> [(Key, String, Option<&str>); 19] {
+        let entries = self.entries();
+        Key::ALL.map(|key| {
+            let entry = entries.iter().find(|entry| entry.0 == key);
+            entry.expect("every key has an entry").clone()
+        })
     }
 }
 

@@ -19,6 +19,8 @@ use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
 
 /// The annotation that names the scanner in the reports and SBOMs that the registry attaches.
 pub(crate) const REPORT_ANNOTATION: &str = "roadstead.scanner";
+/// The artifact type of the vulnerability reports that the registry attaches.
+pub(crate) const REPORT_ARTIFACT_TYPE: &str = "application/vnd.security.vulnerability.report+json";
 /// The number of findings that are listed individually. Later ones are grouped by ID and severity.
 pub(crate) const MAX_UNGROUPED_FINDINGS: usize = 100;
 /// The maximum size of the listed findings, safely below the state machine's limit for one result.

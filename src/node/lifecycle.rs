@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::cluster::{gauges, latency, replication, under_replicated};
 use crate::consensus::membership::identity::IdentityError;
 use crate::consensus::{Metadata, SNAPSHOTS};
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
-use crate::jobs::{gc, scanning, webhooks};
+use crate::jobs::{gc, replication as replication_rules, scanning, webhooks};
 use crate::model::proto::peer::v1::StorageHealth;
 use crate::net::certs::ListenerTls;
 use crate::net::peers::Connector;
@@ -52,6 +53,8 @@ pub struct Node {
     pub(crate) registry: Option<Registry>,
     health: Health,
     servers: Servers,
+    /// The path of the admin socket, through which replication rules use the registry.
+    admin_socket: PathBuf,
     audit: Audit,
     metrics: Metrics,
     tasks: Tasks,
@@ -169,6 +172,9 @@ impl Node {
                 (Some(listener), Some(registry)) => {
                     let routes = distribution::router(registry.clone(), login, metrics.http());
                     let local_routes = admin::router(api.clone(), routes.clone());
+                    if let Some(tls) = &registry_tls {
+                        gauges::start_registry_certificate(tls.clone(), &metrics, &tasks);
+                    }
                     let server = serve_registry(&config, listener, registry_tls, routes, api)?;
                     (Some(server), local_routes)
                 }
@@ -176,8 +182,8 @@ impl Node {
             };
             let socket = server::admin_socket::socket_path(&config.data_dir);
             if let Err(error) = server::admin_socket::serve(&socket, local_routes, &tasks) {
-                // The path is usually too long for a socket. The node can run without the socket.
-                tracing::warn!(%error, socket = %socket.display(), "failed to open the local admin socket; commands cannot reach this node with `--data-dir`");
+                // Some file systems do not support sockets. The node can serve without one.
+                tracing::warn!(%error, socket = %socket.display(), "failed to open the local admin socket; commands cannot reach this node with `--data-dir`, and replication rules fail on it");
             }
             let router = member.router(registry.clone());
             let peer = serve_peers(listeners.peer, member.tls().cloned(), router)?;
@@ -202,6 +208,7 @@ impl Node {
             registry,
             health,
             servers,
+            admin_socket: server::admin_socket::socket_path(&config.data_dir),
             audit,
             metrics,
             tasks,
@@ -233,6 +240,11 @@ impl Node {
         webhooks::start(&metadata, &self.tasks);
         webhooks::start_pullable_events(registry.as_ref(), &self.tasks);
         scanning::start(&metadata, registry.as_ref(), &self.tasks);
+        replication_rules::start(&metadata, &self.tasks);
+        replication_rules::start_metrics(&metadata, &self.metrics, &self.tasks);
+        if registry.is_some() {
+            replication_rules::start_worker(&metadata, self.admin_socket.clone(), &self.tasks);
+        }
         let (peers, repair) = (self.member.peers(), self.member.repair());
         replication::start(&metadata, peers, registry.as_ref(), repair, &self.tasks);
         // From here on, health checks report whether the node can serve pulls or pushes.

@@ -19,6 +19,24 @@ pub struct AttributeFilter {
     pub platforms: Vec<String>,
 }
 
+/// Parses `KEY[=PATTERN]`. A key without a pattern matches any value.
+pub fn parse_label(text: &str) -> Result<(String, String), &'static str> {
+    match text.split_once('=').unwrap_or((text, "*")) {
+        ("", _) => Err("expected KEY or KEY=VALUE"),
+        (key, value) => Ok((key.to_owned(), value.to_owned())),
+    }
+}
+
+/// Parses `OS/ARCH[/VARIANT]` into lowercase.
+pub fn parse_platform(text: &str) -> Result<String, &'static str> {
+    let components: Vec<&str> = text.trim().split('/').collect();
+    if (2..=3).contains(&components.len()) && !components.contains(&"") {
+        Ok(components.join("/").to_ascii_lowercase())
+    } else {
+        Err("expected a platform such as linux/amd64 or linux/arm/v7")
+    }
+}
+
 fn parse_json(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or_default()
 }

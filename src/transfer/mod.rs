@@ -1,4 +1,5 @@
-//! Copies images between registries, directories and archives, for `import` and `export`.
+//! Copies images between registries, directories and archives, for `import`, `export` and
+//! replication rules.
 //!
 //! A [`Transfer`] lists the images of a [`Source`], selects some with an [`ImageSelector`], copies
 //! those that differ to a [`Target`], and reports its progress in [`Counts`].
@@ -31,24 +32,31 @@ mod lists;
 mod range;
 mod reference;
 mod referrers;
+mod report;
 mod run;
 mod selection;
 mod selector;
 mod source;
+mod stored_rule;
 mod tag;
 mod target;
 
 pub use archive::pack;
-pub use attributes::AttributeFilter;
+pub use attributes::{AttributeFilter, parse_label, parse_platform};
 pub use counts::{Counts, Difference};
 pub use error::TransferError;
 pub use filters::parse_filters;
 pub use lists::{SyncPass, read as read_list};
 pub use range::VersionRange;
+pub(crate) use reference::full_image_name;
 pub use reference::{Aliases, ImagePath};
+pub use report::{
+    FIRST_REPORT_DELAY, REPORT_INTERVAL, TransferDifference, TransferReport, TransferStatus,
+};
 pub use run::Transfer;
 pub use selector::{ImageSelector, NameFilter, Pattern, Rule};
 pub use source::Source;
+pub use stored_rule::{StoredRule, parse_cron, parse_remote};
 pub use target::Target;
 
 #[doc(hidden)]

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use crate::model::oci::{Digest, Reference, RepositoryName, Tag};
+use crate::model::upstream::DOCKER_HUB_ADDRESS;
 
 /// Maps a source repository and a target tag to the source reference that is copied under that tag.
 pub type Aliases = HashMap<(String, String), Reference>;
@@ -17,6 +18,14 @@ pub(super) fn split_host(name: &str) -> (Option<&str>, &str) {
         }
         _ => (None, name),
     }
+}
+
+/// Returns the full name of the image `name` in the registry at `address`. On Docker Hub, `nginx`
+/// is short for `library/nginx`.
+pub(crate) fn full_image_name(address: &str, name: &str) -> String {
+    let is_short = address == DOCKER_HUB_ADDRESS && !name.is_empty() && !name.contains('/');
+    let library = if is_short { "library/" } else { "" };
+    format!("{library}{name}")
 }
 
 /// A validated reference without its host.

@@ -27,6 +27,8 @@ const FILE: &str = "audit.log";
 const PUSH_FILE: &str = "push.log";
 /// The action of a manifest push.
 pub(crate) const PUSH: &str = "push";
+/// Ends the details of a change whose client disconnected.
+pub(crate) const CANCELED_NOTE: &str = "(request canceled; it may still take effect)";
 /// The margin for file systems that record modification times coarsely.
 const MTIME_SLACK: Duration = Duration::from_secs(60);
 /// The size at which a file is rotated.
@@ -211,11 +213,12 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the newest `limit` entries written at or after `since`, with their times.
+    /// Returns the newest `limit` selected entries written at or after `since`, with their times.
     fn read(
         &self,
         since: OffsetDateTime,
         limit: usize,
+        select: &impl Fn(Event) -> Option<Event>,
     ) -> io::Result<VecDeque<(OffsetDateTime, Event)>> {
         let mut entries = VecDeque::new();
         for path in self.files() {
@@ -233,6 +236,7 @@ impl Log {
                 };
                 if let Ok(at) = OffsetDateTime::parse(&event.at, &Rfc3339)
                     && at >= since
+                    && let Some(event) = select(event)
                 {
                     if entries.len() == limit {
                         entries.pop_front();
@@ -255,10 +259,7 @@ impl<F: FnOnce() -> Event> Drop for CancelGuard<'_, F> {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
             let mut event = event();
-            let detail = format!(
-                "{} (request canceled; it may still take effect)",
-                event.detail
-            );
+            let detail = format!("{} {CANCELED_NOTE}", event.detail);
             event.detail = detail.trim_start().to_owned();
             self.audit.write(event);
         }
@@ -323,8 +324,18 @@ impl Audit {
     /// Returns up to `limit` pushes and up to `limit` other entries: the newest ones written at or
     /// after `since`, sorted oldest first. Skips damaged lines. Blocks on file I/O.
     pub fn read(&self, since: OffsetDateTime, limit: usize) -> io::Result<Vec<Event>> {
-        let mut entries = Vec::from(self.inner.general.read(since, limit)?);
-        entries.extend(self.inner.pushes.read(since, limit)?);
+        self.read_selected(since, limit, Some)
+    }
+
+    /// Like [`Audit::read`], but `select` drops or edits each entry before the limit applies.
+    pub(crate) fn read_selected(
+        &self,
+        since: OffsetDateTime,
+        limit: usize,
+        select: impl Fn(Event) -> Option<Event>,
+    ) -> io::Result<Vec<Event>> {
+        let mut entries = Vec::from(self.inner.general.read(since, limit, &select)?);
+        entries.extend(self.inner.pushes.read(since, limit, &select)?);
         entries.sort_by_key(|(at, _)| *at);
         Ok(entries.into_iter().map(|(_, event)| event).collect())
     }
@@ -376,6 +387,19 @@ mod tests {
         let targets: Vec<&str> = events.iter().map(|event| event.target.as_str()).collect();
         assert_eq!(targets, ["team/app:v1", "198", "199", "last"]);
         assert!(dir.path().join("push.log.10").exists());
+    }
+
+    #[test]
+    fn entries_are_selected_before_the_limit_applies() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::open(dir.path(), "r1").unwrap();
+        for who in ["ann", "eve", "eve"] {
+            audit.write(Event::new(who, PUSH, "app:v1", Outcome::Done));
+            audit.write(Event::new(who, "delete-tag", "app:v1", Outcome::Done));
+        }
+        let select = |event: Event| (event.who == "ann").then_some(event);
+        let events = audit.read_selected(OffsetDateTime::UNIX_EPOCH, 1, select);
+        assert_eq!(events.unwrap().len(), 2);
     }
 
     #[test]

@@ -16,4 +16,5 @@ pub mod telemetry;
 pub(crate) mod terminal;
 pub(crate) mod test_overrides;
 pub mod traces;
+pub(crate) mod unix_socket;
 pub mod volume;

@@ -83,6 +83,32 @@ fn record(u: &mut Unstructured) -> Result<pb::AccountRecord> {
     })
 }
 
+fn configuration_step(u: &mut Unstructured) -> Result<pb::ConfigurationStep> {
+    use pb::configuration_step::Body as Step;
+    let (name, mut record, authority) = (name(u)?, record(u)?, authority(u)?);
+    let body = match u.int_in_range(0..=2)? {
+        0 => Step::PutAccount(pb::PutAccount {
+            name,
+            record: Some(record),
+            authority,
+            only_first: false,
+        }),
+        1 => Step::UpdateAccount(pb::UpdateAccount {
+            name,
+            secret: record.secrets.pop(),
+            grants: record.grants,
+            groups: record.groups,
+            expires_at_ms: record.expires_at_ms,
+            password: record.password,
+        }),
+        _ => Step::RemoveAccount(pb::RemoveAccount { name, authority }),
+    };
+    Ok(pb::ConfigurationStep {
+        prune: u.ratio(1, 4)?,
+        body: Some(body),
+    })
+}
+
 pub fn body(u: &mut Unstructured) -> Result<Body> {
     Ok(match u.int_in_range(0..=9)? {
         0 => Body::PutAccount(pb::PutAccount {
@@ -90,6 +116,10 @@ pub fn body(u: &mut Unstructured) -> Result<Body> {
             record: Some(record(u)?),
             authority: authority(u)?,
             only_first: u.arbitrary()?,
+        }),
+        1 if u.arbitrary()? => Body::ApplyConfiguration(pb::ApplyConfiguration {
+            steps: vec![configuration_step(u)?, configuration_step(u)?],
+            now_ms: u.int_in_range(0..=9)?,
         }),
         1 => Body::RemoveAccount(pb::RemoveAccount {
             name: name(u)?,

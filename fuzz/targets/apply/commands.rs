@@ -191,6 +191,9 @@ fn policy(u: &mut Unstructured) -> Result<pb::PolicyRecord> {
         },
         excepted: None,
         unsigned: None,
+        delegate: u
+            .choose(&[None, Some("none"), Some("retention"), Some("bad")])?
+            .map(str::to_owned),
     })
 }
 
@@ -254,6 +257,18 @@ pub fn body(u: &mut Unstructured) -> Result<Body> {
         10 => Body::Boot(pb::Boot {
             version: "v".into(),
             last_log: u.arbitrary()?,
+        }),
+        11 if u.ratio(1, 4)? => Body::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
+            prefix: prefix(u)?,
+            set: Some(pb::PolicyRecord {
+                keep: policy(u)?.keep,
+                ..Default::default()
+            }),
+            unset: short_list(u, |u| Ok(u.choose(&["untagged", "bin"])?.to_string()))?,
+            authority: Some(pb::Authority {
+                patterns: vec![format!("{}/*", prefix(u)?)],
+                ..Default::default()
+            }),
         }),
         11 => Body::SetPolicy(pb::SetPolicy {
             prefix: prefix(u)?,
@@ -511,6 +526,34 @@ pub fn body(u: &mut Unstructured) -> Result<Body> {
                 ..Default::default()
             }),
         },
+        48 if u.arbitrary()? => {
+            let (name, at_ms) = (name(u)?, u.arbitrary()?);
+            let revision = u.int_in_range(0..=40)?;
+            match u.int_in_range(0..=4)? {
+                0 => Body::RemoveReplicationRule(pb::RemoveReplicationRule { name }),
+                1 => Body::RequestReplicationRun(pb::RequestReplicationRun { name, at_ms }),
+                2 => Body::AssignReplicationRun(pb::AssignReplicationRun {
+                    name,
+                    revision,
+                    run: None,
+                }),
+                3 => Body::ReportReplicationRun(pb::ReportReplicationRun {
+                    name,
+                    revision,
+                    at_ms,
+                    is_finished: u.arbitrary()?,
+                    ..Default::default()
+                }),
+                _ => Body::PutReplicationRule(pb::PutReplicationRule {
+                    name,
+                    at_ms,
+                    settings: Some(pb::ReplicationSettings {
+                        paused: u.arbitrary()?,
+                        ..Default::default()
+                    }),
+                }),
+            }
+        }
         48 => Body::NoteTransfer(pb::NoteTransfer {
             name: name(u)?,
             record: Some(pb::TransferRecord {

@@ -139,6 +139,13 @@ alerts:
     annotations:
       summary: This node's peer certificate expires within a week
       description: Other regions will reject the node once the certificate expires. Inspect the certificate with `roadstead certs check`.
+  - alert: RoadsteadRegistryCertificateExpiring
+    expr: 0 < roadstead_registry_certificate_expires_timestamp_seconds < time() + 604800
+    for: 15m
+    labels: {severity: critical}
+    annotations:
+      summary: The certificate that this node presents to clients expires within a week
+      description: Clients cannot push or pull through this node once the certificate expires. Replace the certificate and key files, which the node reloads without a restart.
   - alert: RoadsteadJobFailing
     expr: roadstead_job_consecutive_failures > 0
     for: 15m
@@ -153,6 +160,20 @@ alerts:
     annotations:
       summary: Background job {{ $labels.name }} is stalled
       description: The current run is taking much longer than expected. Run `roadstead jobs`, and check this node's log and disks.
+  - alert: RoadsteadTransferOverdue
+    expr: roadstead_transfer_overdue > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "A scheduled import or export is overdue: {{ $labels.name }}"
+      description: New images are not being copied. Run `roadstead transfers` to see the last run, and `roadstead status` to check that the cluster accepts writes.
+  - alert: RoadsteadTransferFailing
+    expr: roadstead_transfer_failed > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "A scheduled import or export is failing: {{ $labels.name }}"
+      description: The last run failed or did not copy every image. Run `roadstead transfers` to see the error.
   - alert: RoadsteadBackupOld
     expr: (0 < roadstead_backup_last_success_timestamp_seconds < time() - 172800) or (0 < roadstead_backup_last_metadata_timestamp_seconds < time() - 172800)
     for: 15m

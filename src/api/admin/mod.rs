@@ -8,6 +8,7 @@
 mod accounts;
 mod backup;
 mod call;
+mod configuration;
 mod drills;
 mod gc;
 mod health;

@@ -28,6 +28,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::scanner::Scanner;
 use crate::state::View;
+use crate::util::audit::Outcome;
 
 const POLICY_PATH: &str = "/api/v1/policies/{*prefix}";
 
@@ -139,13 +140,14 @@ fn value(key: Key, text: &str) -> Value {
         | Key::Scanners
         | Key::Findings
         | Key::Excepted
-        | Key::Unsigned => text.into(),
+        | Key::Unsigned
+        | Key::Delegate => text.into(),
     }
 }
 
 fn settings_json(settings: &Settings) -> BTreeMap<String, Value> {
     let entry = |key: Key| Some((key.to_string(), value(key, &settings.get(key)?)));
-    Key::ALL.into_iter().filter_map(entry).collect()
+    Key::all().filter_map(entry).collect()
 }
 
 fn effective_json(policy: &Effective) -> BTreeMap<String, PolicyValue> {
@@ -154,7 +156,7 @@ fn effective_json(policy: &Effective) -> BTreeMap<String, PolicyValue> {
         let value = value(key, &text);
         (key.to_string(), PolicyValue { value, from })
     };
-    policy.rows().into_iter().map(entry).collect()
+    policy.entries().into_iter().map(entry).collect()
 }
 
 /// Requires the admin permission on the repositories under `prefix`.
@@ -162,19 +164,48 @@ fn require_prefix_admin(caller: &Caller, prefix: &Prefix, action: &str) -> Resul
     caller.require_admin(&Pattern::from(prefix), action)
 }
 
-/// Checks that the caller may change `keys`. The admin of a prefix may change only its visibility.
-/// The other keys affect durability or security, and require `*:admin`.
+/// The source of a caller's permission to change policy keys.
+enum Permission {
+    Grant,
+    /// The `delegate` policy, which the state machine must check again.
+    Delegation,
+}
+
+/// Checks that the caller may change `keys`. The admin of a prefix may change its visibility, and
+/// its retention if that is delegated. The other keys affect durability or security, and require
+/// `*:admin`.
 fn authorize_change(
+    view: &View,
     caller: &Caller,
     prefix: &Prefix,
     keys: &[Key],
     action: &str,
-) -> Result<(), ApiError> {
+) -> Result<Permission, ApiError> {
     if keys.iter().all(|key| *key == Key::Visibility) {
-        require_prefix_admin(caller, prefix, action)
-    } else {
-        caller.require_global_admin(action)
+        require_prefix_admin(caller, prefix, action)?;
+        return Ok(Permission::Grant);
     }
+    if caller.is_global_admin() || !caller.is_admin_of(&Pattern::from(prefix)) {
+        caller.require_global_admin(action)?;
+        return Ok(Permission::Grant);
+    }
+    if let Some(refused) = view.check_delegation(prefix, keys)? {
+        let event = caller.event(action, prefix, Outcome::Denied);
+        caller.audit(event.with_detail(&refused.message));
+        return Err(ApiError::from_rejection(&refused));
+    }
+    Ok(Permission::Delegation)
+}
+
+/// Returns the keys that the caller, an admin of `prefix`, may change there.
+fn editable_keys(view: &View, caller: &Caller, prefix: &Prefix) -> io::Result<Vec<String>> {
+    let mut editable = Vec::new();
+    for key in Key::all() {
+        if caller.is_global_admin() || view.check_delegation(prefix, &[key])?.is_none() {
+            editable.push(key.to_string());
+        }
+    }
+    Ok(editable)
 }
 
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
@@ -242,7 +273,9 @@ async fn show(
     let lookup = |view: &View| Ok((view.policy_set(&prefix)?, view.policy(&prefix)?));
     let result = api.metadata.read(lookup).await?;
     let (set, policy) = result.value;
+    let editable_keys = editable_keys(&api.metadata.view(), &caller, &prefix)?;
     Ok(Json(PolicyAt {
+        editable_keys,
         preview: preview(&api, &prefix, &set, parse_query(query, HINT)?).await?,
         prefix: prefix.to_string(),
         set: settings_json(&set),
@@ -259,18 +292,28 @@ async fn set(
 ) -> ApiResult<PolicyChange> {
     let prefix = parse_prefix(path)?;
     let changes = parse_settings(&read_body(body).await?)?;
-    let keys = Key::ALL.into_iter();
-    let keys: Vec<Key> = keys.filter(|key| changes.get(*key).is_some()).collect();
-    authorize_change(&caller, &prefix, &keys, "policy-set")?;
+    let keys = Key::all().filter(|key| changes.get(*key).is_some());
+    let keys: Vec<Key> = keys.collect();
+    let view = api.metadata.view();
+    let permission = authorize_change(&view, &caller, &prefix, &keys, "policy-set")?;
     let detail = keys
         .iter()
         .filter_map(|key| Some(format!("{key}={}", changes.get(*key)?)));
     let detail: Vec<String> = detail.collect();
-    let command = Command::SetPolicy(pb::SetPolicy {
-        prefix: prefix.to_string(),
-        set: Some(pb::PolicyRecord::from(&changes)),
-    });
-    let before = api.metadata.view().policy_set(&prefix)?;
+    let set = Some(pb::PolicyRecord::from(&changes));
+    let command = match permission {
+        Permission::Grant => Command::SetPolicy(pb::SetPolicy {
+            prefix: prefix.to_string(),
+            set,
+        }),
+        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
+            prefix: prefix.to_string(),
+            set,
+            unset: Vec::new(),
+            authority: Some(caller.authority()),
+        }),
+    };
+    let before = view.policy_set(&prefix)?;
     caller
         .commit("policy-set", &prefix, detail.join(" "), command)
         .await?;
@@ -296,14 +339,23 @@ async fn unset(
     if keys.is_empty() {
         return Err(invalid("specify at least one policy key"));
     }
-    authorize_change(&caller, &prefix, &keys, "policy-unset")?;
+    let view = api.metadata.view();
+    let permission = authorize_change(&view, &caller, &prefix, &keys, "policy-unset")?;
     let key_names: Vec<String> = keys.iter().map(Key::to_string).collect();
     let detail = key_names.join(" ");
-    let command = Command::UnsetPolicy(pb::UnsetPolicy {
-        prefix: prefix.to_string(),
-        keys: key_names,
-    });
-    let before = api.metadata.view().policy_set(&prefix)?;
+    let command = match permission {
+        Permission::Grant => Command::UnsetPolicy(pb::UnsetPolicy {
+            prefix: prefix.to_string(),
+            keys: key_names,
+        }),
+        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
+            prefix: prefix.to_string(),
+            set: None,
+            unset: key_names,
+            authority: Some(caller.authority()),
+        }),
+    };
+    let before = view.policy_set(&prefix)?;
     caller
         .commit("policy-unset", &prefix, detail, command)
         .await?;
@@ -335,7 +387,8 @@ async fn describe_change(
 ) -> Result<PolicyChange, ApiError> {
     let view = api.metadata.view();
     let policy = view.policy_with(prefix, (prefix, after))?;
-    let mut warnings = warnings(prefix, keys, &policy, &view)?;
+    let mut warnings = value_warnings(keys, &policy, &view)?;
+    warnings.extend(override_warnings(prefix, keys, &view)?);
     let now_ms = api.metadata.wall_ms();
     warnings.extend(pull_policy_warnings(&view, prefix, keys, after, now_ms)?);
     let deletions = policy_preview::deletions(api, prefix, keys, before, after, &mut warnings);
@@ -350,12 +403,7 @@ async fn describe_change(
 }
 
 /// Warns about effects of changing `keys` that the operator may not intend.
-fn warnings(
-    prefix: &Prefix,
-    keys: &[Key],
-    policy: &Effective,
-    view: &View,
-) -> io::Result<Vec<String>> {
+pub fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<Vec<String>> {
     let mut warnings = Vec::new();
     let (ack, copies) = (policy.ack.value, policy.copies.value);
     let data_regions = view.regions_with_blobs()?;
@@ -399,6 +447,12 @@ fn warnings(
                 .to_owned(),
         );
     }
+    Ok(warnings)
+}
+
+/// Warns about the nested prefixes that override `keys`.
+fn override_warnings(prefix: &Prefix, keys: &[Key], view: &View) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
     for (other, settings) in view.policies()? {
         let is_below = match prefix {
             Prefix::All => other != crate::model::policy::ALL,
@@ -418,7 +472,7 @@ fn warnings(
 }
 
 /// Warns about pull policies that cannot work once `prefix` has the settings `after`.
-fn pull_policy_warnings(
+pub fn pull_policy_warnings(
     view: &View,
     prefix: &Prefix,
     keys: &[Key],

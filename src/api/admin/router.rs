@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use crate::api::admin::call::{Access, Api, ApiError, Caller, Route};
 use crate::api::admin::{
-    accounts, backup, drills, gc, health, images, jobs, openapi, policies, regions, retention,
-    risk, scanners, scrub, transfers, upgrade, upstreams, usage, verify, webhooks,
+    accounts, backup, configuration, drills, gc, health, images, jobs, openapi, policies, regions,
+    retention, risk, scanners, scrub, transfers, upgrade, upstreams, usage, verify, webhooks,
 };
 
 /// Returns the admin API and the browser sign-in routes. All other requests go to `registry`.
@@ -49,6 +49,7 @@ fn all_routes() -> Vec<Route> {
         accounts::sign_in::routes(),
         accounts::signing_keys::routes(),
         backup::routes(),
+        configuration::routes::routes(),
         drills::drill::routes(),
         drills::maintenance::routes(),
         drills::plan::routes(),
@@ -56,12 +57,14 @@ fn all_routes() -> Vec<Route> {
         health::routes(),
         images::recycle_bin::routes(),
         images::contents::routes(),
+        images::copy::routes(),
         images::deletions::routes(),
         images::scan_results::routes(),
         images::history::routes(),
         images::holds::routes(),
         images::pins::routes(),
         images::repositories::routes(),
+        images::search::routes(),
         images::tags::routes(),
         images::untagged::routes(),
         jobs::routes(),
@@ -78,6 +81,7 @@ fn all_routes() -> Vec<Route> {
         scanners::routes(),
         scrub::routes(),
         transfers::reports::routes(),
+        transfers::rules::routes(),
         transfers::sync::routes(),
         upgrade::routes(),
         upstreams::routes(),

@@ -16,17 +16,31 @@ use crate::state::query::accounts::Account;
 
 const HINT: &str = "choose another name for the scanner";
 
-/// Gives `scanner` a pull-only account for its prefix. Replaces the scanner's existing account if
-/// its grants or secret have changed.
-pub async fn provision(
-    caller: &Caller,
+/// The change that a scanner's account needs.
+pub enum Provisioning {
+    Unchanged,
+    InvalidName(String),
+    NameTaken(String),
+    /// `replaces` is set if the existing account must be removed first.
+    Create {
+        replaces: bool,
+        put: Box<pb::PutAccount>,
+    },
+}
+
+/// Plans a pull-only account for the prefix of `scanner`, and puts a new account's credentials in
+/// its settings. An existing account is replaced if its grants or secret have changed.
+pub fn prepare(
     view: &View,
     scanner: &mut Scanner,
-) -> Result<(), ApiError> {
+    authority: pb::Authority,
+    now_ms: u64,
+) -> io::Result<Provisioning> {
     let name = scanner.account_name();
-    let parsed: AccountName = name
-        .parse()
-        .map_err(|error| ApiError::invalid(error, HINT))?;
+    let existing = match name.parse::<AccountName>() {
+        Ok(parsed) => view.account(&parsed)?,
+        Err(error) => return Ok(Provisioning::InvalidName(error.to_string())),
+    };
     let grants = vec![pb::GrantRecord {
         pattern: match scanner.settings.prefix.as_str() {
             ALL => ALL.to_owned(),
@@ -35,21 +49,17 @@ pub async fn provision(
         rights: Rights::PULL.bits(),
         expires_at_ms: 0,
     }];
-    if let Some(existing) = view.account(&parsed)? {
-        if !belongs_to(&existing, scanner, view, caller.now_ms())? {
-            return Err(ApiError::conflict(
-                format!(
-                    "cannot create the scanner's robot account: the name {name} is already in use"
-                ),
-                "remove that account, or choose another name for the scanner",
-            ));
+    if let Some(existing) = &existing {
+        if !belongs_to(existing, scanner, view, now_ms)? {
+            return Ok(Provisioning::NameTaken(format!(
+                "cannot create the scanner's robot account: the name {name} is already in use"
+            )));
         }
-        if existing.record.grants == grants && has_only_stored_secret(&existing, scanner) {
-            return Ok(());
+        if existing.record.grants == grants && has_only_stored_secret(existing, scanner) {
+            return Ok(Provisioning::Unchanged);
         }
-        remove_account(caller, &name).await?;
     }
-    let (secret, now_ms) = (new_secret(), caller.now_ms());
+    let secret = new_secret();
     let record = pb::AccountRecord {
         kind: pb::AccountKind::Token.into(),
         grants,
@@ -59,30 +69,64 @@ pub async fn provision(
             expires_at_ms: 0,
         }],
         created_at_ms: now_ms,
-        created_by: caller.principal.as_str().to_owned(),
+        created_by: authority.actor.clone(),
         ..pb::AccountRecord::default()
     };
-    let put = Command::PutAccount(pb::PutAccount {
-        name: name.clone(),
-        record: Some(record),
-        authority: Some(caller.authority()),
-        only_first: false,
-    });
-    caller
-        .commit("token-add", &name, "for a scanner", put)
-        .await?;
-    scanner.settings.account = name;
+    scanner.settings.account.clone_from(&name);
     scanner.settings.secret = secret.expose_secret().to_owned();
-    Ok(())
+    Ok(Provisioning::Create {
+        replaces: existing.is_some(),
+        put: Box::new(pb::PutAccount {
+            name,
+            record: Some(record),
+            authority: Some(authority),
+            only_first: false,
+        }),
+    })
 }
 
-/// Removes the account of `scanner`, unless an unrelated account has taken its name.
-pub async fn remove(caller: &Caller, view: &View, scanner: &Scanner) -> Result<(), ApiError> {
+/// Gives `scanner` the account that `prepare` plans.
+pub async fn provision(
+    caller: &Caller,
+    view: &View,
+    scanner: &mut Scanner,
+) -> Result<(), ApiError> {
+    let provisioning = prepare(view, scanner, caller.authority(), caller.now_ms())?;
+    match provisioning {
+        Provisioning::Unchanged => Ok(()),
+        Provisioning::InvalidName(reason) => Err(ApiError::invalid(reason, HINT)),
+        Provisioning::NameTaken(reason) => Err(ApiError::conflict(
+            reason,
+            "remove that account, or choose another name for the scanner",
+        )),
+        Provisioning::Create { replaces, put } => {
+            let name = put.name.clone();
+            if replaces {
+                remove_account(caller, &name).await?;
+            }
+            let put = Command::PutAccount(*put);
+            caller
+                .commit("token-add", &name, "for a scanner", put)
+                .await?;
+            Ok(())
+        }
+    }
+}
+
+/// Returns whether the account of `scanner` exists. An unrelated account may have taken its name.
+pub fn exists(view: &View, scanner: &Scanner, now_ms: u64) -> io::Result<bool> {
     if let Ok(name) = scanner.settings.account.parse::<AccountName>()
         && let Some(account) = view.account(&name)?
-        && belongs_to(&account, scanner, view, caller.now_ms())?
     {
-        remove_account(caller, name.as_str()).await?;
+        return belongs_to(&account, scanner, view, now_ms);
+    }
+    Ok(false)
+}
+
+/// Removes the account of `scanner`, if it has one.
+pub async fn remove(caller: &Caller, view: &View, scanner: &Scanner) -> Result<(), ApiError> {
+    if exists(view, scanner, caller.now_ms())? {
+        remove_account(caller, &scanner.settings.account).await?;
     }
     Ok(())
 }

@@ -173,8 +173,10 @@ pub async fn authenticate(
 ) -> Result<Caller, Failure> {
     let origin = login.request_origin(request);
     if let Some(AdminSocket) = request.extensions.get() {
+        let rule = request.headers.get(Who::RULE_HEADER);
+        let who = Who::on_admin_socket(rule.and_then(|name| name.to_str().ok()));
         return Ok(Caller {
-            principal: Principal::new(Who::Local),
+            principal: Principal::new(who),
             origin,
             kind: CredentialKind::Full,
         });

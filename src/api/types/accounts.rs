@@ -22,6 +22,10 @@ pub struct WhoAmI {
     pub groups: Vec<String>,
     /// Repository patterns that the caller administers; `*` is the entire registry.
     pub administers: Vec<String>,
+    /// Whether the caller may read the audit log: all of it with `*:admin`, and otherwise the entries about the
+    /// repositories that it administers and whose `delegate` policy includes `audit`.
+    #[serde(default)]
+    pub may_read_audit: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::scanners::PullDecision;
+
 /// The error code for a request to repeat once an image has been fetched from its upstream.
 pub const STILL_FETCHING: &str = "STILL_FETCHING";
 
@@ -71,6 +73,13 @@ pub struct Contents {
     pub referrers: Vec<Referrer>,
     /// Whether `referrers` is truncated.
     pub more_referrers: bool,
+    /// Time of the image's last recorded pull, as in `ImageRow`.
+    #[serde(default)]
+    pub pulled_at_ms: Option<u64>,
+    #[serde(default)]
+    pub badges: Option<Badges>,
+    #[serde(default)]
+    pub allowed: AllowedActions,
     pub staleness_ms: Option<u64>,
 }
 
@@ -133,6 +142,64 @@ pub struct ImageRow {
     pub pushed_by: String,
     /// Names of the regions that store every blob of the image.
     pub complete_in: Vec<String>,
+    /// Time of the image's last recorded pull by any tag or digest, in milliseconds since the Unix epoch, accurate to
+    /// one day. Null if no pull is recorded, which does not prove that the image was never pulled.
+    #[serde(default)]
+    pub pulled_at_ms: Option<u64>,
+    /// Present only if requested with `?badges=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub badges: Option<Badges>,
+}
+
+/// The order of a tag listing. Tags with the same push time are sorted by name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum TagOrder {
+    #[default]
+    Name,
+    Newest,
+    Oldest,
+}
+
+impl TagOrder {
+    /// Returns the key by which a tag with this push time is sorted, in ascending order.
+    pub fn rank(self, pushed_at_ms: u64) -> u64 {
+        match self {
+            TagOrder::Name => 0,
+            TagOrder::Newest => u64::MAX - pushed_at_ms,
+            TagOrder::Oldest => pushed_at_ms,
+        }
+    }
+}
+
+/// How the pull policies and deletion protections apply to an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Badges {
+    /// Whether a key of the `signed-by` policy signed the image; null if there is no such policy or the signatures
+    /// could not be read.
+    pub signed: Option<bool>,
+    /// The highest severity that a scan found in any platform; null if none was found or the image was not scanned.
+    pub severity: Option<String>,
+    /// The strictest outcome of a pull of the image or one of its platforms, for a caller without exemptions.
+    pub decision: PullDecision,
+    /// The reason for a decision other than `allow`.
+    pub objection: Option<String>,
+    /// Whether the tag is immutable. For a digest, whether an immutable tag protects the image.
+    pub immutable: bool,
+    /// Whether a legal hold protects the image.
+    pub held: bool,
+}
+
+/// The changes that the caller's permissions allow in a repository. A policy or a legal hold can still refuse them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AllowedActions {
+    pub delete: bool,
+    /// Restore a deleted tag or image.
+    pub restore: bool,
+    /// Point a tag to one of its earlier images.
+    pub roll_back: bool,
+    /// Pin an image to a region.
+    pub replicate: bool,
 }
 
 /// A page of the repositories that the caller can pull from. Response of `GET /api/v1/repositories`.
@@ -165,6 +232,8 @@ pub struct RepositoryShown {
     #[serde(flatten)]
     pub repository: RepositoryRow,
     pub tags: Vec<ImageRow>,
+    #[serde(default)]
+    pub allowed: AllowedActions,
     pub last: Option<String>,
     pub staleness_ms: Option<u64>,
 }

@@ -36,6 +36,10 @@ pub struct PolicyAt {
     /// The values in effect, including inherited values and defaults.
     pub effective: BTreeMap<String, PolicyValue>,
     pub staleness_ms: Option<u64>,
+    /// The keys that the caller may set and unset on this prefix. For a prefix administrator, these are `visibility`,
+    /// and also `keep` and `untagged` if the `delegate` policy includes `retention`.
+    #[serde(default)]
+    pub editable_keys: Vec<String>,
     /// With `?set=` or `?unset=`: the result that this change would have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<PolicyChange>,

@@ -4,6 +4,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::images::AllowedActions;
+
 /// Response of `GET /api/v1/history/REPOSITORY:TAG`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TagHistory {
@@ -86,6 +88,9 @@ pub struct BinnedManifest {
     pub seconds_left: u64,
     /// Total size of the manifest's blobs, which other manifests may share.
     pub bytes: u64,
+    /// The changes that the caller may make to the repository.
+    #[serde(default)]
+    pub allowed: AllowedActions,
 }
 
 /// Response of `DELETE /api/v1/bin/REPOSITORY`.

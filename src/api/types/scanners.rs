@@ -109,7 +109,7 @@ pub struct ImageVerdict {
 }
 
 /// The outcome of the pull policies for a manifest.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PullDecision {
     Allow,

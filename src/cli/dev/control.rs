@@ -4,11 +4,9 @@
 //! Each connection carries one JSON request line and one JSON response. The Unix socket is in the
 //! data directory, and only its owner can open it.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +19,7 @@ use crate::cli::dev::plan::Region;
 use crate::cli::output;
 use crate::cli::output::{Failure, quoted};
 use crate::util::tasks::Tasks;
+use crate::util::unix_socket::socket_address;
 
 const SOCKET_FILE: &str = "dev.sock";
 /// The request size limit, which is far above the size of any valid request.
@@ -123,7 +122,7 @@ pub async fn send_request(dir: &Path, request: &Request) -> Result<ClusterState,
             format!("start it with: roadstead dev --data-dir {}", quoted(dir)),
         )
     };
-    let (path, _dir_handle) = socket_path(dir).map_err(not_running)?;
+    let (path, _dir_handle) = socket_address(&dir.join(SOCKET_FILE)).map_err(not_running)?;
     let mut stream = UnixStream::connect(path).await.map_err(not_running)?;
     let exchange = async {
         let mut line = serde_json::to_string(request)?;
@@ -151,7 +150,7 @@ pub fn listen(dir: &Path, calls: mpsc::Sender<Call>, tasks: &Tasks) -> io::Resul
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let (path, _dir_handle) = socket_path(dir)?;
+    let (path, _dir_handle) = socket_address(&dir.join(SOCKET_FILE))?;
     let listener = UnixListener::bind(path)?;
     std::fs::set_permissions(
         dir.join(SOCKET_FILE),
@@ -215,20 +214,6 @@ async fn handle(
         .await
         .map_err(|_| stopping())?;
     response.await.unwrap_or_else(|_| Err(stopping()))
-}
-
-/// Returns an address for the control socket, and a file that must stay open while it is in use.
-///
-/// Unix socket addresses are limited to about 100 bytes. A longer path is shortened by opening the
-/// directory and addressing it through `/proc/self/fd`.
-fn socket_path(dir: &Path) -> io::Result<(PathBuf, Option<File>)> {
-    let path = dir.join(SOCKET_FILE);
-    if path.as_os_str().len() < 100 {
-        return Ok((path, None));
-    }
-    let dir_handle = File::open(dir)?;
-    let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", dir_handle.as_raw_fd());
-    Ok((path.into(), Some(dir_handle)))
 }
 
 #[cfg(test)]

@@ -34,7 +34,10 @@ pub async fn clean_up(client: &Client) {
 
 /// Lists the manifests that have a drill's tag or no tag. A concurrent self-test has neither.
 async fn candidates(client: &Client, repository: &RepositoryName) -> Result<Vec<String>, Failure> {
-    let tags = repository_tags(client, repository).await?.tags.into_iter();
+    let tags = repository_tags(client, repository, "")
+        .await?
+        .tags
+        .into_iter();
     let mut digests: Vec<String> = tags
         .filter(|row| row.tag.starts_with("d-"))
         .map(|row| row.digest)

@@ -11,13 +11,14 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{Extent, Images, Pin, Pinned, Where, WhereRegion};
+use crate::api::types::{Extent, Images, Pin, Pinned, TagOrder, Where, WhereRegion};
 use crate::cli::connection::Client;
+use crate::cli::images::copy::CopyArgs;
 use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::tags::{
     REQUEST_TIMEOUT, all_tags, format_size, repository_tags, short_digest,
 };
-use crate::cli::images::{delete, scan_results};
+use crate::cli::images::{copy, delete, find, scan_results};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
 use crate::model::oci::{ImageName, RepositoryName};
@@ -28,11 +29,28 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List images and the regions that have a complete replica
-    #[command(after_help = "Examples:\n  roadstead image list\n  roadstead image list team/app")]
+    #[command(after_help = "Examples:\n  \
+        roadstead image list\n  \
+        roadstead image list team/app --search pr- --sort newest")]
     List {
         /// Repository name [default: all repositories]
         repository: Option<RepositoryName>,
+        /// List only tags that contain this text, ignoring case
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
+        /// Sort by name or by push time
+        #[arg(long, value_enum, default_value = "name", value_name = "ORDER")]
+        sort: TagOrder,
     },
+    /// Find images by name, layer or vulnerability
+    ///
+    /// Searches the repositories that you may pull from, including untagged images and the recycle bin. An
+    /// image must meet all given criteria. With `--cve`, an image without a complete scan result is listed as
+    /// unknown.
+    #[command(after_help = "Examples:\n  \
+        roadstead image find app:v1\n  \
+        roadstead image find --cve CVE-2021-44228 --prefix team")]
+    Find(find::FindArgs),
     /// Show an image's replication status in each region
     #[command(visible_alias = "locate")]
     #[command(after_help = "Examples:\n  roadstead image where team/app:v1")]
@@ -65,6 +83,14 @@ pub enum Command {
         #[arg(long, value_parser = output::duration, default_value = "5m", value_name = "TIME")]
         timeout: Duration,
     },
+    /// Copy an image to another repository or tag
+    ///
+    /// Copies the image's platforms, signatures and SBOMs inside the cluster. The destination tag is set last. If a copy
+    /// fails, run it again to continue.
+    #[command(after_help = "Examples:\n  \
+        roadstead image copy staging/web:v2 prod/web\n  \
+        roadstead image copy prod/web:v2 prod/web:stable")]
+    Copy(CopyArgs),
     /// Delete a tag or an image
     ///
     /// Deleting an image's last tag also deletes the image.
@@ -100,11 +126,16 @@ pub enum Command {
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     let client = client.with_timeout(REQUEST_TIMEOUT);
     match command {
-        Command::List { repository } => {
-            let response = match repository {
+        Command::List {
+            repository,
+            search,
+            sort,
+        } => {
+            let search = search.unwrap_or_default();
+            let mut response = match repository {
                 None => all_tags(&client).await?,
                 Some(repository) => {
-                    let response = repository_tags(&client, &repository).await?;
+                    let response = repository_tags(&client, &repository, &search).await?;
                     Images {
                         images: response.tags,
                         last: None,
@@ -112,10 +143,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     }
                 }
             };
+            search_and_sort(&mut response, &search, sort);
             format.show(&response, render_list)
         }
+        Command::Find(args) => find::run(&client, &args, format).await,
         Command::Where { image } => format.show(&locate(&client, &image).await?, render_status),
         Command::Findings { image } => scan_results::show(&client, &image, format).await,
+        Command::Copy(args) => {
+            let request = || copy::request(&client, &args);
+            let copied = retry_while_fetching(args.timeout, request).await?;
+            copy::show(&copied, &args, format)
+        }
         Command::Delete { image, how } => {
             delete::run(&client, &image.to_string(), &how, format).await
         }
@@ -178,6 +216,14 @@ where
             result => return result,
         }
     }
+}
+
+/// Searches and sorts a complete listing that is in name order. Doing this in the client works
+/// across repositories, and spares the server a pass over all tags for every page.
+fn search_and_sort(list: &mut Images, search: &str, order: TagOrder) {
+    let (images, search) = (&mut list.images, search.to_lowercase());
+    images.retain(|row| row.tag.to_lowercase().contains(&search));
+    images.sort_by_key(|row| order.rank(row.pushed_at_ms));
 }
 
 fn render_list(list: &Images) -> String {
@@ -375,6 +421,27 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn searches_and_sorts_tags() {
+        let row = |(tag, pushed_at_ms): (&str, u64)| {
+            json!({
+                "repository": "team/app", "tag": tag, "digest": "sha256:ab", "media_type": "m",
+                "platforms": [], "pushed_at_ms": pushed_at_ms, "pushed_by": "", "complete_in": [],
+            })
+        };
+        let rows = [("PR-1", 2), ("pr-2", 3), ("pr-3", 1), ("v1", 4)].map(row);
+        for (order, expected) in [
+            (TagOrder::Name, ["PR-1", "pr-2", "pr-3"]),
+            (TagOrder::Newest, ["pr-2", "PR-1", "pr-3"]),
+            (TagOrder::Oldest, ["pr-3", "PR-1", "pr-2"]),
+        ] {
+            let mut list: Images = serde_json::from_value(json!({"images": rows})).unwrap();
+            search_and_sort(&mut list, "Pr", order);
+            let tags: Vec<&str> = list.images.iter().map(|row| row.tag.as_str()).collect();
+            assert_eq!(tags, expected);
+        }
+    }
 
     fn sample_status() -> Where {
         serde_json::from_value(json!({

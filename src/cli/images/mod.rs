@@ -1,6 +1,8 @@
 //! Commands that inspect and delete registry content: `roadstead image`, `repo` and `risk`.
 
+mod copy;
 pub mod delete;
+pub mod find;
 pub mod image;
 pub mod repo;
 pub mod risk;

@@ -63,7 +63,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&list, render_list)
         }
         Command::Show { repository } => {
-            let response = repository_tags(&client, &repository).await?;
+            let response = repository_tags(&client, &repository, "").await?;
             format.show(&response, render)
         }
         Command::Delete { repository, how } => {

@@ -15,7 +15,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the path of the page after `last`. Names and tags need no escaping in a query string.
 pub fn page_after(path: &str, last: &str) -> String {
-    format!("{path}?last={last}")
+    let separator = if path.contains('?') { '&' } else { '?' };
+    format!("{path}{separator}last={last}")
 }
 
 /// Fetches every tag of every repository.
@@ -31,12 +32,18 @@ pub async fn all_tags(client: &Client) -> Result<Images, Failure> {
     Ok(list)
 }
 
-/// Fetches a repository with all of its tags.
+/// Fetches a repository with its tags that contain `search`. Older servers return all tags.
 pub async fn repository_tags(
     client: &Client,
     repository: &RepositoryName,
+    search: &str,
 ) -> Result<RepositoryShown, Failure> {
     let path = format!("/api/v1/repositories/{repository}");
+    let search: String = form_urlencoded::byte_serialize(search.as_bytes()).collect();
+    let path = match search.as_str() {
+        "" => path,
+        search => format!("{path}?search={search}"),
+    };
     let mut list: RepositoryShown = client.get(&path).await?;
     while let Some(last) = &list.last {
         let page: RepositoryShown = client.get(&page_after(&path, last)).await?;

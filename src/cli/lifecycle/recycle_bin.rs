@@ -137,6 +137,7 @@ mod tests {
             deleted_seconds_ago: 0,
             seconds_left: 0,
             bytes: 0,
+            allowed: Default::default(),
         };
         let bin = |count| Bin {
             manifests: (0..count).map(row).collect(),

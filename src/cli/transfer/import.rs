@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Progress};
-use crate::cli::transfer::location::{Location, is_sync_list, parse_location, registry};
+use crate::cli::transfer::location::{Location, is_sync_list, parse_source, registry};
 use crate::cli::transfer::options::TransferOptions;
 use crate::net::remote::{Login, Remote};
 use crate::transfer::{
@@ -109,7 +109,7 @@ async fn connect(
 
 impl ImportArgs {
     pub(super) fn source_location(&self) -> Result<Location, Failure> {
-        parse_location(self.source.as_deref().unwrap_or_default())
+        parse_source(self.source.as_deref().unwrap_or_default())
     }
 
     pub fn prefix(&self) -> &str {

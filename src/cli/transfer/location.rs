@@ -11,6 +11,7 @@ use crate::cli::connection::normalize_server_url;
 use crate::cli::output::Failure;
 use crate::model::upstream::parse_address;
 use crate::node::config::local_path;
+use crate::transfer::full_image_name;
 
 const COMPRESSED_EXTENSIONS: [&str; 5] = [".tgz", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst"];
 
@@ -91,24 +92,28 @@ pub(super) fn parse_location(text: &str) -> Result<Location, Failure> {
     Ok(Location::Registry(address, name))
 }
 
+/// Parses the source of an import. Unlike an export's prefix, its path names an image, which may
+/// have a short name.
+pub(super) fn parse_source(text: &str) -> Result<Location, Failure> {
+    let mut location = parse_location(text)?;
+    if let Location::Registry(address, name) = &mut location {
+        *name = full_image_name(address, name);
+    }
+    Ok(location)
+}
+
 /// Splits `text` into the address of a registry and the path that follows it.
 pub(super) fn registry(text: &str) -> Result<(String, String), Failure> {
     let full = normalize_server_url(text)?;
     let (scheme, rest) = full.split_once("://").unwrap_or(("https", &full));
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (address, name) = parse_address(&format!("{scheme}://{host}")).map_err(|error| {
+    let (address, _) = parse_address(&format!("{scheme}://{host}")).map_err(|error| {
         Failure::refused(
             error.to_string(),
             "use a registry address such as old.example.com",
         )
     })?;
-    // On Docker Hub, `nginx` is short for `library/nginx`.
-    let library = if name == "docker.io" && !path.is_empty() && !path.contains('/') {
-        "library/"
-    } else {
-        ""
-    };
-    Ok((address, format!("{library}{path}")))
+    Ok((address, path.to_owned()))
 }
 
 pub(super) fn is_archive(path: &Path) -> bool {
@@ -163,8 +168,10 @@ mod tests {
                 Location::Path("/var/lib/registry".into()),
             ),
         ] {
-            assert_eq!(parse_location(text).unwrap(), expected, "{text}");
+            assert_eq!(parse_source(text).unwrap(), expected, "{text}");
         }
+        let namespace = registry("https://registry-1.docker.io", "myorg");
+        assert_eq!(parse_location("docker.io/myorg").unwrap(), namespace);
         for text in ["nothing", "g.tar.gz", "./g.TGZ", "out/g.tar.zst"] {
             assert!(parse_location(text).is_err(), "{text}");
         }

@@ -1,5 +1,6 @@
 //! `roadstead import`, `export` and `transfers`: copy images between the cluster and other
-//! registries, directories or archives, and show the status of those transfers.
+//! registries, directories or archives, and show the status of those transfers. `roadstead
+//! replication` manages the transfers that the cluster runs itself.
 
 mod command;
 mod export;
@@ -9,6 +10,7 @@ mod job;
 mod location;
 mod options;
 mod report;
+pub mod rules;
 mod schedule;
 mod status;
 
@@ -16,4 +18,4 @@ pub use command::{Import, import};
 pub use export::{Export, export};
 pub use job::Job;
 pub use report::{Report, render};
-pub use status::list;
+pub use status::{ListArgs, list};

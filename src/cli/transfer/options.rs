@@ -18,7 +18,8 @@ use crate::cli::transfer::status::StatusReporter;
 use crate::cli::{input, output};
 use crate::net::remote::{Login, Remote};
 use crate::transfer::{
-    AttributeFilter, Counts, ImageSelector, NameFilter, Rule, Transfer, parse_filters,
+    AttributeFilter, Counts, ImageSelector, NameFilter, Rule, Transfer, parse_filters, parse_label,
+    parse_platform,
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -75,25 +76,8 @@ pub(super) struct TransferOptions {
     pub allows_unmatched: bool,
 }
 
-/// Parses `KEY[=PATTERN]`. A key without a pattern matches any value.
-fn parse_label(text: &str) -> Result<(String, String), &'static str> {
-    match text.split_once('=').unwrap_or((text, "*")) {
-        ("", _) => Err("expected KEY or KEY=VALUE"),
-        (key, value) => Ok((key.to_owned(), value.to_owned())),
-    }
-}
-
-fn parse_platform(text: &str) -> Result<String, &'static str> {
-    let components: Vec<&str> = text.trim().split('/').collect();
-    if (2..=3).contains(&components.len()) && !components.contains(&"") {
-        Ok(components.join("/").to_ascii_lowercase())
-    } else {
-        Err("expected a platform such as linux/amd64 or linux/arm/v7")
-    }
-}
-
 /// Parses the `--flatten` count. `all` becomes `usize::MAX`.
-fn parse_flatten(text: &str) -> Result<usize, &'static str> {
+pub(super) fn parse_flatten(text: &str) -> Result<usize, &'static str> {
     match text {
         "all" => Ok(usize::MAX),
         number => number.parse().map_err(|_| "expected a number or `all`"),
@@ -239,7 +223,7 @@ impl TransferOptions {
         if self.dry_run {
             copy(&counts).await?
         } else {
-            let reporter = StatusReporter::new(client, name, self.schedule.every);
+            let reporter = StatusReporter::new(client, name, &self.schedule);
             reporter.report_during(&counts, copy(&counts)).await?;
         }
         Ok(counts)

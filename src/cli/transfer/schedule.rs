@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
-use croner::parser::CronParser;
 
 use crate::cli::output;
+use crate::transfer::parse_cron;
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
@@ -16,18 +16,8 @@ pub struct Schedule {
     pub(super) every: Option<Duration>,
     /// Repeat until stopped, on this cron schedule (UTC), for example '30 2 * * *'. An optional leading field
     /// sets the seconds
-    #[arg(long, value_parser = cron, value_name = "SCHEDULE")]
+    #[arg(long, value_parser = parse_cron, value_name = "SCHEDULE")]
     cron: Option<Box<Cron>>,
-}
-
-fn cron(text: &str) -> Result<Box<Cron>, String> {
-    // Harbor and regsync accept `0/15` as `*/15`.
-    let parser = CronParser::builder().sloppy_ranges(true).build();
-    let schedule = parser.parse(text).map_err(|error| error.to_string())?;
-    match schedule.find_next_occurrence(&Utc::now(), false) {
-        Ok(_) => Ok(Box::new(schedule)),
-        Err(_) => Err("the schedule matches no future time".to_owned()),
-    }
 }
 
 impl Schedule {
@@ -50,6 +40,13 @@ impl Schedule {
             Some(cron) => cron.find_next_occurrence(&ended, false).ok(),
             None => ended.checked_add_signed(chrono::Duration::from_std(self.every?).ok()?),
         }
+    }
+
+    /// Returns the seconds until the next cron occurrence, or `None` without a cron schedule.
+    pub fn seconds_to_next_occurrence(&self) -> Option<u64> {
+        let now = Utc::now();
+        let next = self.cron.as_ref()?.find_next_occurrence(&now, false).ok()?;
+        u64::try_from((next - now).num_seconds()).ok()
     }
 
     /// Sleeps until `until`. For a cron schedule, first prints that time to stderr, because the
@@ -77,12 +74,12 @@ mod tests {
             ("0 0 6 1 * MON", "2026-12-28 06:00:00 UTC"),
             ("@hourly", "2026-12-25 11:00:00 UTC"),
         ] {
-            let (every, cron) = (None, Some(cron(text).unwrap()));
+            let (every, cron) = (None, Some(parse_cron(text).unwrap()));
             let actual = Schedule { every, cron }.next_run_after(friday);
             assert_eq!(actual.unwrap().to_string(), next, "{text}");
         }
         for invalid in ["", "nightly", "61 * * * *", "0 0 30 2 *"] {
-            assert!(cron(invalid).is_err(), "{invalid}");
+            assert!(parse_cron(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -1,78 +1,51 @@
 //! Reports the status of an import or export to the cluster, and implements `roadstead transfers`,
 //! which lists those reports. The web console shows them too.
-//!
-//! `Counts` holds the counters and per-image results that a running transfer updates. `same` counts
-//! the images that were already up to date. A difference is an image that still does not match
-//! between source and target, and `why` is the reason.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use reqwest::Method;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::types::{NewTransfer, Transfer, TransferDifference, TransferReport, Transfers};
+use crate::api::types::{NewTransfer, Transfer, TransferReport, Transfers};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
-use crate::cli::transfer::report::count;
-use crate::transfer::Counts;
+use crate::cli::transfer::schedule::Schedule;
+use crate::transfer::{Counts, FIRST_REPORT_DELAY, REPORT_INTERVAL};
 use crate::util::terminal::escape_line;
 
 const TRANSFERS_PATH: &str = "/api/v1/transfers";
-/// The delay before the first progress report. Most runs finish sooner.
-const FIRST_REPORT_DELAY: Duration = Duration::from_secs(3);
-const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// A running transfer that has not reported for this long is shown as stopped.
 const STALE_AFTER_MS: u64 = 90_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_REPORTED_DIFFERENCES: usize = 20;
-/// The maximum length of a text field in a report, in characters.
-const MAX_TEXT_CHARS: usize = 300;
-
-fn truncate(text: &str) -> String {
-    text.chars().take(MAX_TEXT_CHARS).collect()
-}
+const MAX_NAME_CHARS: usize = 75;
 
 /// Sends the status of one transfer run to the cluster.
-pub(super) struct StatusReporter {
+pub(super) struct StatusReporter<'a> {
     client: Client,
     name: String,
-    /// The interval between runs, if the transfer repeats with `--every`.
-    interval: Option<Duration>,
+    schedule: &'a Schedule,
     started_at: Instant,
 }
 
-impl StatusReporter {
+impl<'a> StatusReporter<'a> {
     /// Creates a reporter. `name` is the command with its source or target.
-    pub fn new(client: &Client, name: &str, interval: Option<Duration>) -> StatusReporter {
+    pub fn new(client: &Client, name: &str, schedule: &'a Schedule) -> StatusReporter<'a> {
         StatusReporter {
             client: client.clone().with_timeout(REQUEST_TIMEOUT).quiet(),
-            name: name.chars().take(MAX_TEXT_CHARS / 4).collect(),
-            interval,
+            name: name.chars().take(MAX_NAME_CHARS).collect(),
+            schedule,
             started_at: Instant::now(),
         }
     }
 
     async fn send_report(&self, counts: &Counts, is_running: bool, error: Option<&Failure>) {
-        let reported = counts
-            .differences()
-            .into_iter()
-            .take(MAX_REPORTED_DIFFERENCES);
-        let differences = reported.map(|difference| TransferDifference {
-            image: truncate(&difference.image),
-            why: truncate(&difference.why),
-        });
+        let error = error.map(|error| error.body().error.message);
+        let elapsed = self.started_at.elapsed();
         let report = TransferReport {
-            is_running,
-            seconds: self.started_at.elapsed().as_secs(),
-            every_seconds: self.interval.map(|interval| interval.as_secs()),
-            images: count(&counts.found),
-            same: count(&counts.same),
-            copied: count(&counts.copied),
-            bytes: count(&counts.bytes),
-            different: count(&counts.different),
-            differences: differences.collect(),
-            error: error.map(|error| truncate(&error.body().error.message)),
+            every_seconds: self.schedule.every.map(|interval| interval.as_secs()),
+            next_run_seconds: self.schedule.seconds_to_next_occurrence(),
+            ..TransferReport::new(counts, elapsed, is_running, error.as_deref())
         };
         let name = self.name.clone();
         let request = NewTransfer { name, report };
@@ -113,15 +86,65 @@ impl StatusReporter {
     }
 }
 
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// Remove the report of a command that was stopped on purpose, so that it is no longer overdue
+    #[arg(long, value_name = "TRANSFER")]
+    dismiss: Option<String>,
+}
+
+async fn dismiss(name: &str, client: &Client, format: Format) -> Result<(), Failure> {
+    let encoded: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
+    let path = format!("{TRANSFERS_PATH}?name={encoded}");
+    let dismissed: Transfers = client.call(Method::DELETE, &path).await?;
+    if dismissed.transfers.is_empty() {
+        return Err(Failure::refused(
+            format!("no command has reported a transfer named {name:?}"),
+            "list the names with `roadstead transfers`; to stop a rule, use `roadstead replication remove`",
+        ));
+    }
+    format.show(&dismissed, |_| format!("dismissed {}\n", escape_line(name)))
+}
+
 /// Runs `roadstead transfers`.
-pub async fn list(client: Client, format: Format) -> Result<(), Failure> {
+pub async fn list(args: ListArgs, client: Client, format: Format) -> Result<(), Failure> {
+    if let Some(name) = &args.dismiss {
+        return dismiss(name, &client, format).await;
+    }
     let transfers: Transfers = client.get(TRANSFERS_PATH).await?;
+    format.show(&transfers, |transfers| render(transfers, now_ms()))
+}
+
+pub(super) fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = now.map_or(0, |now| now.as_millis() as u64);
-    format.show(&transfers, |transfers| render(transfers, now_ms))
+    now.map_or(0, |now| now.as_millis() as u64)
+}
+
+fn overdue(transfer: &Transfer) -> String {
+    let since_ms = transfer.next_run_ms.unwrap_or(transfer.at_ms);
+    format!("overdue since {}", output::time(since_ms))
+}
+
+/// Describes the state of a replication rule.
+pub(super) fn rule_state(rule: &Transfer, now_ms: u64) -> String {
+    match (&rule.region, &rule.report.error, rule.next_run_ms) {
+        _ if rule.is_overdue => overdue(rule),
+        (Some(region), ..) => format!("running in {region}"),
+        (None, _, Some(due_ms)) if due_ms <= now_ms => "waiting to start".to_owned(),
+        (None, Some(error), _) => format!("failed: {error}"),
+        _ if rule.has_failed => "last run failed".to_owned(),
+        (None, None, Some(at_ms)) => format!("next run at {}", output::time(at_ms)),
+        (None, None, None) => "idle".to_owned(),
+    }
 }
 
 fn state(transfer: &Transfer, now_ms: u64) -> String {
+    if transfer.rule.is_some() {
+        return rule_state(transfer, now_ms);
+    }
+    if transfer.is_overdue {
+        return overdue(transfer);
+    }
     let report = &transfer.report;
     if let Some(error) = &report.error {
         return error.clone();
@@ -129,7 +152,10 @@ fn state(transfer: &Transfer, now_ms: u64) -> String {
     match (report.is_running, report.every_seconds) {
         (true, _) if now_ms.saturating_sub(transfer.at_ms) > STALE_AFTER_MS => "stopped".to_owned(),
         (true, _) => "running".to_owned(),
-        (false, None) => "finished".to_owned(),
+        (false, None) => match transfer.next_run_ms {
+            Some(at_ms) => format!("next run at {}", output::time(at_ms)),
+            None => "finished".to_owned(),
+        },
         (false, Some(interval)) => {
             format!("repeats every {}", output::approximate_duration(interval))
         }
@@ -160,4 +186,20 @@ fn render(transfers: &Transfers, now_ms: u64) -> String {
         text.push('\n');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn due_rule_is_shown_as_waiting() {
+        let rule = Transfer {
+            next_run_ms: Some(1000),
+            has_failed: true,
+            ..Transfer::default()
+        };
+        assert_eq!(rule_state(&rule, 999), "last run failed");
+        assert_eq!(rule_state(&rule, 1000), "waiting to start");
+    }
 }

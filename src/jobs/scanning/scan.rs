@@ -18,13 +18,12 @@ use crate::jobs::scanning::queue::{Image, Lane, Task};
 use crate::jobs::scanning::sweep::Criteria;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::model::scanner::{MAX_UNGROUPED_FINDINGS, findings};
+use crate::model::scanner::{MAX_UNGROUPED_FINDINGS, REPORT_ARTIFACT_TYPE, findings};
 use crate::registry::{Registry, Report};
 use crate::state::View;
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 
-const REPORT_ARTIFACT_TYPE: &str = "application/vnd.security.vulnerability.report+json";
 const MAX_FAILURE_CHARS: usize = 600;
 
 type ScanError = Box<dyn Error + Send + Sync>;

@@ -21,11 +21,40 @@ pub enum Who {
     Everyone,
     /// A client of the admin socket in the node's data directory. It has full access.
     Local,
+    /// A run of a replication rule, which is a client of the admin socket. Holds the name under
+    /// which it is audited.
+    Rule(String),
     /// An account, and the secret with which it authenticated.
     Account {
         name: AccountName,
         credential: CredentialId,
     },
+}
+
+/// Account names contain no colon, so no account can pose as a rule.
+const RULE_ACTOR_PREFIX: &str = "replication:";
+
+impl Who {
+    /// The header in which a client of the admin socket names the replication rule that it runs.
+    pub(crate) const RULE_HEADER: &'static str = "roadstead-replication-rule";
+
+    /// Returns the name under which the replication rule `name` is audited.
+    pub(crate) fn rule_actor(name: &str) -> String {
+        format!("{RULE_ACTOR_PREFIX}{name}")
+    }
+
+    /// Returns the identity whose name is `actor`, if that is a rule's.
+    pub(crate) fn of_rule_actor(actor: &str) -> Option<Who> {
+        let name = actor.strip_prefix(RULE_ACTOR_PREFIX)?;
+        name.parse::<RepositoryName>().ok()?;
+        Some(Who::Rule(actor.to_owned()))
+    }
+
+    /// Identifies a client of the admin socket by the value of its [`Self::RULE_HEADER`].
+    pub(crate) fn on_admin_socket(rule: Option<&str>) -> Who {
+        let rule = rule.and_then(|name| Who::of_rule_actor(&Who::rule_actor(name)));
+        rule.unwrap_or(Who::Local)
+    }
 }
 
 /// A caller's identity, and the limits of the token that it presented.
@@ -52,6 +81,7 @@ impl Principal {
         match &self.who {
             Who::Anonymous | Who::Everyone => "anonymous",
             Who::Local => "local",
+            Who::Rule(actor) => actor.as_str(),
             Who::Account { name, .. } => name.as_str(),
         }
     }
@@ -65,7 +95,7 @@ impl Principal {
 
     /// Returns whether the caller has full access regardless of any grants.
     pub fn is_unrestricted(&self) -> bool {
-        matches!(self.who, Who::Everyone | Who::Local)
+        matches!(self.who, Who::Everyone | Who::Local | Who::Rule(_))
     }
 
     /// Returns the most that the token's scopes allow on `repository`. Without scopes there is no

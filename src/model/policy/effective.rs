@@ -2,6 +2,7 @@
 //! (`team/app`, `team`, or `*` for all), and each key takes its value from the longest prefix that
 //! sets it.
 
+use crate::model::policy::delegate::Delegate;
 use crate::model::policy::immutable::Immutable;
 use crate::model::policy::keep::Keep;
 use crate::model::policy::key::Key;
@@ -56,13 +57,15 @@ pub struct Effective {
     pub excepted: Resolved<Excepted>,
     /// The action for a pull of an image that none of `signers` has signed.
     pub unsigned: Resolved<Unsigned>,
+    /// The tasks that prefix administrators may perform.
+    pub delegate: Resolved<Delegate>,
 }
 
 const DEFAULT_RECYCLE_BIN_DAYS: u32 = 7;
 
 impl Effective {
     /// Returns each key with its formatted value and the prefix that set it.
-    pub fn rows(&self) -> [(Key, String, Option<&str>); 19] {
+    pub fn entries(&self) -> Vec<(Key, String, Option<&str>)> {
         let values = Settings {
             ack: Some(self.ack.value),
             copies: Some(self.copies.value),
@@ -83,8 +86,9 @@ impl Effective {
             findings: Some(self.findings.value),
             excepted: Some(self.excepted.value.clone()),
             unsigned: Some(self.unsigned.value),
+            delegate: Some(self.delegate.value),
         };
-        Key::ALL.map(|key| {
+        let entries = Key::all().map(|key| {
             let from = match key {
                 Key::Ack => &self.ack.from,
                 Key::Copies => &self.copies.from,
@@ -105,9 +109,11 @@ impl Effective {
                 Key::Findings => &self.findings.from,
                 Key::Excepted => &self.excepted.from,
                 Key::Unsigned => &self.unsigned.from,
+                Key::Delegate => &self.delegate.from,
             };
             (key, values.get(key).unwrap_or_default(), from.as_deref())
-        })
+        });
+        entries.collect()
     }
 }
 
@@ -153,6 +159,7 @@ impl From<Defaults> for Effective {
             findings: by_default(Findings::default()),
             excepted: by_default(Excepted::none()),
             unsigned: by_default(Unsigned::Allow),
+            delegate: by_default(Delegate::NONE),
         }
     }
 }
@@ -192,6 +199,7 @@ pub fn resolve<E>(
             inherit(&mut effective.findings, settings.findings, from);
             inherit(&mut effective.excepted, settings.excepted, from);
             inherit(&mut effective.unsigned, settings.unsigned, from);
+            inherit(&mut effective.delegate, settings.delegate, from);
         }
     }
     Ok(effective)

@@ -110,6 +110,11 @@ impl Key {
                 "allow",
                 "Action when a pulled image has no signature from a signed-by key. Has no effect without a key",
             ),
+            Key::Delegate => (
+                "none, retention, audit or retention,audit",
+                "none",
+                "Whether prefix administrators can change keep and untagged (retention), and read the audit entries about their repositories (audit)",
+            ),
         };
         KeyHelp {
             values,
@@ -125,7 +130,7 @@ mod tests {
 
     #[test]
     fn documented_defaults_match_actual_defaults() {
-        for (key, value, _) in Effective::from(Defaults { ack: 2, copies: 3 }).rows() {
+        for (key, value, _) in Effective::from(Defaults { ack: 2, copies: 3 }).entries() {
             assert_eq!(key.help().default, value, "{key}");
         }
     }

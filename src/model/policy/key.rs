@@ -35,30 +35,37 @@ pub enum Key {
     /// The vulnerabilities that `findings` ignores.
     Excepted,
     Unsigned,
+    /// The tasks that prefix administrators may perform.
+    Delegate,
 }
 
 impl Key {
-    pub const ALL: [Key; 19] = [
-        Key::Ack,
-        Key::Copies,
-        Key::Sparse,
-        Key::Immutable,
-        Key::Visibility,
-        Key::Regions,
-        Key::OnUnmet,
-        Key::TagReads,
-        Key::Untagged,
-        Key::MinAge,
-        Key::SignedBy,
-        Key::Keep,
-        Key::Bin,
-        Key::Quota,
-        Key::QuotaTags,
-        Key::Scanners,
-        Key::Findings,
-        Key::Excepted,
-        Key::Unsigned,
-    ];
+    /// Returns every key, in display order.
+    pub fn all() -> impl Iterator<Item = Key> {
+        [
+            Key::Ack,
+            Key::Copies,
+            Key::Sparse,
+            Key::Immutable,
+            Key::Visibility,
+            Key::Regions,
+            Key::OnUnmet,
+            Key::TagReads,
+            Key::Untagged,
+            Key::MinAge,
+            Key::SignedBy,
+            Key::Keep,
+            Key::Bin,
+            Key::Quota,
+            Key::QuotaTags,
+            Key::Scanners,
+            Key::Findings,
+            Key::Excepted,
+            Key::Unsigned,
+            Key::Delegate,
+        ]
+        .into_iter()
+    }
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -81,6 +88,7 @@ impl Key {
             Key::Findings => "findings",
             Key::Excepted => "excepted",
             Key::Unsigned => "unsigned",
+            Key::Delegate => "delegate",
         }
     }
 }
@@ -100,8 +108,8 @@ impl FromStr for Key {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let names = || Key::ALL.into_iter().map(Key::as_str);
-        if let Some(key) = Key::ALL.into_iter().find(|key| key.as_str() == text) {
+        let names = || Key::all().map(Key::as_str);
+        if let Some(key) = Key::all().find(|key| key.as_str() == text) {
             return Ok(key);
         }
         let excerpt: String = text.chars().take(40).collect();

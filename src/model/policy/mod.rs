@@ -8,6 +8,7 @@ pub mod admission;
 #[cfg(test)]
 mod admission_tests;
 mod candidate;
+mod delegate;
 mod durations;
 mod effective;
 mod glob;
@@ -30,6 +31,7 @@ pub mod vulnerabilities;
 
 pub use admission::Admission;
 pub use candidate::{Candidate, PULL_RESOLUTION_MS, PullCoverage, RankClass};
+pub use delegate::Delegate;
 pub use effective::{Defaults, Effective, Resolved, resolve};
 pub use glob::{TagPattern, matches as matches_glob};
 pub use help::KeyHelp;

@@ -1,6 +1,7 @@
 //! The policy settings of one repository prefix, such as `team` or `*`, and their conversion to and
 //! from text and stored records.
 
+use crate::model::policy::delegate::Delegate;
 use crate::model::policy::durations::{
     KEEP_UNTAGGED, NO_RECYCLE_BIN, format_days, format_min_age, parse_min_age, parse_recycle_bin,
     parse_untagged,
@@ -103,6 +104,8 @@ pub struct Settings {
     pub excepted: Option<Excepted>,
     /// The action for a pull of an image that none of `signers` has signed.
     pub unsigned: Option<Unsigned>,
+    /// The tasks that prefix administrators may perform.
+    pub delegate: Option<Delegate>,
 }
 
 impl Settings {
@@ -132,6 +135,7 @@ impl Settings {
             Key::Findings => self.findings = Some(value.parse()?),
             Key::Excepted => self.excepted = Some(value.parse()?),
             Key::Unsigned => self.unsigned = Some(value.parse()?),
+            Key::Delegate => self.delegate = Some(value.parse()?),
         }
         Ok(())
     }
@@ -157,6 +161,7 @@ impl Settings {
             Key::Findings => self.findings = None,
             Key::Excepted => self.excepted = None,
             Key::Unsigned => self.unsigned = None,
+            Key::Delegate => self.delegate = None,
         }
     }
 
@@ -185,6 +190,7 @@ impl Settings {
             Key::Findings => self.findings.as_ref().map(Findings::to_string),
             Key::Excepted => Some(self.excepted.as_ref()?.as_str().to_owned()),
             Key::Unsigned => self.unsigned.map(|value| value.as_str().to_owned()),
+            Key::Delegate => self.delegate.map(|value| value.as_str().to_owned()),
         }
     }
 
@@ -209,6 +215,7 @@ impl Settings {
         self.findings = changes.findings.or(self.findings);
         self.excepted = changes.excepted.or(self.excepted.take());
         self.unsigned = changes.unsigned.or(self.unsigned);
+        self.delegate = changes.delegate.or(self.delegate);
     }
 }
 
@@ -236,6 +243,7 @@ impl From<&Settings> for pb::PolicyRecord {
             findings: settings.get(Key::Findings),
             excepted: settings.get(Key::Excepted),
             unsigned: settings.get(Key::Unsigned),
+            delegate: settings.get(Key::Delegate),
         }
     }
 }
@@ -270,6 +278,7 @@ impl TryFrom<&pb::PolicyRecord> for Settings {
             findings: record.findings.as_deref().map(str::parse).transpose()?,
             excepted: record.excepted.as_deref().map(str::parse).transpose()?,
             unsigned: record.unsigned.as_deref().map(str::parse).transpose()?,
+            delegate: record.delegate.as_deref().map(str::parse).transpose()?,
         })
     }
 }
@@ -321,6 +330,7 @@ mod tests {
             (Key::Findings, "worst"),
             (Key::Excepted, "CVE-2026-1"),
             (Key::Unsigned, "deny"),
+            (Key::Delegate, "webhooks"),
         ] {
             let error = settings.set(key, bad).unwrap_err().to_string();
             assert!(error.starts_with(key.as_str()), "{error}");
@@ -360,6 +370,7 @@ mod tests {
             (Key::Findings, "warn:high"),
             (Key::Excepted, "CVE-2026-1:2027-01-31"),
             (Key::Unsigned, "refuse"),
+            (Key::Delegate, "retention,audit"),
         ]);
         let record = pb::PolicyRecord::from(&settings);
         assert_eq!(Settings::try_from(&record), Ok(settings));
@@ -375,7 +386,7 @@ mod tests {
         fn accepted_values_round_trip_through_text(key in any::<String>(), value in any::<String>()) {
             let _ = key.parse::<Key>();
             let _ = key.parse::<Prefix>();
-            for key in Key::ALL {
+            for key in Key::all() {
                 let mut settings = Settings::default();
                 if settings.set(key, &value).is_ok() {
                     let text = settings.get(key).unwrap();

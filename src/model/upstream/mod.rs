@@ -27,7 +27,7 @@ const DOCKER_HUB_HOSTS: [&str; 4] = [
     "registry-1.docker.io",
     "hub.docker.com",
 ];
-const DOCKER_HUB_ADDRESS: &str = "https://registry-1.docker.io";
+pub(crate) const DOCKER_HUB_ADDRESS: &str = "https://registry-1.docker.io";
 /// The default revalidation interval for tags that tend to move, such as `latest`.
 const MOVING_TAG_TTL: Duration = Duration::from_secs(60);
 /// The default revalidation interval for version tags, such as `1.29`.
@@ -87,6 +87,12 @@ fn is_authority(text: &str) -> bool {
 /// Parses an address such as `docker.io`, `registry.example.com:5000` or `http://127.0.0.1:5000`.
 /// Returns the base URL for requests and the host name that image references use.
 pub fn parse_address(text: &str) -> Result<(String, String), UpstreamInvalid> {
+    // The general error would quote the password.
+    if text.contains('@') {
+        return invalid(
+            "a registry address must not contain credentials; set the user and password separately",
+        );
+    }
     let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
     let text = text.strip_suffix("/v2").unwrap_or(&text);
     let (scheme, host) = text.split_once("://").unwrap_or(("https", text));

@@ -39,6 +39,8 @@ fn normalizes_addresses() {
     ] {
         assert!(parse_address(bad).is_err(), "{bad}");
     }
+    let error = parse_address("https://me:hunter2@quay.io").unwrap_err();
+    assert!(!error.to_string().contains("hunter2"), "{error}");
 }
 
 #[test]

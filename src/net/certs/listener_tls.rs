@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::{Arc, RwLock};
+use std::time::SystemTime;
 
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -22,6 +23,7 @@ use crate::util::tasks::Tasks;
 #[derive(Clone)]
 pub struct ListenerTls {
     acceptor: TlsAcceptor,
+    resolver: Arc<CertResolver>,
 }
 
 /// Resolves every handshake to the most recently loaded certificate.
@@ -47,19 +49,24 @@ impl ListenerTls {
             .with_no_client_auth()
             .with_cert_resolver(resolver.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let active = resolver.clone();
-        let expires_at = move || {
-            let active = active.0.read().expect("no panic while held").clone();
-            Some(Report::parse(&active.cert[0])?.not_after)
+        let tls = ListenerTls {
+            acceptor: TlsAcceptor::from(Arc::new(config)),
+            resolver: resolver.clone(),
         };
+        let for_expiry = tls.clone();
+        let expires_at = move || for_expiry.expires_at();
         files::watch("registry", watched, stamps, tasks, expires_at, move || {
             let reloaded = Arc::new(files::certified(&files)?);
             *resolver.0.write().expect("no panic while held") = reloaded;
             Ok(())
         });
-        Ok(ListenerTls {
-            acceptor: TlsAcceptor::from(Arc::new(config)),
-        })
+        Ok(tls)
+    }
+
+    /// Returns the expiry time of the certificate in use, or `None` if it cannot be parsed.
+    pub(crate) fn expires_at(&self) -> Option<SystemTime> {
+        let active = self.resolver.0.read().expect("no panic while held").clone();
+        Some(Report::parse(&active.cert[0])?.not_after)
     }
 
     /// Performs the server side of the handshake, with a timeout.

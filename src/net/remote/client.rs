@@ -108,6 +108,12 @@ impl Remote {
         self
     }
 
+    /// Sets the name that errors use for a registry whose host name is a placeholder.
+    pub(crate) fn with_name(mut self, name: &str) -> Remote {
+        self.name = name.to_owned();
+        self
+    }
+
     /// Authenticates pulls with passwords from `ecr`.
     pub fn with_ecr(mut self, ecr: Ecr) -> Remote {
         self.ecr = Some(ecr);

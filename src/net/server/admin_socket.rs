@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::model::topology::AdminSocket;
 use crate::util::tasks::Tasks;
+use crate::util::unix_socket::socket_address;
 
 /// Maximum concurrent connections. An import uses about twenty.
 const MAX_CONNECTIONS: usize = 64;
@@ -37,7 +38,8 @@ pub fn serve(path: &Path, router: axum::Router, tasks: &Tasks) -> io::Result<()>
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(path)?;
+    let (address, _dir_handle) = socket_address(path)?;
+    let listener = UnixListener::bind(address)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     let router = router.layer(Extension(AdminSocket));
     tasks.spawn_until_stop(accept(listener, router, tasks.clone()));
@@ -87,4 +89,24 @@ fn is_owner(stream: &UnixStream) -> bool {
     stream
         .peer_cred()
         .is_ok_and(|peer| peer.uid() == own_uid || peer.uid() == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn serves_in_a_directory_with_a_long_path() {
+        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());
+        let data_dir = dir.path().join("d".repeat(120));
+        std::fs::create_dir(&data_dir).unwrap();
+        let path = socket_path(&data_dir);
+        serve(&path, axum::Router::new(), &tasks).unwrap();
+        let (address, _dir_handle) = socket_address(&path).unwrap();
+        let builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        let client = builder.unix_socket(address).build().unwrap();
+        let response = client.get("http://localhost/").send().await.unwrap();
+        assert_eq!(response.status(), 404);
+        tasks.stop_and_wait().await;
+    }
 }

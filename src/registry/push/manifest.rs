@@ -42,6 +42,9 @@ pub(crate) struct Actor {
     pub import: Option<pb::Import>,
     /// Set when the registry attaches its own scan report.
     pub is_internal: bool,
+    /// Set when the manifest is copied from a repository that the author may pull from. That
+    /// repository's links then stand in for uploads.
+    pub copied_from: Option<RepositoryName>,
 }
 
 impl Actor {
@@ -54,6 +57,7 @@ impl Actor {
             is_from_upstream,
             import: None,
             is_internal: false,
+            copied_from: None,
         }
     }
 }
@@ -87,21 +91,22 @@ impl ManifestWriter {
     /// Splits a manifest's blobs into those that the repository links and those that are absent.
     /// Referencing a digest grants no access to it. Absent foreign layers are in neither list.
     ///
-    /// Fails if a blob is absent without permission, unless the manifest comes from an upstream
-    /// (`is_fetched`). While an unresponsive region may have promised such a blob to this push
-    /// (A8), retries within the budget and then fails with `Unavailable`.
+    /// Fails if a blob is absent without permission, unless the manifest comes from an upstream.
+    /// While an unresponsive region may have promised such a blob to this push (A8), retries within
+    /// the budget and then fails with `Unavailable`.
     async fn readable_blobs(
         &self,
         repository: &RepositoryName,
         manifest: &Manifest,
-        is_fetched: bool,
+        actor: &Actor,
         budget: Budget,
     ) -> Result<(Vec<Descriptor>, Vec<Descriptor>), Error> {
+        let linked_in = actor.copied_from.as_ref().unwrap_or(repository);
         let digests = manifest.blobs.iter().map(|blob| blob.digest.clone());
         let digests: Vec<Digest> = digests.collect();
         let mut waiting = None;
         loop {
-            let linked = self.links.linked_sizes(repository, &digests).await?;
+            let linked = self.links.linked_sizes(linked_in, &digests).await?;
             let (mut present, mut absent) = (Vec::new(), Vec::new());
             for (blob, size) in manifest.blobs.iter().cloned().zip(linked.sizes) {
                 match size {
@@ -116,7 +121,7 @@ impl ManifestWriter {
                     Some(_) => present.push(blob),
                 }
             }
-            let unknown = if is_fetched {
+            let unknown = if actor.is_from_upstream {
                 Vec::new()
             } else {
                 self.disallowed_absent(repository, manifest, &absent)?
@@ -224,8 +229,14 @@ impl ManifestWriter {
         tags.extend(put.tags.iter().cloned());
         let index = self.node.view().applied_index()?;
         let is_fetched = actor.is_from_upstream;
-        let readable = self.readable_blobs(&name, &manifest, is_fetched, budget);
+        let readable = self.readable_blobs(&name, &manifest, &actor, budget);
         let (mut present, absent) = readable.await?;
+        // Under `sparse=allow`, a source that was just deleted would be copied without its blobs.
+        if let Some(source) = &actor.copied_from
+            && !self.node.view().has_manifest(source, &digest)?
+        {
+            return Err(Error::ManifestUnknown);
+        }
         let annotations_json = if manifest.annotations.is_empty() {
             String::new()
         } else {

@@ -73,8 +73,15 @@ impl<'a> Shortfall<'a> {
         let mut receivers = replicator.receivers(eligible);
         // A blob that was mounted, skipped or uploaded elsewhere crosses only one link to get here.
         let own_id = replicator.node.id();
+        // The blobs of a copied image may be stored only in regions that its destination excludes.
+        let is_held_elsewhere = || {
+            let holders = replicator.node.holders(&blob.digest).unwrap_or_default();
+            holders
+                .iter()
+                .any(|held| !eligible.contains_key(&held.node))
+        };
         if let Some(region) = eligible.get(&own_id)
-            && !covered.is_empty()
+            && (!covered.is_empty() || is_held_elsewhere())
             && is_store_up
             && replicator.can_receive(own_id)
         {

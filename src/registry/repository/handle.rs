@@ -22,6 +22,8 @@ pub struct Repository {
     pub(in crate::registry) only_whole: bool,
     /// Set when pushed manifests are part of an import.
     pub(in crate::registry) import: Option<pb::Import>,
+    /// Set when pushed manifests are copies from this repository, whose blobs they use.
+    pub(in crate::registry) copied_from: Option<RepositoryName>,
     /// The unverified user name of a scanner, in a registry without accounts.
     claimed_scanner: Option<AccountName>,
 }
@@ -58,6 +60,7 @@ impl Registry {
             rights,
             only_whole: false,
             import: None,
+            copied_from: None,
             claimed_scanner: None,
         }
     }
@@ -69,7 +72,7 @@ impl Registry {
             "anonymous" if self.inner.has_accounts => Who::Anonymous,
             "anonymous" => Who::Everyone,
             "local" => Who::Local,
-            name => self.resolve_account(name)?,
+            name => Who::of_rule_actor(name).or_else(|| self.resolve_account(name))?,
         };
         Some(self.repository(repository, Principal::new(who), Rights::ADMIN))
     }

@@ -76,7 +76,9 @@ impl Repository {
         budget: Budget,
     ) -> Result<ManifestPut, Error> {
         self.check_accepts_pushes()?;
-        self.fetch_references(&put, budget).await?;
+        if self.copied_from.is_none() {
+            self.fetch_references(&put, budget).await?;
+        }
         let (writer, name) = (self.registry.manifest_writer(), self.name.clone());
         // The state records that a manifest was imported only from cluster version 13.
         let records_provenance = self.registry.view().is_at_least_v13()?;
@@ -87,6 +89,7 @@ impl Repository {
             is_from_upstream: false,
             is_internal: false,
             import: self.import.filter(|_| records_provenance),
+            copied_from: self.copied_from.clone(),
         };
         writer.push(name, actor, put, false, budget).await
     }

@@ -24,6 +24,7 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::registry::upstream::store::{MAX_CONCURRENT_FETCHES, child_manifests};
 use crate::registry::upstream::updates::Progress;
+use crate::util::budget::REQUEST_BUDGET;
 use crate::util::test_overrides;
 
 /// The maximum number of manifests in one image, including those of nested indexes.
@@ -65,6 +66,42 @@ impl UpstreamCache {
             self.complete_manifest(&origin, &manifest).await?;
         }
         Ok(())
+    }
+
+    /// Fetches every platform of an image that is being copied, and the manifests of their
+    /// attachments. Returns a warning if attachments may be missing.
+    pub async fn fetch_for_copy(
+        self: &Arc<Self>,
+        origin: &Origin,
+        digest: &Digest,
+    ) -> Result<Option<String>, Error> {
+        let roots = vec![digest.clone()];
+        let manifests = self.fetch_manifests(origin, roots, Platforms::All).await?;
+        for manifest in &manifests {
+            self.complete_manifest(origin, manifest).await?;
+        }
+        let mut fetches = Vec::new();
+        for manifest in &manifests {
+            fetches.push(self.fetch_artifacts(origin, manifest));
+        }
+        let fetch_all = async {
+            let mut results = stream::iter(fetches).buffer_unordered(MAX_CONCURRENT_FETCHES);
+            let mut result: Result<(), Error> = Ok(());
+            while let Some(next) = results.next().await {
+                result = result.and(next);
+            }
+            result
+        };
+        let reason = match tokio::time::timeout(REQUEST_BUDGET, fetch_all).await {
+            Ok(Ok(())) => return Ok(None),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the request timed out".to_owned(),
+        };
+        Ok(Some(format!(
+            "signatures and SBOMs may be missing, because fetching them from {} failed: {reason}; \
+             copy the image again later",
+            origin.upstream.settings.host
+        )))
     }
 
     /// Caches `roots` and their selected descendants, and returns the manifests that exist.

@@ -49,6 +49,7 @@
 //! Q PREFIX                     UsageRecord: the storage used under the prefix
 //! Y                            UsageWalkRecord: the cursor of the usage backfill
 //! T NAME                       TransferRecord: the progress of an import or export
+//! 6 NAME                       ReplicationRuleRecord: a scheduled import or export, and its run
 //! P NAME                       ProviderRecord: an identity provider
 //! I ISSUER 0 SUBJECT           the name of the account with this external identity
 //! V NAME                       WebhookRecord
@@ -58,8 +59,10 @@
 //! 9 REPOSITORY 0 TAG           EventRecord: a push that is waiting for its `pullable` event
 //! R NAME                       ScannerRecord: a vulnerability scanner
 //! F DIGEST                     VerdictRecord: an image's signers and scan results
+//! 7 DIGEST                     the summary of those scan results, in the format of `model::exposure`
 //! X REPOSITORY 0 PEER 0 TAG    a log index (8 bytes) and the digest last synced with PEER
 //! Z                            the last key that the provenance migration has processed
+//! 5 KEY                        empty: ApplyConfiguration created the object at KEY
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
 //!
@@ -102,6 +105,11 @@ pub const LINKS: &[u8] = b"k";
 pub const TAGS: &[u8] = b"g";
 pub const TAG_HISTORIES: &[u8] = b"y";
 pub const REPOSITORY_MANIFESTS: &[u8] = b"l";
+pub(crate) const MANIFEST_TAGS: &[u8] = b"v";
+pub(crate) const PARENT_INDEXES: &[u8] = b"e";
+pub(crate) const MANIFEST_BYTES: &[u8] = b"b";
+pub(crate) const SCAN_RESULTS: &[u8] = b"F";
+pub(crate) const SCAN_SUMMARIES: &[u8] = b"7";
 pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
@@ -116,14 +124,18 @@ fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.extend_from_slice(&digest.bytes());
 }
 
+fn algorithm_of(byte: u8) -> Option<Algorithm> {
+    match byte {
+        1 => Some(Algorithm::Sha256),
+        2 => Some(Algorithm::Sha512),
+        _ => None,
+    }
+}
+
 /// Parses a digest from the start of `bytes`, and returns it with the remaining bytes.
 pub fn take_digest(bytes: &[u8]) -> Option<(Digest, &[u8])> {
     let (kind, rest) = bytes.split_first()?;
-    let algorithm = match kind {
-        1 => Algorithm::Sha256,
-        2 => Algorithm::Sha512,
-        _ => return None,
-    };
+    let algorithm = algorithm_of(*kind)?;
     let (raw, rest) = rest.split_at_checked(algorithm.hex_len() / 2)?;
     Some((Digest::from_bytes(algorithm, raw)?, rest))
 }
@@ -289,6 +301,10 @@ pub fn scan_results(digest: &Digest) -> Vec<u8> {
     with_digest(b'F', digest)
 }
 
+pub(crate) fn scan_summary(digest: &Digest) -> Vec<u8> {
+    with_digest(b'7', digest)
+}
+
 pub fn manifest_bytes(digest: &Digest) -> Vec<u8> {
     with_digest(b'b', digest)
 }
@@ -387,6 +403,32 @@ pub fn take_repository_manifest(key: &[u8]) -> Option<(&str, Digest)> {
     Some((std::str::from_utf8(&rest[..end]).ok()?, digest))
 }
 
+/// Returns a digest as it appears in keys.
+pub(crate) fn encoded_digest(digest: &Digest) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    push_digest(&mut encoded, digest);
+    encoded
+}
+
+/// Returns `NAME 0 REST`: a *path*, which is a key without its kind.
+pub(crate) fn path(name: &str, rest: &[u8]) -> Vec<u8> {
+    [name.as_bytes(), &[0], rest].concat()
+}
+
+/// Returns the key of `kind` with the given path.
+pub(crate) fn of_path(kind: &[u8], path: &[u8]) -> Vec<u8> {
+    [kind, path].concat()
+}
+
+/// Splits a path `REPOSITORY 0 DIGEST REST` into its three parts, without decoding the digest.
+pub(crate) fn split_path(path: &[u8]) -> Option<(&str, &[u8], &[u8])> {
+    let end = path.iter().position(|byte| *byte == 0)?;
+    let rest = &path[end + 1..];
+    let algorithm = algorithm_of(*rest.first()?)?;
+    let (digest, rest) = rest.split_at_checked(1 + algorithm.hex_len() / 2)?;
+    Some((std::str::from_utf8(&path[..end]).ok()?, digest, rest))
+}
+
 /// Returns the key of a placement record. `nodes` must be sorted.
 pub fn placement(nodes: &[NodeId], requirements: &ReplicaRequirements) -> Vec<u8> {
     let mut key = if requirements.has_regions() {
@@ -471,6 +513,7 @@ pub const JOIN_TOKENS: &[u8] = b"J";
 pub const PROVIDERS: &[u8] = b"P";
 pub const UPSTREAMS: &[u8] = b"O";
 pub const TRANSFERS: &[u8] = b"T";
+pub const REPLICATION_RULES: &[u8] = b"6";
 pub const WEBHOOKS: &[u8] = b"V";
 pub const SCANNERS: &[u8] = b"R";
 pub const EVENTS: &[u8] = b"E";
@@ -480,6 +523,13 @@ pub const PENDING_TAGS: &[u8] = b"9";
 
 fn with_name(kind: &[u8], name: &[u8]) -> Vec<u8> {
     [kind, name].concat()
+}
+
+pub(crate) const MANAGED: &[u8] = b"5";
+
+/// Returns the key that marks the object at `key` as created by `roadstead apply`.
+pub(crate) fn managed(key: &[u8]) -> Vec<u8> {
+    with_name(MANAGED, key)
 }
 
 pub fn account(name: &str) -> Vec<u8> {
@@ -521,6 +571,10 @@ pub fn upstream(name: &str) -> Vec<u8> {
 
 pub fn transfer(name: &str) -> Vec<u8> {
     with_name(TRANSFERS, name.as_bytes())
+}
+
+pub fn replication_rule(name: &str) -> Vec<u8> {
+    with_name(REPLICATION_RULES, name.as_bytes())
 }
 
 pub fn webhook(name: &str) -> Vec<u8> {

@@ -56,7 +56,7 @@ pub(super) fn invalid_name(kind: &str, name: &str, error: impl ToString) -> Refu
     invalid(stored).shown_as(error.to_string())
 }
 
-fn parse_grants(records: &[pb::GrantRecord]) -> Result<Vec<Grant>, Refusal> {
+pub(super) fn parse_grants(records: &[pb::GrantRecord]) -> Result<Vec<Grant>, Refusal> {
     if records.len() > MAX_GRANTS {
         return Err(invalid(format!("more than {MAX_GRANTS} grants"))
             .shown_as(format!("too many grants: the limit is {MAX_GRANTS}")));

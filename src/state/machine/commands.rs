@@ -99,6 +99,7 @@ impl Apply<'_> {
             Body::Cached(cached) => self.cached(cached),
             Body::SetPolicy(set) => self.set_policy(set),
             Body::UnsetPolicy(unset) => self.unset_policy(unset),
+            Body::ChangeDelegatedPolicy(change) => self.change_delegated_policy(change),
             Body::CountCopies(count) => self.count_copies(count),
             Body::PutAccount(put) => self.put_account(put),
             Body::RemoveAccount(remove) => self.remove_account(remove),
@@ -146,7 +147,13 @@ impl Apply<'_> {
             Body::ExpireTags(expire) => self.expire_tags(expire),
             Body::SetHold(set) => self.set_hold(set),
             Body::NoteTransfer(note) => self.record_transfer(note),
+            Body::PutReplicationRule(put) => self.put_replication_rule(put),
+            Body::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
+            Body::RequestReplicationRun(request) => self.request_replication_run(request),
+            Body::AssignReplicationRun(assign) => self.assign_replication_run(assign),
+            Body::ReportReplicationRun(report) => self.report_replication_run(report),
             Body::RecordBackup(backup) => self.record_backup(backup),
+            Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
             Body::CountUsage(_) => self.backfill_usage(),
             Body::PutProvider(put) => self.put_provider(put),
             Body::RemoveProvider(remove) => self.remove_provider(remove),
@@ -176,6 +183,7 @@ impl Apply<'_> {
             // `GiveUp` and `Probe` change nothing but the request bookkeeping in `deduplicate`.
             Body::GiveUp(_) | Body::Probe(_) | Body::Tick(_) => Ok(Ok(DONE)),
         }?;
+        self.release_deleted_object(body)?;
         match decision {
             Ok(result) => {
                 let outcome = self.outcome(result);

@@ -20,7 +20,7 @@ use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 
 const MAX_GROUPS: usize = 2000;
 /// The maximum number of groups per user.
-const MAX_GROUPS_PER_USER: usize = 100;
+pub(super) const MAX_GROUPS_PER_USER: usize = 100;
 
 fn registry_admin_required(action: &str) -> Refusal {
     let message = format!("only an admin of the whole registry (*:admin) may {action}");

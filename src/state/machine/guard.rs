@@ -23,6 +23,8 @@ use crate::state::machine::tags::immutable_tag_refusal;
 
 /// The maximum number of related manifests that a check reads. A manifest with more is not deleted.
 const MAX_ANCESTORS: usize = 2000;
+/// The label of a protection by a legal hold.
+const ON_HOLD: &str = "on hold";
 
 /// The item to delete. Deleting a manifest also deletes its tags.
 #[derive(Clone, Copy, Debug)]
@@ -137,7 +139,7 @@ impl Apply<'_> {
             _ => self.check_references(repository, deletion, digest)?,
         };
         let hold = self.legacy_hold(repository.as_str(), digest)?;
-        Ok(protection.or(hold.map(|refusal| Protection::from_refusal("on hold", &refusal))))
+        Ok(protection.or(hold.map(|refusal| Protection::from_refusal(ON_HOLD, &refusal))))
     }
 
     /// Returns the manifest that the deletion concerns, or `None` if the tag does not exist.
@@ -155,7 +157,13 @@ impl Apply<'_> {
         }
     }
 
-    fn check_immutability(
+    /// Returns whether a legal hold covers the manifest.
+    pub fn is_on_hold(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+        let found = self.check_holds_and_pins(repository, Deletion::Manifest(digest), digest)?;
+        Ok(found.is_some_and(|protection| protection.label == ON_HOLD))
+    }
+
+    pub fn check_immutability(
         &self,
         repository: &RepositoryName,
         deletion: Deletion,
@@ -204,7 +212,7 @@ impl Apply<'_> {
                     "{name}@{image} is on hold, which protects its tags, platforms and signatures; \
                      `roadstead hold list` shows who set the hold and when it ends"
                 );
-                return Ok(Some(Protection::new("on hold", message)));
+                return Ok(Some(Protection::new(ON_HOLD, message)));
             }
         }
         for pin in &pins {

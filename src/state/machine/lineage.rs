@@ -137,6 +137,7 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     cluster.collection_pause = Some(new_lineage.pause.clone());
     apply.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
     apply.reset_pull_coverage();
+    apply.pause_overwriting_exports()?;
 
     let node = new_lineage.node;
     let membership = pb::Membership {

@@ -305,6 +305,7 @@ impl Apply<'_> {
         if manifest.repositories == 0 {
             self.tx.delete(keys::manifest(repo_manifest.digest));
             self.tx.delete(keys::scan_results(repo_manifest.digest));
+            self.tx.delete(keys::scan_summary(repo_manifest.digest));
             self.tx.delete(keys::manifest_bytes(repo_manifest.digest));
         } else {
             self.tx

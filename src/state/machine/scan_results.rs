@@ -11,6 +11,7 @@ use std::io;
 
 use prost::Message;
 
+use crate::model::exposure::summarize;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
@@ -84,7 +85,7 @@ impl Apply<'_> {
         record.signers.extend(command.signers.iter().cloned());
         let excess = record.signers.len().saturating_sub(MAX_SIGNERS);
         record.signers.drain(..excess);
-        self.tx.put_message(key, &record);
+        self.put_scan_results(&digest, &record)?;
         Ok(Ok(DONE))
     }
 
@@ -128,8 +129,17 @@ impl Apply<'_> {
         }
         record.scans = others;
         record.scans.push(scan);
-        self.tx.put_message(key, &record);
+        self.put_scan_results(&digest, &record)?;
         Ok(Ok(DONE))
+    }
+
+    /// Stores an image's results and, from cluster version 13 on, their summary for the search.
+    fn put_scan_results(&mut self, digest: &Digest, record: &pb::VerdictRecord) -> io::Result<()> {
+        self.tx.put_message(keys::scan_results(digest), record);
+        if self.is_at_least_v13()? {
+            self.tx.put(keys::scan_summary(digest), summarize(record));
+        }
+        Ok(())
     }
 
     /// Returns whether the manifest is a report or SBOM that the registry attached itself.

@@ -153,7 +153,20 @@ pub fn of_command(body: &Body) -> u32 {
         }) if !provider.cli_client_id.is_empty() || !provider.cli_client_secret.is_empty() => {
             VERSION_WITH_PROVENANCE
         }
+        Body::PutReplicationRule(_)
+        | Body::RemoveReplicationRule(_)
+        | Body::RequestReplicationRun(_)
+        | Body::AssignReplicationRun(_)
+        | Body::ReportReplicationRun(_) => VERSION_WITH_PROVENANCE,
         Body::RecordBackup(_) => VERSION_WITH_PROVENANCE,
+        Body::ApplyConfiguration(_) => VERSION_WITH_PROVENANCE,
+        Body::ChangeDelegatedPolicy(_) => VERSION_WITH_PROVENANCE,
+        Body::SetPolicy(pb::SetPolicy { set: Some(set), .. }) if set.delegate.is_some() => {
+            VERSION_WITH_PROVENANCE
+        }
+        Body::UnsetPolicy(unset) if unset.keys.iter().any(|key| key == Key::Delegate.as_str()) => {
+            VERSION_WITH_PROVENANCE
+        }
         Body::SetHold(set) if set.extend_only => VERSION_WITH_PROVENANCE,
         Body::PutUpstream(put) if put.upstream.as_ref().is_some_and(|new| new.ecr.is_some()) => {
             VERSION_WITH_PROVENANCE

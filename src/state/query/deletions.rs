@@ -3,7 +3,9 @@
 //! The *guard* is the set of rules that protect a tag or manifest from deletion: legal holds, cache
 //! pins, immutability and references from other manifests.
 
-use crate::model::oci::RepositoryName;
+use std::io;
+
+use crate::model::oci::{Digest, RepositoryName};
 use crate::state::machine::context::Apply;
 use crate::state::machine::deletion_plan::{DeletionPlan, Scope};
 use crate::state::machine::guard::{Cause, Deletion, Guarded};
@@ -26,6 +28,26 @@ impl View {
     ) -> Guarded<()> {
         let protection = self.dry_run(|apply| apply.protection(repository, deletion, cause))?;
         Ok(protection.map_or(Ok(()), Err))
+    }
+
+    /// Returns whether immutability forbids the deletion, which concerns the manifest `digest`.
+    pub(crate) fn is_immutable(
+        &self,
+        repository: &RepositoryName,
+        deletion: Deletion,
+        digest: &Digest,
+    ) -> io::Result<bool> {
+        let found = self.dry_run(|apply| apply.check_immutability(repository, deletion, digest))?;
+        Ok(found.is_some())
+    }
+
+    /// Returns whether a legal hold covers the manifest or an image that it belongs to.
+    pub(crate) fn is_on_hold(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
+        self.dry_run(|apply| apply.is_on_hold(repository, digest))
     }
 
     /// Lists and checks every step that is needed to delete `scope`.

@@ -34,7 +34,8 @@ impl View {
         })
     }
 
-    fn is_registry_admin(&self, actor: &str, now_ms: u64) -> io::Result<bool> {
+    /// Returns whether `actor`, a name as the audit log records it, has `*:admin`.
+    pub(crate) fn is_registry_admin(&self, actor: &str, now_ms: u64) -> io::Result<bool> {
         let Ok(name) = actor.parse::<AccountName>() else {
             // These reserved names stand for the admin socket and a node without authentication.
             return Ok(matches!(actor, "local" | "anonymous"));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::db::decode::invalid;
 use crate::model::oci::{RepositoryName, Tag};
 use crate::model::policy;
-use crate::model::policy::{CopyRules, Defaults, Effective, Prefix, Regions, Settings};
+use crate::model::policy::{CopyRules, Defaults, Effective, Key, Prefix, Regions, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::guard::{Cause, Deletion, Guarded};
@@ -81,6 +81,16 @@ impl View {
             .filter(|_| proposed.regions != before.regions);
         let decision = self.dry_run(|apply| apply.replace_policy(prefix, regions, proposed))?;
         Ok(decision.err().map(|refusal| refusal.shown()))
+    }
+
+    /// Returns the refusal that a change of `keys` by an administrator of `prefix` would meet.
+    pub fn check_delegation(
+        &self,
+        prefix: &Prefix,
+        keys: &[Key],
+    ) -> io::Result<Option<pb::Refused>> {
+        let refusal = self.dry_run(|apply| apply.delegation_refusal(prefix, keys))?;
+        Ok(refusal.map(|refusal| refusal.shown()))
     }
 
     /// Checks whether retention may delete a tag. A `proposal` can change which tags are immutable.

@@ -26,6 +26,18 @@ impl View {
         self.binned_in(keys::BINNED, after.as_deref(), limit)
     }
 
+    /// Returns a page of one repository's recycle bin, ordered by digest.
+    pub(crate) fn binned_page_of(
+        &self,
+        repository: &RepositoryName,
+        after: Option<&Binned>,
+        limit: usize,
+    ) -> io::Result<Vec<Binned>> {
+        let name = repository.as_str();
+        let after = after.map(|last| keys::binned(name, &last.digest));
+        self.binned_in(&keys::binned_of(name), after.as_deref(), limit)
+    }
+
     pub fn is_binned(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
         let key = keys::binned(repository.as_str(), digest);
         Ok(self.tree.get(&key)?.is_some())

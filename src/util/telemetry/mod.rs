@@ -337,10 +337,16 @@ metrics! {
     job_last_success_timestamp_seconds: Family<JobName, Gauge> = "Unix time of the job's last successful run on this node, or 0 if there is none";
     job_last_error_timestamp_seconds: Family<JobName, Gauge> = "Unix time of the job's last failed run on this node, or 0 if there is none";
 
+    transfer_overdue: Family<JobName, Gauge> = "Whether the scheduled import or export has missed a run or stopped reporting (1) or not (0)";
+    transfer_failed: Family<JobName, Gauge> = "Whether the last completed run of the import or export failed (1) or not (0)";
+    transfer_last_success_timestamp_seconds: Family<JobName, Gauge> = "Unix time at which the last successful run of the import or export ended, or 0 if there is none";
+
     backup_last_success_timestamp_seconds: Gauge = "Unix time at which the last successful backup with blobs was taken, or 0 if there is none";
     backup_last_metadata_timestamp_seconds: Gauge = "Unix time at which the last successful backup with or without blobs was taken, or 0 if there is none";
 
     certificate_expires_timestamp_seconds: Gauge = "Unix time at which this node's peer certificate expires, or 0 if it has none";
+    // A family without labels, so that a node without client TLS exports no series.
+    registry_certificate_expires_timestamp_seconds: Family<Vec<(String, String)>, Gauge> = "Unix time at which the certificate that this node presents to clients expires";
     drill_last_passed_timestamp_seconds: Gauge = "Unix time of the last successful drill, or 0 if there is none";
 }
 

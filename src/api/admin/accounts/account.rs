@@ -91,20 +91,25 @@ pub fn routes() -> Vec<Route> {
 const MIN_PASSWORD_CHARS: usize = 8;
 const MAX_PASSWORD_BYTES: usize = 1024;
 
-fn check_password(text: &str) -> Result<SecretString, ApiError> {
+/// Checks that `text` is acceptable as a new password. The error does not quote it.
+pub fn validate_password(text: &str) -> Result<(), String> {
     if text.starts_with(SECRET_PREFIX) {
-        let message = format!(
+        return Err(format!(
             "the password must not start with {SECRET_PREFIX}, which is reserved for generated secrets"
-        );
-        return Err(invalid(message));
+        ));
     }
     match text.chars().count() {
-        0..MIN_PASSWORD_CHARS => Err(invalid(format!(
+        0..MIN_PASSWORD_CHARS => Err(format!(
             "the password must have at least {MIN_PASSWORD_CHARS} characters"
-        ))),
-        _ if text.len() > MAX_PASSWORD_BYTES => Err(invalid("the password is too long")),
-        _ => Ok(text.to_owned().into()),
+        )),
+        _ if text.len() > MAX_PASSWORD_BYTES => Err("the password is too long".to_owned()),
+        _ => Ok(()),
     }
+}
+
+fn check_password(text: &str) -> Result<SecretString, ApiError> {
+    validate_password(text).map_err(invalid)?;
+    Ok(text.to_owned().into())
 }
 
 /// Hashes a password on a blocking thread, because the hash is slow by design.

@@ -3,6 +3,7 @@
 
 pub mod account;
 pub mod audit;
+mod audit_scope;
 pub mod groups;
 pub mod providers;
 mod records;

@@ -26,8 +26,9 @@ const HINT: &str = "see `roadstead provider add --help` for the available settin
 /// Default time that an account stays valid after a sign-in. Long enough to cover a vacation.
 const DEFAULT_VALIDITY_SECONDS: u64 = 30 * 24 * 3600;
 /// Default LDAP user filter. Matches both OpenLDAP and Active Directory schemas.
-const DEFAULT_USER_FILTER: &str = "(|(uid={})(sAMAccountName={}))";
-const DEFAULT_GROUP_FILTER: &str = "(|(member={})(uniqueMember={})(memberUid={name}))";
+pub const DEFAULT_USER_FILTER: &str = "(|(uid={})(sAMAccountName={}))";
+pub const DEFAULT_GROUP_FILTER: &str = "(|(member={})(uniqueMember={})(memberUid={name}))";
+pub const LDAP_NAME_CLAIM: &str = "uid";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -56,6 +57,22 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
     ]
+}
+
+/// Returns the settings that a new provider starts from.
+pub fn default_settings() -> pb::ProviderRecord {
+    pb::ProviderRecord {
+        name_claim: "preferred_username".to_owned(),
+        groups_claim: "groups".to_owned(),
+        scopes: ["profile", "email"].map(str::to_owned).into(),
+        stay_ms: DEFAULT_VALIDITY_SECONDS * 1000,
+        ..pb::ProviderRecord::default()
+    }
+}
+
+/// Derives an issuer for an LDAP directory, because linked accounts are recorded by issuer.
+pub fn ldap_issuer(name: &str) -> String {
+    format!("ldap:{name}")
 }
 
 fn find(view: &View, name: &str) -> Result<Provider, ApiError> {
@@ -149,16 +166,7 @@ async fn set(
     let old_issuer = existing
         .as_ref()
         .map(|existing| existing.settings.issuer.clone());
-    let mut record = existing.map_or_else(
-        || pb::ProviderRecord {
-            name_claim: "preferred_username".to_owned(),
-            groups_claim: "groups".to_owned(),
-            scopes: ["profile", "email"].map(str::to_owned).into(),
-            stay_ms: DEFAULT_VALIDITY_SECONDS * 1000,
-            ..pb::ProviderRecord::default()
-        },
-        |existing| existing.settings,
-    );
+    let mut record = existing.map_or_else(default_settings, |existing| existing.settings);
     if let Some(ldap) = request.ldap.clone() {
         apply_ldap_request(&mut record, &name, ldap)?;
     }
@@ -271,9 +279,8 @@ fn apply_ldap_request(
     request: LdapRequest,
 ) -> Result<(), ApiError> {
     if record.ldap.is_none() {
-        // Linked accounts are recorded by issuer. An LDAP directory has none, so derive one.
-        record.issuer = format!("ldap:{name}");
-        record.name_claim = "uid".to_owned();
+        record.issuer = ldap_issuer(name);
+        record.name_claim = LDAP_NAME_CLAIM.to_owned();
         record.client_secret.clear();
         record.cli_client_secret.clear();
     }

@@ -8,6 +8,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use secrecy::ExposeSecret;
 
+use crate::api::admin::accounts::audit_scope::AuditScope;
 use crate::api::admin::accounts::records::{describe_grants, kind_name};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, Route, SESSION_COOKIE, unavailable,
@@ -38,7 +39,9 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn who_am_i(caller: Caller) -> ApiResult<WhoAmI> {
+async fn who_am_i(State(api): State<Api>, caller: Caller) -> ApiResult<WhoAmI> {
+    let may_read_audit = caller.is_global_admin()
+        || !AuditScope::new(caller.administers.clone(), api.metadata.view().policies()?).is_empty();
     let account = caller.account.as_ref();
     let permissions: Vec<pb::GrantRecord> = caller.permissions()?.iter().map(Into::into).collect();
     Ok(Json(WhoAmI {
@@ -50,6 +53,7 @@ async fn who_am_i(caller: Caller) -> ApiResult<WhoAmI> {
         permissions: describe_grants(&permissions),
         groups: caller.groups()?,
         administers: caller.administers.iter().map(Pattern::to_string).collect(),
+        may_read_audit,
     }))
 }
 
@@ -88,9 +92,9 @@ fn with_cookie(
 
 /// Returns the session's account. An unauthenticated caller gets a null account instead of an
 /// error, because every console visit starts with this request.
-async fn show(caller: Result<Caller, ApiError>) -> ApiResult<Session> {
+async fn show(api: State<Api>, caller: Result<Caller, ApiError>) -> ApiResult<Session> {
     let account = match caller {
-        Ok(caller) => Some(who_am_i(caller).await?.0),
+        Ok(caller) => Some(who_am_i(api, caller).await?.0),
         Err(error) if error.status() == StatusCode::UNAUTHORIZED => None,
         Err(error) => return Err(error),
     };
@@ -109,7 +113,7 @@ async fn log_in(
         cookie(&api, request, token, session.seconds)
     });
     let cookie = cookie.transpose()?;
-    with_cookie(who_am_i(caller).await, cookie)
+    with_cookie(who_am_i(State(api), caller).await, cookie)
 }
 
 /// Clears the session cookie. The token is not revoked: a copy of it stays valid until it expires
@@ -120,5 +124,5 @@ async fn log_out(
     request: Request,
 ) -> Result<Response, ApiError> {
     let cookie = cookie(&api, request, "", 0)?;
-    with_cookie(who_am_i(caller).await, Some(cookie))
+    with_cookie(who_am_i(State(api), caller).await, Some(cookie))
 }

@@ -61,7 +61,12 @@ impl FromRequestParts<Api> for Caller {
         let login = &api.login;
         let client_ip = login.request_origin(request).client;
         let principal = match request.extensions.get::<AdminSocket>() {
-            Some(AdminSocket) => Principal::new(Who::Local),
+            Some(AdminSocket) => {
+                let rule = request.headers.get(Who::RULE_HEADER);
+                Principal::new(Who::on_admin_socket(
+                    rule.and_then(|name| name.to_str().ok()),
+                ))
+            }
             // `WWW-Authenticate` would make the browser show its own password prompt.
             None if request.headers.contains_key(CONSOLE_HEADER) => {
                 principal(api, request, client_ip)
@@ -192,6 +197,14 @@ impl Caller {
     pub fn require_admin(&self, pattern: &Pattern, action: &str) -> Result<(), ApiError> {
         let permission = format!("{pattern}:admin");
         self.require(self.is_admin_of(pattern), action, &permission)
+    }
+
+    /// Fails with 503 if this node's permissions are older than `registry.auth_max_stale`.
+    pub(crate) fn require_current_permissions(&self) -> Result<(), ApiError> {
+        match self.stale_permissions_reason {
+            Some(reason) => Err(login_unavailable(reason)),
+            None => Ok(()),
+        }
     }
 
     /// Requires `*:admin` if the account `name` belongs to a scanner.

@@ -1,15 +1,20 @@
 //! Authorizes changes to a repository by their effects, with the rules of the registry API. An
 //! `Effect` is one kind of change, such as creating or moving a tag, and requires one permission.
 //!
-//! Every admin route that changes tags or manifests calls [`authorize`]. Immutability, legal holds
-//! and quotas are enforced by the state machine, atomically with the change.
+//! Every admin route that changes tags or manifests calls [`authorize`], or writes through a
+//! `Repository` like the registry API. Immutability, legal holds and quotas are enforced by the
+//! state machine, atomically with the change.
+
+use std::io;
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::caller::Caller;
 use crate::api::admin::call::error::ApiError;
 use crate::api::admin::call::image::require_pull;
-use crate::model::access::Effect;
+use crate::api::types::AllowedActions;
+use crate::model::access::{Effect, Rights};
 use crate::model::oci::RepositoryName;
+use crate::state::View;
 use crate::util::audit::Outcome;
 
 /// Fails unless the caller may pull from `repository` and cause every one of `effects` there.
@@ -50,4 +55,21 @@ pub(crate) fn authorize(
         return Err(ApiError::conflict(message, hint));
     }
     Ok(())
+}
+
+/// Returns the actions for which [`authorize`] accepts a caller with `rights`.
+pub(crate) fn allowed_actions(
+    view: &View,
+    repository: &RepositoryName,
+    rights: Rights,
+) -> io::Result<AllowedActions> {
+    let is_read_only = view.read_only_upstream(repository)?.is_some();
+    let allows =
+        |effect: Effect| effect.is_allowed_by(rights) && !(is_read_only && effect.is_push());
+    Ok(AllowedActions {
+        delete: allows(Effect::Delete),
+        restore: allows(Effect::Delete) && allows(Effect::CreateTag),
+        roll_back: allows(Effect::MoveTag),
+        replicate: allows(Effect::Replicate),
+    })
 }

@@ -17,7 +17,7 @@ pub use api::*;
 pub use body::*;
 pub use caller::*;
 pub use cookie::*;
-pub(crate) use effects::authorize;
+pub(crate) use effects::{allowed_actions, authorize};
 pub use error::*;
 pub use image::{parse_image_or_repository, *};
 pub use nodes::*;

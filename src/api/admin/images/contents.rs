@@ -1,4 +1,4 @@
-//! Serves an image's manifest, config and referrers.
+//! Serves an image's manifest, config, referrers and badges.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use serde_json::Value;
 
 use crate::api::admin::call::{
     Access, Api, ApiResult, Caller, IMAGE_PARAM, MAX_CONFIG_BYTES, PathParam, Route,
-    find_confirmed, resolve_image_path,
+    allowed_actions, find_confirmed, resolve_image_path,
 };
+use crate::api::admin::images::badges::badges_of;
 use crate::api::types::{Contents, Referrer};
-use crate::model::oci::{Digest, ImageName};
+use crate::model::oci::{Digest, ImageName, Reference};
 use crate::registry::{Action, Registry};
 use crate::state::{View, query};
 use crate::util::budget::Budget;
@@ -49,7 +50,17 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
         }
         _ => (None, None),
     };
+    let tag = match &name.reference {
+        Reference::Tag(tag) => Some(tag.clone()),
+        Reference::Digest(_) => None,
+    };
+    let subjects = vec![(digest.clone(), tag)];
+    let mut badges = badges_of(&api, &caller, &name.repository, subjects).await?;
+    let (repository, root) = (name.repository.clone(), digest.clone());
+    let walked = api.walk(move |view| view.last_pull_ms(&repository, &root));
+    let pulled_at_ms = walked.await?;
     let view = api.metadata.view();
+    let rights = view.rights(&caller.principal, &name.repository, caller.now_ms())?;
     let (mut referrers, more) = view.referrers(&name.repository, &digest, &[], None)?;
     let has_more = more.is_some() || referrers.len() > MAX_REFERRERS;
     referrers.truncate(MAX_REFERRERS);
@@ -68,6 +79,9 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
         config_error,
         referrers: referrers.into_iter().map(referrer).collect(),
         more_referrers: has_more,
+        pulled_at_ms: Some(pulled_at_ms).filter(|at| *at > 0),
+        badges: badges.pop(),
+        allowed: allowed_actions(&view, &name.repository, rights)?,
         staleness_ms,
     }))
 }

@@ -1,8 +1,10 @@
 //! Routes for images and repositories. To a caller without the pull permission, a repository
 //! appears not to exist.
 
+mod badges;
 mod complete;
 pub mod contents;
+pub mod copy;
 pub mod deletions;
 pub mod history;
 pub mod holds;
@@ -10,6 +12,8 @@ pub mod pins;
 pub mod recycle_bin;
 pub mod repositories;
 pub mod scan_results;
+pub mod search;
 mod tag_page;
+mod tag_selection;
 pub mod tags;
 pub mod untagged;

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Page, PathParam, QueryParams, Route, authorize,
-    invalid_image,
+    Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, allowed_actions,
+    authorize, invalid_image, parse_optional, parse_query,
 };
 use crate::api::types::{Bin, BinnedManifest, Emptied};
 use crate::jobs::retention::days;
@@ -25,6 +26,7 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/bin", list, Access::Authenticated)
             .summary("List the images in the recycle bin")
             .response::<Bin>()
+            .query_param("repository", "Return only this repository's manifests")
             .query_param("last", "The `last` value of the previous page")
             .query_param("limit", "Maximum number of manifests per page (up to 1000)"),
         Route::delete("/api/v1/bin/{*name}", purge, Access::Delete)
@@ -40,6 +42,17 @@ pub fn routes() -> Vec<Route> {
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BinQuery {
+    repository: Option<String>,
+    last: Option<String>,
+    limit: Option<usize>,
+    /// Accepted and ignored, as in earlier releases.
+    #[serde(rename = "search")]
+    _search: Option<String>,
+}
 
 /// Parses a `REPOSITORY@DIGEST` pagination cursor.
 fn parse_cursor(text: &str) -> Result<Binned, ApiError> {
@@ -59,24 +72,32 @@ fn parse_cursor(text: &str) -> Result<Binned, ApiError> {
     })
 }
 
-async fn list(State(api): State<Api>, caller: Caller, query: QueryParams<Page>) -> ApiResult<Bin> {
-    let page = Page::parse(query)?;
-    let limit = page.limit(MAX_PAGE_SIZE);
+async fn list(
+    State(api): State<Api>,
+    caller: Caller,
+    query: QueryParams<BinQuery>,
+) -> ApiResult<Bin> {
+    let hint = "the parameters are `repository`, `last` and `limit`";
+    let page = parse_query(query, hint)?;
+    let only: Option<RepositoryName> = parse_optional(page.repository, hint)?;
+    let limit = page.limit.unwrap_or(MAX_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
     let mut after = page.last.as_deref().map(parse_cursor).transpose()?;
     let (principal, wall_ms) = (caller.principal.clone(), caller.now_ms());
     let walked = api.walk(move |view| {
         let log_time_ms = view.log_time_ms()?;
         let mut manifests = Vec::new();
         loop {
-            let found = view.binned(after.as_ref(), MAX_PAGE_SIZE)?;
+            let found = match &only {
+                Some(only) => view.binned_page_of(only, after.as_ref(), MAX_PAGE_SIZE)?,
+                None => view.binned(after.as_ref(), MAX_PAGE_SIZE)?,
+            };
             for entries in found.chunk_by(|entry, next| entry.repository == next.repository) {
                 let repository = &entries[0].repository;
-                if !view
-                    .rights(&principal, repository, wall_ms)?
-                    .has(Rights::PULL)
-                {
+                let rights = view.rights(&principal, repository, wall_ms)?;
+                if !rights.has(Rights::PULL) {
                     continue;
                 }
+                let allowed = allowed_actions(view, repository, rights)?;
                 let days = view.policy(&repository.into())?.bin_days.value;
                 let mut tags: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
                 for last in view.deleted_tags(repository)? {
@@ -97,6 +118,7 @@ async fn list(State(api): State<Api>, caller: Caller, query: QueryParams<Page>) 
                         seconds_left: days::remaining_ms(entry.record.at_ms, days, log_time_ms)
                             / 1000,
                         bytes: entry.record.bytes,
+                        allowed,
                     });
                 }
             }

@@ -2,14 +2,18 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, Page, PathParam, QueryParams, REPOSITORY_PARAM, Route,
-    find_confirmed, invalid_image, milliseconds, require_pull,
+    Access, Api, ApiError, ApiResult, Caller, Page, PathParam, QueryParams, REPOSITORY_PARAM,
+    Route, allowed_actions, find_confirmed, invalid_image, milliseconds, parse_query, require_pull,
 };
+use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
-use crate::api::types::{Repositories, RepositoryRow, RepositoryShown};
-use crate::model::oci::RepositoryName;
+use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
+use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, TagOrder};
+use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
 
@@ -28,8 +32,15 @@ pub fn routes() -> Vec<Route> {
             .summary("Get a repository and its tags")
             .response::<RepositoryShown>()
             .path_param("name", REPOSITORY_PARAM, "team/app")
-            .query_param("last", "Last tag of the previous page")
-            .query_param("limit", "Maximum number of tags per page (up to 100)"),
+            .query_param(
+                "search",
+                "Return only tags that contain this text, in any case",
+            )
+            .query_param("sort", "`name` (default), `newest` or `oldest`")
+            .query_param("badges", "`true` to include each tag's badges")
+            .query_param("last", "The `last` value of the previous page")
+            .query_param("limit", "Maximum number of tags per page (up to 100)")
+            .errors(&[422]),
     ]
 }
 
@@ -93,32 +104,76 @@ fn row(name: &RepositoryName, record: pb::RepositoryRecord) -> RepositoryRow {
     }
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TagQuery {
+    #[serde(default)]
+    search: String,
+    #[serde(default)]
+    sort: TagOrder,
+    #[serde(default)]
+    badges: bool,
+    last: Option<String>,
+    limit: Option<usize>,
+}
+
+fn too_many_to_sort(name: &RepositoryName) -> ApiError {
+    let message = format!("{name} has more than {MAX_TAGS_READ} tags, too many to sort by time");
+    let hint = "sort by name instead";
+    ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "TOO_LARGE", message, hint)
+}
+
 async fn show(
     State(api): State<Api>,
     caller: Caller,
     path: PathParam,
-    query: QueryParams<Page>,
+    query: QueryParams<TagQuery>,
 ) -> ApiResult<RepositoryShown> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
-    let page = Page::parse(query)?;
+    let hint = "the parameters are `search`, `sort`, `badges`, `last` and `limit`";
+    let query = parse_query(query, hint)?;
+    let Some(filter) = TagFilter::new(&query.search, query.sort, query.last.as_deref()) else {
+        let hint = "pass the `last` value of the previous page, with the same `sort`";
+        return Err(ApiError::invalid("`last` is not a valid cursor", hint));
+    };
     let name: RepositoryName = text.parse().map_err(invalid_image)?;
     let subject = format!("repository {name}");
-    require_pull(&api, &caller, &name, &subject, "repo-show")?;
+    let rights = require_pull(&api, &caller, &name, &subject, "repo-show")?;
     let lookup = |view: &View| view.repository(&name);
     let (record, staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
-    let limit = page.limit(MAX_TAGS_PER_PAGE);
+    let limit = query.limit.unwrap_or(MAX_TAGS_PER_PAGE);
+    let limit = limit.clamp(1, MAX_TAGS_PER_PAGE);
     let repository = name.clone();
     let walked = api.walk(move |view| {
+        let read = |after: Option<&str>, count: usize| view.tag_records(&repository, after, count);
+        let Some(selection) = filter.select(limit, MAX_TAGS_READ, read)? else {
+            return Ok(None);
+        };
         let mut rows = TagPage::new(view);
-        let added = rows.add(&repository, page.last.as_deref(), limit)?;
-        Ok((added == limit || rows.is_full(), rows.found))
+        rows.add_records(&repository, selection.records)?;
+        let last = match rows.found.last() {
+            Some((row, _)) if rows.is_full() => Some(filter.cursor(&row.tag, row.pushed_at_ms)),
+            _ => selection.next,
+        };
+        Ok(Some((rows.found, last)))
     });
-    let (has_more, found) = walked.await?;
-    let tags = with_platforms(&api, found).await;
-    let last = tags.last().filter(|_| has_more);
+    let (found, last) = walked.await?.ok_or_else(|| too_many_to_sort(&name))?;
+    let mut tags = with_platforms(&api, found).await;
+    if query.badges {
+        let mut subjects = Vec::new();
+        for row in &tags {
+            let digest: Digest = row.digest.parse().map_err(invalid_image)?;
+            subjects.push((digest, row.tag.parse::<Tag>().ok()));
+        }
+        let badges = badges_of(&api, &caller, &name, subjects).await?;
+        for (row, badges) in tags.iter_mut().zip(badges) {
+            row.badges = Some(badges);
+        }
+    }
     Ok(Json(RepositoryShown {
         repository: row(&name, record),
-        last: last.map(|row| row.tag.clone()),
+        allowed: allowed_actions(&api.metadata.view(), &name, rights)?,
+        last,
         tags,
         staleness_ms,
     }))

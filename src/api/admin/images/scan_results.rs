@@ -16,6 +16,7 @@ use crate::api::types::{
 };
 use crate::model::oci::{Digest, Manifest};
 use crate::model::policy::{Admission, Severity, Signers};
+use crate::model::proto::state::v1 as pb;
 use crate::registry::{Action, Repository};
 use crate::state::query::{ScanResult, StoredManifest};
 use crate::util::budget::Budget;
@@ -117,11 +118,22 @@ fn describe(stored: &StoredManifest, mut results: Vec<ScanResult>) -> ImageVerdi
     }
 }
 
+fn severity_name(severity: usize) -> String {
+    let severity = Severity::ALL.get(severity).copied();
+    severity.unwrap_or_default().as_str().to_owned()
+}
+
+pub(super) fn describe_finding(finding: pb::Finding) -> Finding {
+    Finding {
+        severity: severity_name(finding.severity as usize),
+        id: finding.id,
+        package: finding.package,
+        version: finding.version,
+        fixed_in: Some(finding.fixed).filter(|fixed| !fixed.is_empty()),
+    }
+}
+
 fn describe_scan(result: ScanResult) -> ImageScan {
-    let severity_name = |severity: usize| {
-        let severity = Severity::ALL.get(severity).copied();
-        severity.unwrap_or_default().as_str().to_owned()
-    };
     let scanned_at_ms = result.findings.as_ref().map(|found| found.at_ms);
     let found = result.findings.unwrap_or_default();
     let counts = found.counts.into_iter().enumerate().rev();
@@ -129,13 +141,7 @@ fn describe_scan(result: ScanResult) -> ImageScan {
         severity: severity_name(severity),
         count,
     });
-    let findings = found.worst.into_iter().map(|finding| Finding {
-        severity: severity_name(finding.severity as usize),
-        id: finding.id,
-        package: finding.package,
-        version: finding.version,
-        fixed_in: Some(finding.fixed).filter(|fixed| !fixed.is_empty()),
-    });
+    let findings = found.worst.into_iter().map(describe_finding);
     ImageScan {
         scanner: result.scanner,
         scanned_at_ms,

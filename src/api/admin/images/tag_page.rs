@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use crate::api::admin::call::{Api, MAX_CONFIG_BYTES};
 use crate::api::types::ImageRow;
 use crate::model::oci::{Digest, Platforms, RepositoryName, platform_of_config, platforms};
+use crate::model::proto::state::v1 as pb;
 use crate::registry::Registry;
 use crate::state::View;
 
@@ -44,7 +45,17 @@ impl TagPage<'_> {
         limit: usize,
     ) -> io::Result<usize> {
         let before = self.found.len();
-        for (tag, record) in self.view.tag_records(repository, after, limit)? {
+        self.add_records(repository, self.view.tag_records(repository, after, limit)?)?;
+        Ok(self.found.len() - before)
+    }
+
+    /// Adds tags of `repository` in the given order, until the page is full.
+    pub fn add_records(
+        &mut self,
+        repository: &RepositoryName,
+        records: Vec<(String, pb::TagRecord)>,
+    ) -> io::Result<()> {
+        for (tag, record) in records {
             if self.is_full() {
                 break;
             }
@@ -61,9 +72,12 @@ impl TagPage<'_> {
                 // This page has reached its work limit, so the next page starts with this tag.
                 break;
             }
-            let complete = match &image {
-                Some(image) => self.view.complete_in(repository, image)?,
-                None => Vec::new(),
+            let (complete, pulled_at_ms) = match &image {
+                Some(image) => (
+                    self.view.complete_in(repository, image)?,
+                    self.view.last_pull_ms(repository, &digest)?,
+                ),
+                None => (Vec::new(), 0),
             };
             let (platforms, config) = match platforms(&manifest.bytes) {
                 Platforms::Listed(listed) => (listed, None),
@@ -79,10 +93,12 @@ impl TagPage<'_> {
                 pushed_at_ms: record.moved_at_ms,
                 pushed_by: record.actor,
                 complete_in: complete.iter().map(ToString::to_string).collect(),
+                pulled_at_ms: Some(pulled_at_ms).filter(|at| *at > 0),
+                badges: None,
             };
             self.found.push((row, config));
         }
-        Ok(self.found.len() - before)
+        Ok(())
     }
 }
 

@@ -2,14 +2,16 @@
 //!
 //! A report's stored name ends with its author, so an account can replace only its own reports.
 
-use std::cmp::Reverse;
-
 use axum::Json;
 use axum::extract::State;
+use serde::Deserialize;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, unavailable};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, unavailable,
+};
 use crate::api::types::{NewTransfer, Transfer, Transfers};
 use crate::consensus::WriteError;
+use crate::jobs::replication::{StoredReport, command_status, command_statuses, rule_status};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::machine::{MAX_TRANSFER_NAME_BYTES, TRANSFERS_FULL};
@@ -27,6 +29,13 @@ pub fn routes() -> Vec<Route> {
             .response::<Transfer>()
             .body::<NewTransfer>()
             .errors(&[409]),
+        Route::delete(TRANSFERS_PATH, dismiss, Access::Authenticated)
+            .summary(
+                "Dismiss the reports of a stopped import or export; without `*:admin`, only the \
+                 caller's own",
+            )
+            .response::<Transfers>()
+            .query_param("name", "Name of the transfer"),
     ]
 }
 
@@ -46,27 +55,49 @@ fn stored_name(name: &str, author: &str) -> String {
     stored + &suffix
 }
 
+fn is_visible(transfer: &Transfer, caller: &Caller) -> bool {
+    caller.is_global_admin() || transfer.by == caller.principal.as_str()
+}
+
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Transfers> {
-    let mut transfers: Vec<Transfer> = Vec::new();
-    for (name, record) in api.metadata.view().transfers()? {
-        let is_visible = caller.is_global_admin() || record.actor == caller.principal.as_str();
-        if let (true, Ok(report)) = (is_visible, serde_json::from_slice(&record.report)) {
-            let name = name
-                .strip_suffix(&author_suffix(&record.actor))
-                .unwrap_or(&name);
-            transfers.push(Transfer {
-                name: name.to_owned(),
-                by: record.actor,
-                at_ms: record.at_ms,
-                report,
-            });
-        }
+    let (view, now_ms) = (api.metadata.view(), caller.now_ms());
+    let mut transfers = command_statuses(&view, now_ms)?;
+    for (name, rule) in view.replication_rules()? {
+        transfers.push(rule_status(&name, &rule, now_ms));
     }
-    // Earlier releases store reports without the author suffix, so a transfer can have two.
-    transfers.sort_by(|a, b| {
-        (&a.name, &a.by, Reverse(a.at_ms)).cmp(&(&b.name, &b.by, Reverse(b.at_ms)))
-    });
-    transfers.dedup_by(|older, newer| older.name == newer.name && older.by == newer.by);
+    transfers.retain(|transfer| is_visible(transfer, &caller));
+    Ok(Json(Transfers { transfers }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NameQuery {
+    name: String,
+}
+
+/// Replaces the matching reports with empty ones, which are never listed and are evicted first.
+async fn dismiss(
+    State(api): State<Api>,
+    caller: Caller,
+    query: QueryParams<NameQuery>,
+) -> ApiResult<Transfers> {
+    let wanted = parse_query(query, "name the transfer with `?name=`")?.name;
+    let stored = api.metadata.view().transfers()?;
+    let mut transfers = Vec::new();
+    for (name, record) in stored {
+        let status = command_status(&name, &record, caller.now_ms());
+        let status = status.filter(|status| status.name == wanted && is_visible(status, &caller));
+        let Some(status) = status else { continue };
+        let record = Some(pb::TransferRecord {
+            actor: record.actor,
+            ..pb::TransferRecord::default()
+        });
+        let command = Command::NoteTransfer(pb::NoteTransfer { name, record });
+        caller
+            .commit("transfer-dismiss", &wanted, &status.by, command)
+            .await?;
+        transfers.push(status);
+    }
     Ok(Json(Transfers { transfers }))
 }
 
@@ -90,12 +121,21 @@ async fn record_progress(
         ));
     }
     let name = stored_name(&request.name, &author);
+    let view = api.metadata.view();
+    let previous = view.transfers()?.into_iter().find(|(old, _)| *old == name);
+    let previous = previous.and_then(|(_, record)| command_status(&name, &record, at_ms));
+    let previous = previous.unwrap_or_default();
+    let stored = StoredReport {
+        report: request.report,
+        has_failed: previous.has_failed,
+        last_success_ms: previous.last_success_ms,
+    };
     let record = pb::TransferRecord {
         at_ms,
-        actor: author.clone(),
-        report: serde_json::to_vec(&request.report).map_err(invalid)?.into(),
+        actor: author,
+        report: serde_json::to_vec(&stored).map_err(invalid)?.into(),
     };
-    let view = api.metadata.view();
+    let status = command_status(&name, &record, at_ms).unwrap_or_default();
     // The number of stored reports is limited. Below cluster version 13, a new one always evicts
     // the oldest, even one that this author may not evict.
     if view.evicts_protected_transfer(&name, &record)? {
@@ -121,8 +161,6 @@ async fn record_progress(
     }
     Ok(Json(Transfer {
         name: request.name,
-        by: author,
-        at_ms,
-        report: request.report,
+        ..status
     }))
 }

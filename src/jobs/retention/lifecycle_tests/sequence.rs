@@ -29,6 +29,7 @@ enum Operation {
     Push,
     Sign,
     Retag,
+    Promote,
     Pull,
     Import,
     CacheFill,
@@ -48,10 +49,11 @@ enum Operation {
 
 use Operation::*;
 
-const WEIGHTS: [(Operation, usize); 18] = [
+const WEIGHTS: [(Operation, usize); 19] = [
     (Push, 6),
     (Sign, 4),
     (Retag, 2),
+    (Promote, 2),
     (Pull, 6),
     (Import, 7),
     (CacheFill, 6),
@@ -115,7 +117,7 @@ impl Sequence {
         system.now += 1000;
         model.now = system.now;
         let name = match operation {
-            Push | Retag | Import | CacheFill => {
+            Push | Retag | Promote | Import | CacheFill => {
                 rng.choice([&RELEASES[..], &OTHER_TAGS].concat())?
             }
             Undelete => *rng.choice(model.restorable.keys())?,
@@ -126,7 +128,8 @@ impl Sequence {
         let image = match current {
             _ if operation == Retag => *rng.choice(&model.complete)?,
             Some(tag)
-                if !matches!(operation, Push | Import | CacheFill | Rollback) || rng.bool() =>
+                if !matches!(operation, Push | Promote | Import | CacheFill | Rollback)
+                    || rng.bool() =>
             {
                 tag.image
             }
@@ -140,7 +143,7 @@ impl Sequence {
             model.rules
         ));
         match operation {
-            Push | Retag | Import | Rollback if is_cache => return None,
+            Push | Retag | Promote | Import | Rollback if is_cache => return None,
             Push | Retag => {
                 let parts = if operation == Push {
                     image.parts()
@@ -149,6 +152,12 @@ impl Sequence {
                 };
                 system.store(name, &parts, |_| {});
                 model.set(name, image, Origin::Pushed, Some(now));
+            }
+            Promote => {
+                let kind = rng.choice([Signature::Tagged, Signature::Referrer])?;
+                system.copy(name, image, kind);
+                model.set(name, image, Origin::Pushed, Some(now));
+                model.signatures.entry(image).or_default().insert(kind);
             }
             Sign => {
                 let kind = rng.choice([Signature::Tagged, Signature::Referrer])?;

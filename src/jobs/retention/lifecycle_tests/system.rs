@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use pb::command::Body;
 
-use crate::jobs::retention::lifecycle_tests::images::Image;
+use crate::jobs::retention::lifecycle_tests::images::{Image, Signature};
 use crate::jobs::retention::lifecycle_tests::model::{BIN_DAYS, DAY_MS};
 use crate::jobs::retention::tags::{DeletionQueue, expire_command, leftover_manifests};
 use crate::jobs::retention::{cached_images, plan};
@@ -76,6 +76,42 @@ impl System {
             edit(&mut put);
             self.put(put);
         }
+    }
+
+    /// Pushes a signed image to another repository, copies the parts that the planner selects, and
+    /// purges that repository.
+    pub fn copy(&mut self, tag: &str, image: Image, kind: Signature) {
+        let source: RepositoryName = "staging".parse().unwrap();
+        let destination = std::mem::replace(&mut self.repository, source.clone());
+        let mut manifests: Vec<_> = image.parts().into_iter().map(Image::manifest).collect();
+        manifests.push(image.signature(kind));
+        for manifest in &manifests {
+            self.put(manifest.clone());
+        }
+        let parts = self.view.plan_copy(&source, &image.digest(), &destination);
+        self.repository = destination;
+        let parts = parts.unwrap().unwrap();
+        assert_eq!(parts.len(), manifests.len());
+        for (part, mut put) in parts.iter().zip(manifests) {
+            assert_eq!(part.digest.to_string(), put.digest, "order of the copy");
+            put.tags = part.tags.iter().map(ToString::to_string).collect();
+            if !part.is_stored || !put.tags.is_empty() {
+                self.put(put);
+            }
+        }
+        self.store(tag, &[image], |_| {});
+        let scope = crate::state::Scope::Repository;
+        self.replica.delete(source.as_str(), scope).unwrap();
+        let recycled = self.view.binned_of(&source).unwrap().into_iter();
+        let manifests = recycled.map(|entry| pb::Binned {
+            digest: entry.digest.to_string(),
+            index: entry.record.index,
+        });
+        self.replica.propose_ok(Body::EmptyBin(pb::EmptyBin {
+            repository: source.to_string(),
+            manifests: manifests.collect(),
+            days: 0,
+        }));
     }
 
     /// Imports `image` unless that conflicts with a local change, and records the digest on which

@@ -113,11 +113,14 @@ fn any_body() -> impl Strategy<Value = pb::command::Body> {
         1 => proptest::sample::select(vec!["", "r1", "r9", "BAD"]).prop_map(crate::state::machine::tests::preferred_leader::prefer),
         2 => crate::state::machine::tests::gc::any_body(),
         1 => crate::state::machine::tests::providers::any_body(),
+        1 => crate::state::machine::tests::configuration::any_body(),
+        1 => crate::state::machine::tests::delegation::any_body(),
         2 => crate::state::machine::tests::webhooks::any_body(),
         1 => crate::state::machine::tests::scan_results::any_body(),
         2 => crate::state::machine::tests::untagged::any_body(),
         1 => crate::state::machine::tests::repositories::any_body(),
         1 => crate::state::machine::tests::upstreams::any_body(),
+        1 => crate::state::machine::tests::replication_rules::any_body(),
         3 => crate::state::machine::tests::recycle_bin::any_body(),
         1 => (0u64..12, 0u64..4).prop_map(|claim| crate::state::machine::tests::buckets::record_bucket(&[claim])),
         // `Listed` reports that a node has finished the inventory of its files.
@@ -164,6 +167,7 @@ pub fn check_invariants(replica: &Replica) {
     crate::state::machine::tests::recycle_bin::check(replica);
     crate::state::machine::tests::usage::check(replica);
     crate::state::machine::tests::providers::check(replica);
+    crate::state::machine::tests::configuration::check(replica);
     crate::state::machine::tests::webhooks::check(replica);
     crate::state::machine::tests::scan_results::check(replica);
     // Reference and link counts must match the manifests in the repositories (I2).

@@ -9,6 +9,7 @@ use pb::command::Body;
 use proptest::prelude::{Strategy, prop_oneof};
 use proptest::sample::select;
 
+use crate::model::exposure::summarize;
 use crate::model::policy::Severity;
 use crate::state::machine::deletion_plan::Scope;
 use crate::state::machine::tests::replica::*;
@@ -296,7 +297,7 @@ pub fn any_body() -> impl Strategy<Value = Body> {
     ]
 }
 
-/// Asserts that scan results exist only for stored manifests.
+/// Asserts that scan results exist only for stored manifests, and that summaries match them.
 pub fn check(replica: &Replica) {
     let prefix = &keys::scan_results(&digest(0))[..1];
     let records = replica.tree.prefix_page(prefix, None, usize::MAX).unwrap();
@@ -304,5 +305,12 @@ pub fn check(replica: &Replica) {
         let (image, _) = keys::take_digest(&key[prefix.len()..]).unwrap();
         let manifest = replica.tree.get(&keys::manifest(&image)).unwrap();
         assert!(manifest.is_some(), "{image}");
+    }
+    let prefix = keys::SCAN_SUMMARIES;
+    for (key, summary) in replica.tree.prefix_page(prefix, None, usize::MAX).unwrap() {
+        let (image, _) = keys::take_digest(&key[prefix.len()..]).unwrap();
+        let stored = replica.tree.get(&keys::scan_results(&image)).unwrap();
+        let record: pb::VerdictRecord = decode("record", &stored.unwrap()).unwrap();
+        assert_eq!(summary, summarize(&record), "{image}");
     }
 }

@@ -1,0 +1,272 @@
+//! Groups, users and robot accounts as configuration objects.
+
+use std::io;
+
+use secrecy::{ExposeSecret, SecretString};
+
+use crate::api::admin::accounts::account::validate_password;
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::values::{
+    format_grants, format_time, parse_grants, parse_time, sorted,
+};
+use crate::api::types::{GroupSpec, RobotSpec, UserSpec};
+use crate::auth::{SECRET_PREFIX, hash_password, new_secret, secret_hash, verify_password};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::{View, keys};
+
+/// A robot account's secret is stored as a fast hash, so it must be too long to guess.
+const MIN_SECRET_CHARS: usize = 32;
+const MAX_SECRET_CHARS: usize = 256;
+
+impl Kind for GroupSpec {
+    const SECTION: &'static str = "groups";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["group-add", "group-update", "group-remove"];
+    type Record = pb::GroupRecord;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, pb::GroupRecord)>> {
+        let groups = view.groups()?.into_iter();
+        Ok(groups
+            .map(|group| (group.name.to_string(), group.record))
+            .collect())
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::group(name)
+    }
+
+    fn describe(record: &pb::GroupRecord, _: &Placeholders) -> GroupSpec {
+        GroupSpec {
+            grants: format_grants(&record.grants),
+        }
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        old: Option<&pb::GroupRecord>,
+    ) -> Result<(pb::GroupRecord, Vec<Step>), Error> {
+        let record = pb::GroupRecord {
+            grants: parse_grants(&self.grants)?,
+            created_at_ms: old.map_or(object.context.now_ms, |old| old.created_at_ms),
+        };
+        let step = Step::ReplaceGroup(pb::PutGroup {
+            name: object.name.to_owned(),
+            record: Some(record.clone()),
+            authority: Some(object.context.authority.clone()),
+        });
+        Ok((record, vec![step]))
+    }
+
+    fn remove(context: &Context, name: String, _: &pb::GroupRecord) -> io::Result<Vec<Step>> {
+        let authority = Some(context.authority.clone());
+        Ok(vec![Step::RemoveGroup(pb::RemoveGroup { name, authority })])
+    }
+}
+
+fn accounts_of(view: &View, kind: pb::AccountKind) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+    let accounts = view.accounts()?.into_iter();
+    Ok(accounts
+        .filter(|account| account.kind() == kind)
+        .map(|account| (account.name.to_string(), account.record))
+        .collect())
+}
+
+/// Returns the record that `update` leads to, and the step that creates or updates the account.
+fn put_account(
+    context: &Context,
+    kind: pb::AccountKind,
+    old: Option<&pb::AccountRecord>,
+    update: pb::UpdateAccount,
+) -> (pb::AccountRecord, Vec<Step>) {
+    let record = pb::AccountRecord {
+        kind: kind.into(),
+        grants: update.grants.clone(),
+        groups: update.groups.clone(),
+        password: update.password.clone(),
+        secrets: update.secret.iter().cloned().collect(),
+        expires_at_ms: update.expires_at_ms,
+        created_at_ms: context.now_ms,
+        created_by: context.authority.actor.clone(),
+        ..pb::AccountRecord::default()
+    };
+    let step = match old {
+        Some(_) => Step::UpdateAccount(update),
+        None => Step::PutAccount(pb::PutAccount {
+            name: update.name,
+            record: Some(record.clone()),
+            authority: Some(context.authority.clone()),
+            only_first: false,
+        }),
+    };
+    (record, vec![step])
+}
+
+pub fn remove_account(context: &Context, name: String) -> Step {
+    let authority = Some(context.authority.clone());
+    Step::RemoveAccount(pb::RemoveAccount { name, authority })
+}
+
+impl Kind for UserSpec {
+    const SECTION: &'static str = "users";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["user-add", "user-update", "account-remove"];
+    type Record = pb::AccountRecord;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+        accounts_of(view, pb::AccountKind::User)
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::account(name)
+    }
+
+    /// Only a sign-in can create a user without a password.
+    fn is_dumped(record: &pb::AccountRecord) -> bool {
+        !record.password.is_empty()
+    }
+
+    fn describe(record: &pb::AccountRecord, placeholders: &Placeholders) -> UserSpec {
+        UserSpec {
+            password: placeholders.reference("PASSWORD", true),
+            groups: sorted(record.groups.clone()),
+            grants: format_grants(&record.grants),
+            expires: format_time(record.expires_at_ms).filter(|_| record.identity.is_none()),
+        }
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        old: Option<&pb::AccountRecord>,
+    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        for group in &self.groups {
+            object.check_group(group)?;
+        }
+        if self.expires.is_some() && old.is_some_and(|old| old.identity.is_some()) {
+            let message = "the user's identity provider sets the expiry; remove this key";
+            return Err(invalid("expires", message));
+        }
+        let mut update = pb::UpdateAccount {
+            name: object.name.to_owned(),
+            grants: parse_grants(&self.grants)?,
+            groups: sorted(self.groups.clone()),
+            expires_at_ms: parse_time("expires", self.expires.as_deref())?,
+            ..pb::UpdateAccount::default()
+        };
+        let stored = old.map_or("", |old| old.password.as_str());
+        let is_stored = !stored.is_empty();
+        match object.supplied_secret("password", self.password.as_ref(), is_stored)? {
+            None if old.is_none() => {
+                return Err(invalid("password", "a new user requires a password"));
+            }
+            None => {}
+            Some(password) => {
+                let password = SecretString::from(password);
+                if !verify_password(stored, &password) {
+                    validate_password(password.expose_secret())
+                        .map_err(|error| invalid("password", error))?;
+                    update.password = hash_password(&password)?;
+                    object.record_secret_change("password", is_stored, true);
+                }
+            }
+        }
+        Ok(put_account(
+            object.context,
+            pb::AccountKind::User,
+            old,
+            update,
+        ))
+    }
+
+    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+        Ok(vec![remove_account(context, name)])
+    }
+}
+
+fn validate_robot_secret(secret: &str) -> Result<(), Error> {
+    let random = secret.strip_prefix(SECRET_PREFIX).unwrap_or_default();
+    if (MIN_SECRET_CHARS..=MAX_SECRET_CHARS).contains(&random.len())
+        && random.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "the secret must be {SECRET_PREFIX} followed by {MIN_SECRET_CHARS} to {MAX_SECRET_CHARS} \
+         random characters; generate one with `echo \"{SECRET_PREFIX}$(openssl rand -hex 32)\"`"
+    );
+    Err(invalid("secret", message))
+}
+
+impl Kind for RobotSpec {
+    const SECTION: &'static str = "robots";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["token-add", "token-update", "account-remove"];
+    type Record = pb::AccountRecord;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+        let mut robots = accounts_of(view, pb::AccountKind::Token)?;
+        for scanner in view.scanners()? {
+            robots.retain(|(name, _)| *name != scanner.settings.account);
+        }
+        Ok(robots)
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::account(name)
+    }
+
+    fn describe(record: &pb::AccountRecord, placeholders: &Placeholders) -> RobotSpec {
+        RobotSpec {
+            secret: placeholders.reference("SECRET", true),
+            grants: format_grants(&record.grants),
+            expires: format_time(record.expires_at_ms),
+        }
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        old: Option<&pb::AccountRecord>,
+    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        let hash = match object.supplied_secret("secret", self.secret.as_ref(), old.is_some())? {
+            Some(secret) => {
+                validate_robot_secret(&secret)?;
+                Some(secret_hash(&secret))
+            }
+            None if old.is_none() => {
+                object.warnings.push(format!(
+                    "no secret is declared; get one with `roadstead token rotate {}`",
+                    object.name
+                ));
+                Some(secret_hash(new_secret().expose_secret()))
+            }
+            None => None,
+        };
+        // The last secret is the current one. Any others expire after a rotation.
+        let current = old.and_then(|old| old.secrets.last());
+        let hash = hash.filter(|hash| current.is_none_or(|current| current.hash != *hash));
+        if hash.is_some() {
+            object.record_secret_change("secret", old.is_some(), true);
+        }
+        let update = pb::UpdateAccount {
+            name: object.name.to_owned(),
+            grants: parse_grants(&self.grants)?,
+            expires_at_ms: parse_time("expires", self.expires.as_deref())?,
+            secret: hash.map(|hash| pb::SecretRecord {
+                hash: hash.into(),
+                created_at_ms: object.context.now_ms,
+                expires_at_ms: 0,
+            }),
+            ..pb::UpdateAccount::default()
+        };
+        Ok(put_account(
+            object.context,
+            pb::AccountKind::Token,
+            old,
+            update,
+        ))
+    }
+
+    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+        Ok(vec![remove_account(context, name)])
+    }
+}

@@ -1,0 +1,125 @@
+//! The policies of repository prefixes as configuration objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use serde_json::Value;
+
+use crate::api::admin::configuration::kind::{
+    Context, Error, Kind, Object, Placeholders, invalid, is_prunable,
+};
+use crate::api::types::PolicySpec;
+use crate::model::policy::{Delegate, Key, Prefix, Settings, ancestors};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::{View, keys};
+
+/// Returns the declared prefixes whose own administrators manage retention once the configuration
+/// is applied.
+pub fn delegated_prefixes(
+    context: &Context,
+    declared: &BTreeMap<String, PolicySpec>,
+) -> io::Result<BTreeSet<String>> {
+    let mut delegates: BTreeMap<String, Delegate> = BTreeMap::new();
+    for (name, settings) in context.view.policies()? {
+        if !declared.contains_key(&name) && !is_prunable::<PolicySpec>(context, &name)? {
+            delegates.extend(settings.delegate.map(|delegate| (name, delegate)));
+        }
+    }
+    for (name, spec) in declared {
+        let value = spec.0.get(&Key::Delegate.to_string());
+        let delegate = value.and_then(|value| value.as_str()?.parse().ok());
+        delegates.extend(delegate.map(|delegate| (name.clone(), delegate)));
+    }
+    let is_delegated = |name: &&String| {
+        let delegate = ancestors(name).find_map(|prefix| delegates.get(prefix));
+        // Only registry administrators can change `*`.
+        *name != "*" && delegate.is_some_and(|delegate| delegate.has_retention())
+    };
+    Ok(declared.keys().filter(is_delegated).cloned().collect())
+}
+
+impl Kind for PolicySpec {
+    const SECTION: &'static str = "policies";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["policy-set", "policy-set", "policy-unset"];
+    type Record = Settings;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, Settings)>> {
+        view.policies()
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::policy(name)
+    }
+
+    fn describe(settings: &Settings, _: &Placeholders) -> PolicySpec {
+        let entry = |key: Key| {
+            let text = settings.get(key)?;
+            let value = match text.parse::<u64>() {
+                Ok(number) if number.to_string() == text => Value::from(number),
+                _ => Value::String(text),
+            };
+            Some((key.to_string(), value))
+        };
+        PolicySpec(Key::all().filter_map(entry).collect())
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        old: Option<&Settings>,
+    ) -> Result<(Settings, Vec<Step>), Error> {
+        let prefix = object.name.parse::<Prefix>();
+        let prefix = prefix.map_err(|error| invalid("", error))?;
+        let mut settings = Settings::default();
+        for (name, value) in &self.0 {
+            let key = name.parse::<Key>().map_err(|error| invalid(name, error))?;
+            let text = match value {
+                Value::String(text) => text.clone(),
+                Value::Bool(flag) => flag.to_string(),
+                // A fraction is rejected, because the tag pattern 1.10 would become 1.1.
+                Value::Number(number) if number.is_u64() => number.to_string(),
+                _ => {
+                    return Err(invalid(
+                        name,
+                        "the value must be a string; put it in quotes",
+                    ));
+                }
+            };
+            // Older YAML reads these words as booleans, but here they would be tag patterns.
+            if key == Key::Immutable
+                && ["yes", "no", "on", "off"].contains(&text.to_ascii_lowercase().as_str())
+                && old.and_then(|old| old.get(key)).as_ref() != Some(&text)
+            {
+                let message = format!("{text:?} would match only that tag; write true or false");
+                return Err(invalid(name, message));
+            }
+            let result = settings.set(key, &text);
+            result.map_err(|error| invalid(name, error))?;
+        }
+        if settings.is_empty() {
+            return Err(invalid("", "a policy must set at least one key"));
+        }
+        // Removing a team's rule would subject its tags to the rule of a shorter prefix.
+        if let Some(old) = old.filter(|_| object.delegated.contains(object.name)) {
+            for key in Delegate::RETENTION_KEYS {
+                if let (None, Some(text)) = (settings.get(key), old.get(key)) {
+                    let result = settings.set(key, &text);
+                    result.map_err(|error| invalid("", error))?;
+                }
+            }
+        }
+        let step = Step::ReplacePolicy(pb::SetPolicy {
+            prefix: prefix.to_string(),
+            set: Some(pb::PolicyRecord::from(&settings)),
+        });
+        Ok((settings, vec![step]))
+    }
+
+    fn remove(_: &Context, prefix: String, _: &Settings) -> io::Result<Vec<Step>> {
+        Ok(vec![Step::ReplacePolicy(pb::SetPolicy {
+            prefix,
+            set: None,
+        })])
+    }
+}

@@ -1,0 +1,168 @@
+//! Routes that return, plan and apply the declarative configuration.
+
+use axum::Json;
+use axum::extract::{Request, State};
+
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
+use crate::api::admin::configuration::plan::{Planned, dump, plan};
+use crate::api::admin::configuration::previews::add_previews;
+use crate::api::types::{
+    Configuration, ConfigurationChange, ConfigurationPlan, ConfigurationRequest,
+};
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::View;
+use crate::util::audit::Outcome;
+use crate::util::budget::Budget;
+
+const CONFIGURATION_PATH: &str = "/api/v1/configuration";
+const APPLY_ACTION: &str = "configuration-apply";
+const PLAN_ACTION: &str = "configuration-plan";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::get(CONFIGURATION_PATH, show, Access::GlobalAdmin)
+            .summary("Get the configuration, with placeholders for secrets")
+            .response::<Configuration>(),
+        Route::post("/api/v1/configuration/plan", preview, Access::GlobalAdmin)
+            .summary("Validate a configuration and list the changes that it would make")
+            .response::<ConfigurationPlan>()
+            .body::<ConfigurationRequest>()
+            .errors(&[409]),
+        Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin)
+            .summary("Apply a configuration in one transaction")
+            .response::<ConfigurationPlan>()
+            .body::<ConfigurationRequest>()
+            .errors(&[409]),
+    ]
+}
+
+/// Waits until this node has every acknowledged write. Returns whether the cluster version allows
+/// applying a configuration.
+async fn catch_up(api: &Api) -> Result<bool, ApiError> {
+    let read = |view: &View| view.is_at_least_v13();
+    Ok(api.metadata.confirm(Budget::default(), read).await?)
+}
+
+async fn show(State(api): State<Api>, caller: Caller) -> ApiResult<Configuration> {
+    caller.require_global_admin("configuration-show")?;
+    catch_up(&api).await?;
+    Ok(Json(api.walk(dump).await?))
+}
+
+/// Plans a request. Also returns the ID of the plan that the client reviewed.
+async fn plan_request(
+    api: &Api,
+    caller: &Caller,
+    request: Request,
+) -> Result<(Planned, Option<String>), ApiError> {
+    let (parts, body) = request.into_parts();
+    let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
+    let Body(request) = Body::<ConfigurationRequest>::read(body).await?;
+    if !catch_up(api).await? {
+        return Err(ApiError::conflict(
+            "applying a configuration requires cluster version 13",
+            "upgrade every node, then run `roadstead upgrade finalize`",
+        ));
+    }
+    let context = Context {
+        view: api.metadata.view(),
+        registry: api.registry.clone(),
+        authority: caller.authority(),
+        now_ms: caller.now_ms(),
+        origin,
+        has_accounts: api.login.has_accounts(),
+        secrets: request.secrets,
+        prune: request.prune,
+    };
+    let configuration = request.configuration;
+    let planned = api.walk(move |_| plan(&context, &configuration)).await?;
+    Ok((planned, request.plan))
+}
+
+/// Audits a plan that replaces secrets. Such a plan tells the caller that a supplied secret is not
+/// the stored one, so repeated plans could be used to guess a password.
+fn audit_secret_comparison(caller: &Caller, plan: &ConfigurationPlan) {
+    let mut names = Vec::new();
+    for change in &plan.changes {
+        for field in &change.fields {
+            if field.before.as_deref() == Some(STORED_SECRET) && field.after.is_some() {
+                names.push(format!(
+                    "{}.{}.{}",
+                    change.section, change.name, field.field
+                ));
+            }
+        }
+    }
+    if !names.is_empty() {
+        let detail = format!("{} secret(s) differ: {}", names.len(), names.join(", "));
+        caller.audit(
+            caller
+                .event(PLAN_ACTION, "", Outcome::Done)
+                .with_detail(detail),
+        );
+    }
+}
+
+async fn preview(
+    State(api): State<Api>,
+    caller: Caller,
+    request: Request,
+) -> ApiResult<ConfigurationPlan> {
+    caller.require_global_admin(PLAN_ACTION)?;
+    let (mut planned, _) = plan_request(&api, &caller, request).await?;
+    audit_secret_comparison(&caller, &planned.plan);
+    if planned.plan.problems.is_empty() {
+        add_previews(&api, &mut planned).await?;
+    }
+    Ok(Json(planned.plan))
+}
+
+/// Lists the changed fields. Omits URLs, which can contain tokens, and certificates.
+fn audit_detail(change: &ConfigurationChange) -> String {
+    let fields = change
+        .fields
+        .iter()
+        .map(|field| match (field.field.as_str(), &field.after) {
+            (name, None) => format!("{name} removed"),
+            (name @ ("url" | "ca"), Some(_)) => format!("{name} set"),
+            (name, Some(value)) => format!("{name}={value}"),
+        });
+    fields.collect::<Vec<_>>().join(", ")
+}
+
+async fn apply(
+    State(api): State<Api>,
+    caller: Caller,
+    request: Request,
+) -> ApiResult<ConfigurationPlan> {
+    caller.require_global_admin(APPLY_ACTION)?;
+    let (planned, reviewed) = plan_request(&api, &caller, request).await?;
+    let mut plan = planned.plan;
+    if let Some(problem) = plan.problems.first() {
+        let mut parts = problem.path.clone();
+        parts.push(problem.message.clone());
+        let hint = "list all problems with `roadstead apply --dry-run`";
+        return Err(ApiError::invalid(parts.join(": "), hint));
+    }
+    // This is also the response to a repeated request whose first response was lost.
+    if plan.changes.is_empty() {
+        return Ok(Json(plan));
+    }
+    if reviewed.is_some_and(|id| id != plan.id) {
+        audit_secret_comparison(&caller, &plan);
+        return Err(ApiError::conflict(
+            "the cluster's configuration changed after the plan was made, so nothing was applied",
+            "run the command again",
+        ));
+    }
+    let detail = format!("{} change(s)", plan.changes.len());
+    let command = Command::ApplyConfiguration(planned.command);
+    let index = caller.commit(APPLY_ACTION, "", detail, command).await?;
+    for (change, action) in plan.changes.iter().zip(planned.audit_actions) {
+        let event = caller.event(action, &change.name, Outcome::Done);
+        caller.audit(event.with_detail(audit_detail(change)).at_index(index));
+    }
+    plan.applied = true;
+    Ok(Json(plan))
+}

@@ -1,0 +1,421 @@
+//! The file format of `roadstead apply` and `roadstead dump`, and the bodies of their routes.
+//!
+//! A configuration holds only references to secrets. Their values travel beside it, in
+//! [`ConfigurationRequest`], so no type that is printed or returned can contain one.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::api::types::policies::PlannedDeletion;
+use crate::api::types::replication::ReplicationDirection;
+use crate::api::types::upstreams::UpstreamPin;
+use crate::model::policy::Key;
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Defines structs whose fields may be omitted, and are written only if they are set.
+macro_rules! sparse_structs {
+    ($($(#[$attribute:meta])* $name:ident {
+        $($(#[$field_attribute:meta])* $field:ident: $type:ty,)*
+    })*) => {$(
+        #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        $(#[$attribute])*
+        pub struct $name {$(
+            $(#[$field_attribute])*
+            #[serde(default, skip_serializing_if = "is_default")]
+            pub $field: $type,
+        )*}
+    )*};
+}
+
+sparse_structs! {
+    /// The configuration of a Roadstead cluster. Each section maps names to settings.
+    Configuration {
+        groups: BTreeMap<String, GroupSpec>,
+        users: BTreeMap<String, UserSpec>,
+        robots: BTreeMap<String, RobotSpec>,
+        /// Policies by repository prefix; `*` is the whole registry.
+        policies: BTreeMap<String, PolicySpec>,
+        upstreams: BTreeMap<String, UpstreamSpec>,
+        webhooks: BTreeMap<String, WebhookSpec>,
+        scanners: BTreeMap<String, ScannerSpec>,
+        providers: BTreeMap<String, ProviderSpec>,
+        replication: BTreeMap<String, ReplicationSpec>,
+    }
+
+    /// A group of users.
+    GroupSpec {
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+    }
+
+    /// A user account.
+    UserSpec {
+        /// Required for a new user.
+        password: Option<SecretRef>,
+        groups: Vec<String>,
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+        /// The expiration time in RFC 3339 format. Not valid for a user of an identity provider.
+        expires: Option<String>,
+    }
+
+    /// A robot account.
+    RobotSpec {
+        /// `rst_` followed by at least 32 random characters.
+        secret: Option<SecretRef>,
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+        /// The expiration time in RFC 3339 format.
+        expires: Option<String>,
+    }
+
+    /// An upstream registry of the pull-through cache.
+    #[schemars(extend("required" = ["registry"]))]
+    UpstreamSpec {
+        /// The registry name used in image references, such as `docker.io`.
+        registry: String,
+        /// An alternative URL for upstream requests.
+        address: Option<String>,
+        /// The local prefix of cached images. Defaults to the upstream's name.
+        prefix: Option<String>,
+        /// Host names under which this registry acts as a mirror of the upstream.
+        mirrors: Vec<String>,
+        user: String,
+        password: Option<SecretRef>,
+        /// Patterns of the repositories that may be cached. If empty, all are allowed.
+        allow: Vec<String>,
+        /// How long a cached tag is served before it is revalidated, such as `10m`.
+        tag_age: Option<String>,
+        /// Require authentication for cache misses.
+        needs_login: bool,
+        /// Accept pushes to the cached repositories.
+        open: bool,
+        /// Evict images that are not pulled for this long, such as `30d`.
+        keep: Option<String>,
+        /// The cache size limit, such as `200GiB`.
+        max_size: Option<String>,
+        /// A CA certificate to trust, in PEM format.
+        ca: String,
+        pins: Vec<UpstreamPin>,
+        /// Obtain passwords from Amazon ECR. `user` and `password` are then an AWS access key.
+        ecr: bool,
+        ecr_region: String,
+        ecr_endpoint: String,
+    }
+
+    /// A webhook.
+    #[schemars(extend("oneOf" = [{"required": ["url"]}, {"required": ["secret_url"]}]))]
+    WebhookSpec {
+        url: String,
+        /// Replaces `url` if the URL contains a token.
+        secret_url: Option<SecretRef>,
+        /// The prefix of the repositories whose events are delivered. Defaults to `*`.
+        prefix: Option<String>,
+        /// Event types: `push`, `delete`, `whole` or `pullable`. Defaults to the first three.
+        events: Vec<String>,
+        /// The payload format: `harbor` (default), `distribution` or `cloudevents`.
+        format: Option<String>,
+        /// The registry URL used in payloads. For a new webhook, defaults to the URL that `apply` uses.
+        registry: Option<String>,
+        /// The key that signs each payload.
+        secret: Option<SecretRef>,
+        /// The value of the `Authorization` header.
+        authorization: Option<SecretRef>,
+        /// A CA certificate to trust, in PEM format.
+        ca: String,
+    }
+
+    /// A vulnerability scanner.
+    #[schemars(extend("required" = ["url"]))]
+    ScannerSpec {
+        /// The URL of the scanner adapter, without `/api/v1`.
+        url: String,
+        /// The prefix of the repositories to scan. Defaults to `*`.
+        prefix: Option<String>,
+        /// The only registry URL that the scanner may pull from. By default, it may use any region.
+        registry: Option<String>,
+        /// The value of the `Authorization` header.
+        authorization: Option<SecretRef>,
+        /// A CA certificate to trust, in PEM format.
+        ca: String,
+    }
+
+    /// An identity provider. Requires either `issuer` and `client_id`, or `ldap`.
+    ProviderSpec {
+        /// The display name shown to users.
+        title: String,
+        /// The OpenID Connect issuer URL.
+        issuer: String,
+        client_id: String,
+        client_secret: Option<SecretRef>,
+        /// A separate client for the device flow of `roadstead login`.
+        cli_client_id: String,
+        cli_client_secret: Option<SecretRef>,
+        /// Scopes requested in addition to `openid`. Defaults to `profile` and `email`.
+        scopes: Option<Vec<String>>,
+        /// Defaults to `preferred_username`, or to `uid` for LDAP.
+        name_claim: Option<String>,
+        /// Defaults to `groups`.
+        groups_claim: Option<String>,
+        /// Maps the provider's group names or IDs to registry groups.
+        groups: BTreeMap<String, Vec<String>>,
+        /// The URL to query when a user has more groups than fit in a token.
+        groups_url: String,
+        /// Claims or LDAP attributes that a user must have to sign in.
+        claims: BTreeMap<String, String>,
+        /// How long an account remains valid after a sign-in. Defaults to `30d`.
+        stay: Option<String>,
+        /// A CA certificate to trust, in PEM format.
+        ca: String,
+        ldap: Option<LdapSpec>,
+    }
+
+    /// The settings of an LDAP directory.
+    #[schemars(extend("required" = ["urls", "base"]))]
+    LdapSpec {
+        /// Server URLs such as `ldaps://HOST`, tried in order.
+        urls: Vec<String>,
+        /// Use StartTLS with `ldap://HOST` URLs.
+        start_tls: bool,
+        /// The DN used to search the directory. If omitted, searches are anonymous.
+        bind_dn: String,
+        bind_password: Option<SecretRef>,
+        /// The base DN for user searches.
+        base: String,
+        /// The user search filter. `{}` is replaced by the username.
+        filter: Option<String>,
+        /// The base DN for group searches. Defaults to `base`.
+        group_base: Option<String>,
+        /// The group search filter. `{}` is replaced by the member's DN, and `{name}` by the username.
+        group_filter: Option<String>,
+    }
+
+    /// A replication rule: an import or export that the cluster runs on a schedule.
+    #[schemars(extend("required" = ["direction", "remote"]))]
+    ReplicationSpec {
+        direction: Option<ReplicationDirection>,
+        /// The remote registry, as `[SCHEME://]HOST[:PORT][/PATH]`.
+        remote: String,
+        /// The prefix that an import adds to repository names.
+        prefix: String,
+        /// Copy only images that match one of these `REPOSITORY[:TAG]` patterns.
+        only: Vec<String>,
+        /// Exclude images that match one of these patterns.
+        except: Vec<String>,
+        /// Copy only images that have all of these labels, each as `KEY[=PATTERN]`.
+        labels: Vec<String>,
+        /// Copy only images that support one of these platforms.
+        platforms: Vec<String>,
+        /// The source repositories, for a registry without a catalog.
+        repositories: Vec<String>,
+        /// The number of leading path components to strip from repository names.
+        flatten: u32,
+        /// The bandwidth limit per second, such as `50MiB`.
+        bandwidth: Option<String>,
+        /// Overwrite tags that were changed at the target since the last sync.
+        overwrite: bool,
+        /// Never update a tag that exists at the target.
+        only_new: bool,
+        /// The time between runs, such as `1h`.
+        every: Option<String>,
+        /// A cron schedule in UTC, as an alternative to `every`.
+        cron: String,
+        /// The region that runs the rule while it is up.
+        region: String,
+        /// Suspend the schedule.
+        paused: bool,
+        user: String,
+        password: Option<SecretRef>,
+        /// A CA certificate to trust, in PEM format.
+        ca: String,
+    }
+}
+
+impl Configuration {
+    /// Returns every secret reference, with the keys that lead to it.
+    pub fn secrets(&self) -> Vec<(Vec<&str>, &SecretRef)> {
+        let mut fields: Vec<(Vec<&str>, &Option<SecretRef>)> = Vec::new();
+        macro_rules! add {
+            ($section:ident: $($field:ident),+) => {
+                for (name, spec) in &self.$section {
+                    $(fields.push((
+                        vec![stringify!($section), name.as_str(), stringify!($field)],
+                        &spec.$field,
+                    ));)+
+                }
+            };
+        }
+        add!(users: password);
+        add!(robots: secret);
+        add!(upstreams: password);
+        add!(webhooks: secret_url, secret, authorization);
+        add!(scanners: authorization);
+        add!(providers: client_secret, cli_client_secret);
+        add!(replication: password);
+        for (name, provider) in &self.providers {
+            if let Some(ldap) = &provider.ldap {
+                let path = vec!["providers", name.as_str(), "ldap", "bind_password"];
+                fields.push((path, &ldap.bind_password));
+            }
+        }
+        let fields = fields.into_iter();
+        fields
+            .filter_map(|(path, secret)| Some((path, secret.as_ref()?)))
+            .collect()
+    }
+}
+
+/// The policy keys of one prefix, with the same values as in `roadstead policy set`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PolicySpec(pub BTreeMap<String, Value>);
+
+impl JsonSchema for PolicySpec {
+    fn schema_name() -> Cow<'static, str> {
+        "PolicySpec".into()
+    }
+
+    fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
+        let mut properties = Map::new();
+        for key in Key::all() {
+            let help = key.help();
+            let description = format!("{}. Values: {}", help.description, help.values);
+            let schema =
+                json!({"type": ["string", "integer", "boolean"], "description": description});
+            properties.insert(key.to_string(), schema);
+        }
+        json_schema!({
+            "type": "object",
+            "properties": properties,
+            "additionalProperties": false,
+            "minProperties": 1
+        })
+    }
+}
+
+/// A reference to a secret. Has exactly one of `env`, `file` and `remove`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SecretRef {
+    /// The environment variable that holds the secret.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub env: Option<String>,
+    /// The file that holds the secret.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub file: Option<String>,
+    /// Keep the stored secret if the variable or file is missing or empty.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub optional: bool,
+    /// Remove the stored secret.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub remove: bool,
+}
+
+impl SecretRef {
+    /// Returns `env:NAME` or `file:PATH`, the key of the secret's value in a request.
+    pub fn source(&self) -> Option<String> {
+        let env = self.env.as_ref().map(|name| format!("env:{name}"));
+        env.or_else(|| self.file.as_ref().map(|path| format!("file:{path}")))
+    }
+
+    fn from_value(value: Value) -> Option<SecretRef> {
+        let Value::Object(entries) = value else {
+            return None;
+        };
+        let mut secret = SecretRef::default();
+        for (key, value) in entries {
+            match (key.as_str(), value) {
+                ("env", Value::String(name)) => secret.env = Some(name),
+                ("file", Value::String(path)) => secret.file = Some(path),
+                ("optional", Value::Bool(flag)) => secret.optional = flag,
+                ("remove", Value::Bool(flag)) => secret.remove = flag,
+                _ => return None,
+            }
+        }
+        let choices = [secret.env.is_some(), secret.file.is_some(), secret.remove];
+        (choices.into_iter().filter(|is_set| *is_set).count() == 1).then_some(secret)
+    }
+}
+
+// A derived implementation would quote a secret that was written in place of a reference.
+impl<'de> Deserialize<'de> for SecretRef {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SecretRef, D::Error> {
+        let value = Value::deserialize(deserializer)?;
+        SecretRef::from_value(value).ok_or_else(|| {
+            D::Error::custom("a secret must be {env: NAME}, {file: PATH} or {remove: true}")
+        })
+    }
+}
+
+/// Request body of `POST /api/v1/configuration` and `POST /api/v1/configuration/plan`.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfigurationRequest {
+    pub configuration: Configuration,
+    /// The value of each referenced secret, by `env:NAME` or `file:PATH`.
+    #[serde(default)]
+    pub secrets: BTreeMap<String, String>,
+    /// Delete objects that an earlier request created and that this one does not declare.
+    #[serde(default)]
+    pub prune: bool,
+    /// The ID of a reviewed plan. The request fails with 409 if it would make other changes.
+    #[serde(default)]
+    pub plan: Option<String>,
+}
+
+/// The changes that make the cluster match a configuration.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfigurationPlan {
+    /// Identifies the list of changes. Does not depend on the values of secrets.
+    pub id: String,
+    pub changes: Vec<ConfigurationChange>,
+    /// The reasons why the configuration cannot be applied.
+    pub problems: Vec<ConfigurationProblem>,
+    /// Whether the changes were made.
+    pub applied: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ConfigurationAction {
+    Create,
+    Update,
+    Delete,
+}
+
+/// The change of one object.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfigurationChange {
+    pub action: ConfigurationAction,
+    pub section: String,
+    pub name: String,
+    pub fields: Vec<FieldChange>,
+    pub warnings: Vec<String>,
+    /// The tags and images that changed retention rules select for deletion.
+    pub deletions: Vec<PlannedDeletion>,
+}
+
+/// The old and new value of a field, as JSON text. A secret is shown as `(secret)` or `(new secret)`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct FieldChange {
+    pub field: String,
+    pub before: Option<String>,
+    pub after: Option<String>,
+}
+
+/// An invalid part of a configuration.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfigurationProblem {
+    /// The keys that lead to the invalid value. Empty if the problem concerns the whole file.
+    pub path: Vec<String>,
+    pub message: String,
+}

@@ -1,0 +1,158 @@
+//! Runs `apply` and `dump`, and renders a plan. The server compares and applies the configuration.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::Value;
+
+use crate::api::types::{
+    ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
+    ConfigurationRequest,
+};
+use crate::cli::apply::file::File;
+use crate::cli::apply::yaml::to_yaml;
+use crate::cli::connection::Client;
+use crate::cli::input;
+use crate::cli::output::{Failure, Format, confirm, print, time};
+use crate::util::terminal::escape_line;
+
+const CONFIGURATION_PATH: &str = "/api/v1/configuration";
+const PLAN_PATH: &str = "/api/v1/configuration/plan";
+/// Allows the server to hash the password of every declared user.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// The admin API's limit on a request body, less the size of a plan ID.
+const MAX_REQUEST_BYTES: usize = (256 << 10) - 100;
+const DUMP_HEADER: &str = "# Omits secret values, CI identities, access keys and SSO users.\n";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Read the configuration from this YAML file, or from standard input if it is `-`
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// Show the changes without making them
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete objects that `apply` created and that the file no longer declares
+    #[arg(long)]
+    prune: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    yes: bool,
+}
+
+fn invalid_file(path: &Path, problems: &str) -> Failure {
+    let name = match path.to_str() {
+        Some("-") => "the configuration".to_owned(),
+        _ => path.display().to_string(),
+    };
+    Failure::refused(
+        format!("cannot apply {name}:\n{problems}"),
+        "correct the file and run the command again; nothing was changed",
+    )
+}
+
+fn read(path: &Path) -> Result<File, Failure> {
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+            .map_err(|error| Failure::failed("read standard input", &error))?
+    } else {
+        input::read_file(path)?
+    };
+    File::parse(&text).map_err(|error| invalid_file(path, &error))
+}
+
+pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Failure> {
+    let file = read(&args.file)?;
+    if args.prune && file.is_blank() {
+        let problem = "the file is empty; to prune everything, declare `users: {}`";
+        return Err(invalid_file(&args.file, problem));
+    }
+    let reject = |problems: &[ConfigurationProblem]| {
+        let lines: Vec<String> = problems.iter().map(|one| file.describe(one)).collect();
+        invalid_file(&args.file, &lines.join("\n"))
+    };
+    let secrets = file.read_secrets(args.file.parent().unwrap_or(Path::new("")));
+    let mut request = ConfigurationRequest {
+        configuration: file.configuration.clone(),
+        secrets: secrets.map_err(|problems| reject(&problems))?,
+        prune: args.prune,
+        plan: None,
+    };
+    if serde_json::to_vec(&request).is_ok_and(|body| body.len() > MAX_REQUEST_BYTES) {
+        let problem = "the settings and secrets exceed 256 KiB; split the file";
+        return Err(invalid_file(&args.file, problem));
+    }
+    let client = client.with_timeout(REQUEST_TIMEOUT);
+    let mut plan: ConfigurationPlan = client.send(Method::POST, PLAN_PATH, &request).await?;
+    if !plan.problems.is_empty() {
+        return Err(reject(&plan.problems));
+    }
+    if plan.changes.is_empty() {
+        return format.show(&plan, |_| "no changes\n".to_owned());
+    }
+    if args.dry_run {
+        return format.show(&plan, |plan| {
+            render_plan(plan) + "dry run: nothing was changed\n"
+        });
+    }
+    if format != Format::Json || !args.yes {
+        print(&render_plan(&plan))?;
+    }
+    if !confirm("Apply these changes?", args.yes)? {
+        return Ok(());
+    }
+    request.plan = Some(plan.id.clone());
+    let result = client.send::<ConfigurationPlan>(Method::POST, CONFIGURATION_PATH, &request);
+    result.await.map_err(|failure| {
+        if failure.is_refused() {
+            return failure;
+        }
+        failure.with_next_step("either all changes were made or none; run the command again")
+    })?;
+    plan.applied = true;
+    format.show(&plan, |plan| {
+        format!("applied {} change(s)\n", plan.changes.len())
+    })
+}
+
+pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
+    let configuration: Value = client.get(CONFIGURATION_PATH).await?;
+    format.show(&configuration, |value| {
+        format!("{DUMP_HEADER}{}", to_yaml(value))
+    })
+}
+
+fn render_change(change: &ConfigurationChange) -> Vec<String> {
+    let verb = match change.action {
+        ConfigurationAction::Create => "create",
+        ConfigurationAction::Update => "update",
+        ConfigurationAction::Delete => "delete",
+    };
+    let mut lines = vec![format!("{verb} {}.{}", change.section, change.name)];
+    for field in &change.fields {
+        for (sign, value) in [('-', &field.before), ('+', &field.after)] {
+            if let Some(value) = value {
+                lines.push(format!("  {sign} {}: {value}", field.field));
+            }
+        }
+    }
+    for deletion in &change.deletions {
+        let due = deletion.due_at_ms.map(|at| format!(" after {}", time(at)));
+        let (image, due) = (&deletion.reference, due.unwrap_or_default());
+        lines.push(format!("  retention would delete {image}{due}"));
+    }
+    for warning in &change.warnings {
+        lines.push(format!("  warning: {warning}"));
+    }
+    lines
+}
+
+fn render_plan(plan: &ConfigurationPlan) -> String {
+    let mut text = String::new();
+    for line in plan.changes.iter().flat_map(render_change) {
+        text.push_str(&escape_line(&line));
+        text.push('\n');
+    }
+    text
+}

@@ -1,0 +1,9 @@
+//! `roadstead apply` and `roadstead dump`: the cluster's configuration as a YAML file.
+
+mod command;
+mod file;
+#[cfg(test)]
+mod tests;
+mod yaml;
+
+pub use command::{Args, apply, dump};

@@ -1,0 +1,117 @@
+//! Tests of the configuration file's parser and writer.
+
+use std::path::Path;
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use crate::api::types::{Configuration, ConfigurationProblem};
+use crate::cli::apply::file::File;
+use crate::cli::apply::yaml::to_yaml;
+
+const GUIDE: &str = include_str!("../../../docs/administer/gitops.md");
+
+fn example() -> &'static str {
+    let (_, rest) = GUIDE.split_once("```yaml\n").unwrap();
+    rest.split_once("```").unwrap().0
+}
+
+#[test]
+fn documented_example_has_every_section_and_matches_the_schema() {
+    let configuration = json!(File::parse(example()).unwrap().configuration);
+    assert_eq!(configuration.as_object().unwrap().len(), 9);
+    let schema = json!(schemars::schema_for!(Configuration));
+    let validator = jsonschema::validator_for(&schema).unwrap();
+    assert!(validator.is_valid(&configuration));
+    for invalid in [
+        json!({"user": {}}),
+        json!({"users": {"ann": {"password": "literal"}}}),
+        json!({"policies": {"team": {"kep": "v*"}}}),
+        json!({"webhooks": {"ci": {}}}),
+    ] {
+        assert!(!validator.is_valid(&invalid), "{invalid}");
+    }
+}
+
+#[test]
+fn byte_order_mark_and_crlf_make_no_difference() {
+    let text = "# comment\nwebhooks:\n  ci:\n    ca: |\n      a\n      b\n    url: x\n";
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    for text in [text, windows.as_str()] {
+        let file = File::parse(text).unwrap();
+        assert_eq!(file.configuration.webhooks["ci"].ca, "a\nb\n");
+        for (field, line) in [("url", 7), ("omitted", 3)] {
+            let problem = ConfigurationProblem {
+                path: ["webhooks", "ci", field].map(str::to_owned).into(),
+                message: "bad".to_owned(),
+            };
+            let expected = format!("line {line}: webhooks.ci.{field}: bad");
+            assert_eq!(file.describe(&problem), expected);
+        }
+    }
+}
+
+#[test]
+fn syntax_errors_name_the_line_and_quote_no_secret() {
+    for text in [
+        "users:\n  ann:\n    password: hunter2\n",
+        "users:\n  ann:\n    password: {hunter2: 1}\n",
+        "users:\n  ann:\n    password: {env: A, file: b}\n",
+        "users:\n  ann:\n    pasword: hunter2\n",
+        "users:\n  ann: {}\n  ann: {}\n",
+        "users: {}\ngroups: {}\nusers: {}\n",
+    ] {
+        let error = File::parse(text).err().unwrap();
+        assert!(error.contains("line 3"), "{text}: {error}");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn common_syntax_errors_name_the_fix() {
+    for (text, fix) in [
+        ("groups:\n  a:\n    grants: [*:pull]\n", "in quotes"),
+        ("groups:\n  a:\n  b:\n", "or {}"),
+        ("groups:\n  a:\n    grants:\n", "or []"),
+    ] {
+        let error = File::parse(text).err().unwrap();
+        assert!(error.contains(fix), "{text}: {error}");
+    }
+}
+
+#[test]
+fn only_a_file_without_sections_is_blank() {
+    for text in ["", "\u{feff}", "# nothing\n", "{}"] {
+        assert!(File::parse(text).unwrap().is_blank(), "{text:?}");
+    }
+    assert!(!File::parse("users: {}").unwrap().is_blank());
+}
+
+#[test]
+fn reads_secret_files_and_skips_only_optional_missing_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("a"), " value \r\n").unwrap();
+    let text = "users:\n  a: {password: {file: a}}\n  b: {password: {file: b, optional: true}}\n";
+    let file = File::parse(text).unwrap();
+    let secrets = file.read_secrets(directory.path()).unwrap();
+    assert_eq!(json!(secrets), json!({"file:a": " value "}));
+    let problems = file.read_secrets(Path::new("/nonexistent")).unwrap_err();
+    assert_eq!(problems.len(), 1);
+    assert!(file.describe(&problems[0]).starts_with("line 2: "));
+}
+
+proptest! {
+    #[test]
+    fn written_yaml_parses_to_the_same_configuration(
+        name in "[ -~]{1,8}|no|null|<<|1",
+        text in "(?s).{1,12}|true|~|1e3|0x1",
+    ) {
+        let value = json!({
+            "groups": {"empty": {}},
+            "policies": {name.clone(): {"keep": text.clone(), "ack": 2}},
+            "users": {name: {"grants": [text], "password": {"env": "A", "optional": true}}},
+        });
+        let file = File::parse(&to_yaml(&value)).unwrap();
+        prop_assert_eq!(json!(file.configuration), value);
+    }
+}

@@ -1,0 +1,128 @@
+//! `roadstead image find`: searches images by name, layer and vulnerability.
+//!
+//! The command prints nothing until it has every page, so a failure never leaves a partial result.
+
+use crate::api::types::{FoundImage, SearchResults, VulnerabilityStatus};
+use crate::cli::connection::Client;
+use crate::cli::output;
+use crate::cli::output::{Failure, Format};
+use crate::model::oci::Digest;
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("criteria").required(true).multiple(true))]
+pub struct FindArgs {
+    /// Text in the repository name or in REPO:TAG, or the start of a manifest digest
+    #[arg(group = "criteria")]
+    name: Option<String>,
+    /// Find images that contain this layer
+    #[arg(long, group = "criteria", value_name = "DIGEST")]
+    layer: Option<Digest>,
+    /// Find images that have or may have this vulnerability
+    #[arg(long, group = "criteria", value_name = "ID")]
+    cve: Option<String>,
+    /// Search only the repositories under this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+}
+
+impl FindArgs {
+    fn path(&self, last: Option<&str>) -> String {
+        let layer = self.layer.as_ref().map(Digest::to_string);
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        for (key, value) in [
+            ("name", self.name.as_deref()),
+            ("layer", layer.as_deref()),
+            ("cve", self.cve.as_deref()),
+            ("prefix", self.prefix.as_deref()),
+            ("last", last),
+        ] {
+            if let Some(value) = value {
+                query.append_pair(key, value);
+            }
+        }
+        format!("/api/v1/search?{}", query.finish())
+    }
+}
+
+pub async fn run(client: &Client, args: &FindArgs, format: Format) -> Result<(), Failure> {
+    let mut results: SearchResults = client.get(&args.path(None)).await?;
+    while let Some(last) = results.last.take() {
+        let page: SearchResults = client.get(&args.path(Some(&last))).await?;
+        results.images.extend(page.images);
+        results.last = page.last;
+        results.staleness_ms = results.staleness_ms.max(page.staleness_ms);
+        let times = [results.oldest_scan_at_ms, page.oldest_scan_at_ms];
+        results.oldest_scan_at_ms = times.into_iter().flatten().min();
+    }
+    format.show(&results, |results| render(results, args.cve.is_some()))
+}
+
+fn render(results: &SearchResults, has_status: bool) -> String {
+    let mut columns = output::Columns::of(&results.images)
+        .column("IMAGE", |image| {
+            format!("{}@{}", image.repository, image.digest)
+        })
+        .column("TAGS", format_tags);
+    if has_status {
+        columns = columns.optional("STATUS", format_status);
+    }
+    let mut text = if results.images.is_empty() {
+        "no images match in the repositories that you may pull from\n".to_owned()
+    } else {
+        columns.render()
+    };
+    let statuses = results.images.iter().filter_map(|image| image.status);
+    let is_unknown = |status: &VulnerabilityStatus| *status != VulnerabilityStatus::Affected;
+    let unknown = statuses.filter(is_unknown).count();
+    if unknown > 0 {
+        let affected = results.images.len() - unknown;
+        text += &format!(
+            "\nwarning: the result is incomplete: {affected} affected, {unknown} unknown; \
+             to see an image's scan results: roadstead image findings IMAGE\n"
+        );
+    }
+    if let Some(at_ms) = results.oldest_scan_at_ms {
+        text += &format!(
+            "\nthe oldest scan that excluded an image ran at {} UTC; it could not detect \
+             vulnerabilities that were published later\n",
+            output::time(at_ms)
+        );
+    }
+    text + &output::staleness_warning(results.staleness_ms)
+}
+
+fn format_tags(image: &FoundImage) -> String {
+    if image.in_recycle_bin {
+        return "(recycle bin)".to_owned();
+    }
+    let inherited = image.indexes.iter().flat_map(|index| &index.tags);
+    let mut tags = image.tags.clone();
+    tags.extend(inherited.map(|tag| format!("{tag} (index)")));
+    if image.has_more_references {
+        tags.push("and more".to_owned());
+    }
+    match (tags.is_empty(), image.indexes.is_empty()) {
+        (true, true) => "(untagged)".to_owned(),
+        (true, false) => "(untagged index)".to_owned(),
+        (false, _) => tags.join(", "),
+    }
+}
+
+fn format_status(image: &FoundImage) -> Option<String> {
+    let status = match image.status? {
+        VulnerabilityStatus::Affected => "affected",
+        VulnerabilityStatus::Truncated => "unknown: findings truncated",
+        VulnerabilityStatus::ScanFailed => "unknown: scan failed",
+        VulnerabilityStatus::NotScanned => "unknown: not scanned",
+    };
+    let findings = image.findings.iter();
+    let packages = findings.map(|finding| format!("{} {}", finding.package, finding.version));
+    let mut packages: Vec<String> = packages.collect();
+    packages.sort();
+    packages.dedup();
+    Some(if packages.is_empty() {
+        status.to_owned()
+    } else {
+        format!("{status}: {}", packages.join(", "))
+    })
+}

@@ -1,0 +1,314 @@
+//! `roadstead replication`: manages the imports and exports that the cluster runs on a schedule.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use reqwest::Method;
+use secrecy::ExposeSecret;
+
+use crate::api::types::{
+    Changed, ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
+};
+use crate::cli::accounts::path_segment;
+use crate::cli::connection::{Client, RemoteRegistryArgs};
+use crate::cli::output::{Failure, Format};
+use crate::cli::transfer::location::parse_repository_list;
+use crate::cli::transfer::options::parse_flatten;
+use crate::cli::transfer::status::{now_ms, rule_state};
+use crate::cli::{input, output};
+use crate::model::units;
+use crate::util::terminal::escape_line;
+
+const RULES_PATH: &str = "/api/v1/replication-rules";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Add a rule that imports from or exports to a remote registry
+    ///
+    /// A rule without `--every` or `--cron` runs only on request.
+    #[command(after_help = "Examples:\n  \
+        roadstead replication add vendor import vendor.example.com --prefix vendor --every 1h\n  \
+        roadstead replication add partner export partner.example.com/from-us --only 'team/*' --cron '30 2 * * *'")]
+    Add {
+        /// Rule name
+        name: String,
+        /// Direction of the copy
+        #[arg(value_parser = ["import", "export"])]
+        direction: String,
+        /// Remote registry: HOST or HOST/REPOSITORY for an import, HOST or HOST/PREFIX for an export
+        remote: String,
+        #[command(flatten)]
+        settings: Box<Settings>,
+    },
+    /// Change a rule
+    ///
+    /// Omitted options keep their values. To clear an option, pass '', 0s or 0B. A change restarts the
+    /// current run.
+    #[command(after_help = "Examples:\n  \
+        roadstead replication set vendor --every 15m\n  \
+        roadstead replication set vendor --paused")]
+    Set {
+        /// Rule name
+        name: String,
+        /// Change the remote registry. Another scheme, host or port removes the stored credentials
+        #[arg(long, value_name = "ADDRESS")]
+        remote: Option<String>,
+        #[command(flatten)]
+        settings: Box<Settings>,
+    },
+    /// List rules with their schedule and state
+    List,
+    /// Show a rule's settings and the result of its last run
+    Show {
+        /// Rule name
+        name: String,
+    },
+    /// Start a run now, or after the current run
+    Run {
+        /// Rule name
+        name: String,
+    },
+    /// Delete a rule and cancel its run. Copied images are kept
+    Remove {
+        /// Rule name
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Settings {
+    /// Run now, and again this long after each run, for example 15m
+    #[arg(long, value_parser = parse_interval, value_name = "TIME", conflicts_with = "cron")]
+    every: Option<u64>,
+    /// Run on this cron schedule (UTC), for example '30 2 * * *'
+    #[arg(long, value_name = "SCHEDULE")]
+    cron: Option<String>,
+    /// Run in this region while it is up [default: the least busy region]
+    #[arg(long)]
+    region: Option<String>,
+    /// Suspend the schedule
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    paused: Option<bool>,
+    /// Add this prefix to the imported repository names
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Copy only matching images, for example 'team/*' or 'team/app:v*'
+    #[arg(long, value_name = "PATTERN")]
+    only: Option<Vec<String>>,
+    /// Exclude matching images, for example '*:dev-*'
+    #[arg(long, value_name = "PATTERN")]
+    except: Option<Vec<String>>,
+    /// Copy only images with this label or annotation, for example stage=release
+    #[arg(long, value_name = "KEY[=PATTERN]")]
+    label: Option<Vec<String>>,
+    /// Copy only images that support one of these platforms (comma-separated), for example linux/arm64
+    #[arg(long, value_delimiter = ',', value_name = "OS/ARCH")]
+    platform: Option<Vec<String>>,
+    /// Strip this many leading path components from repository names, or `all`
+    #[arg(long, value_parser = parse_flatten, value_name = "COUNT")]
+    flatten: Option<usize>,
+    /// Store the repository names in this file, one per line, and use them instead of the source's catalog
+    #[arg(long, value_name = "FILE")]
+    repositories: Option<PathBuf>,
+    /// Limit bandwidth, in bytes per second, for example 50MB
+    #[arg(long, value_parser = units::size, value_name = "SIZE")]
+    rate: Option<u64>,
+    /// Overwrite tags that were changed at the target since the last sync
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    overwrite: Option<bool>,
+    /// Never update a tag that exists at the target, even if it changed at the source
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    only_new: Option<bool>,
+    #[command(flatten)]
+    login: RemoteRegistryArgs,
+}
+
+/// Parses a duration into seconds. Rounds up, because 0 clears the schedule.
+fn parse_interval(text: &str) -> Result<u64, String> {
+    let seconds = |time: Duration| time.as_secs() + u64::from(time.subsec_nanos() > 0);
+    units::duration(text).map(seconds)
+}
+
+impl Settings {
+    /// Builds the API request, reading the password and the files that the options name.
+    fn request(self, remote: Option<String>) -> Result<ReplicationRuleRequest, Failure> {
+        let repositories = input::read_optional_file(self.repositories.as_deref())?;
+        let password = self.login.password()?;
+        let flatten = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        Ok(ReplicationRuleRequest {
+            direction: None,
+            remote,
+            prefix: self.prefix,
+            only: self.only,
+            except: self.except,
+            labels: self.label,
+            platforms: self.platform,
+            repositories: repositories.as_deref().map(parse_repository_list),
+            flatten: self.flatten.map(flatten),
+            bytes_per_second: self.rate,
+            overwrite: self.overwrite,
+            only_new: self.only_new,
+            every_seconds: self.every,
+            cron: self.cron,
+            region: self.region,
+            paused: self.paused,
+            password: password.map(|password| password.expose_secret().to_owned()),
+            ca: self.login.ca()?,
+            user: self.login.registry_user,
+        })
+    }
+}
+
+fn path(name: &str) -> Result<String, Failure> {
+    Ok(format!("{RULES_PATH}/{}", path_segment(name)?))
+}
+
+pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
+    let rule: ReplicationRule = match command {
+        Command::Add {
+            name,
+            direction,
+            remote,
+            settings,
+        } => {
+            let path = path(&name)?;
+            if client.find::<ReplicationRule>(&path).await?.is_some() {
+                return Err(Failure::refused(
+                    format!("replication rule {name} already exists"),
+                    format!("change it with `roadstead replication set {name}`"),
+                ));
+            }
+            let mut request = settings.request(Some(remote))?;
+            // An empty list would select every repository.
+            if request.repositories.as_ref().is_some_and(Vec::is_empty) {
+                return Err(Failure::refused(
+                    "the `--repositories` file contains no repository names",
+                    "list one repository per line, for example team/app",
+                ));
+            }
+            request.direction = Some(match direction.as_str() {
+                "export" => ReplicationDirection::Export,
+                _ => ReplicationDirection::Import,
+            });
+            client.send(Method::PUT, &path, &request).await?
+        }
+        Command::Set {
+            name,
+            remote,
+            settings,
+        } => {
+            let path = path(&name)?;
+            client.get::<ReplicationRule>(&path).await?;
+            let request = settings.request(remote)?;
+            client.send(Method::PUT, &path, &request).await?
+        }
+        Command::Show { name } => client.get(&path(&name)?).await?,
+        Command::List => {
+            let rules: ReplicationRules = client.get(RULES_PATH).await?;
+            return format.show(&rules, render_list);
+        }
+        Command::Run { name } => {
+            let path = format!("{}/run", path(&name)?);
+            let changed: Changed = client.call(Method::POST, &path).await?;
+            return format.show(&changed, |_| {
+                format!("requested a run; follow it with `roadstead replication show {name}`\n")
+            });
+        }
+        Command::Remove { name } => {
+            let changed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            return format.show(&changed, |_| format!("removed replication rule {name}\n"));
+        }
+    };
+    format.show(&rule, render_rule)
+}
+
+fn describe(rule: &ReplicationRule) -> String {
+    match rule.direction {
+        ReplicationDirection::Import => format!("import from {}", rule.remote),
+        ReplicationDirection::Export => format!("export to {}", rule.remote),
+    }
+}
+
+fn schedule(rule: &ReplicationRule) -> String {
+    match (rule.every_seconds, &rule.cron) {
+        _ if rule.paused => "paused".to_owned(),
+        (Some(seconds), _) => format!("every {}", output::approximate_duration(seconds)),
+        (None, Some(cron)) => cron.clone(),
+        (None, None) => "on request".to_owned(),
+    }
+}
+
+fn state(rule: &ReplicationRule) -> String {
+    rule_state(&rule.status, now_ms())
+}
+
+fn render_list(list: &ReplicationRules) -> String {
+    if list.rules.is_empty() {
+        return "no replication rules; add one with `roadstead replication add`\n".to_owned();
+    }
+    output::Columns::of(&list.rules)
+        .column("NAME", |rule| &rule.name)
+        .column("TRANSFER", describe)
+        .column("SCHEDULE", schedule)
+        .optional("REGION", |rule| rule.region.clone())
+        .optional("LAST SUCCESS", |rule| {
+            rule.status.last_success_ms.map(output::time)
+        })
+        .column("STATE", state)
+        .render()
+}
+
+fn render_rule(rule: &ReplicationRule) -> String {
+    let list = |items: &[String]| (!items.is_empty()).then(|| items.join(", "));
+    let flag = |is_set: bool| is_set.then(|| "yes".to_owned());
+    let (status, report) = (&rule.status, &rule.status.report);
+    let prefix = (!rule.prefix.is_empty()).then(|| rule.prefix.clone());
+    let flatten = match rule.flatten {
+        0 => None,
+        u32::MAX => Some("all".to_owned()),
+        count => Some(count.to_string()),
+    };
+    let rate = rule.bytes_per_second.map(output::bytes);
+    // The state of a failed rule shows the error instead of the next run.
+    let retry_ms = status.next_run_ms.filter(|_| status.has_failed);
+    let images = format!(
+        "{} up to date, {} copied ({}), {} different",
+        report.same,
+        report.copied,
+        output::bytes(report.bytes),
+        report.different
+    );
+    let fields = [
+        ("rule", Some(rule.name.clone())),
+        ("transfer", Some(describe(rule))),
+        ("user", rule.user.clone()),
+        ("custom CA", flag(rule.ca.is_some())),
+        ("prefix", prefix),
+        ("repositories", list(&rule.repositories)),
+        ("only", list(&rule.only)),
+        ("except", list(&rule.except)),
+        ("labels", list(&rule.labels)),
+        ("platforms", list(&rule.platforms)),
+        ("flatten", flatten),
+        ("rate", rate.map(|rate| format!("{rate}/s"))),
+        ("overwrite", flag(rule.overwrite)),
+        ("only new", flag(rule.only_new)),
+        ("schedule", Some(schedule(rule))),
+        ("region", rule.region.clone()),
+        ("state", Some(state(rule))),
+        ("next run", retry_ms.map(output::time)),
+        ("last success", status.last_success_ms.map(output::time)),
+        ("images", (report.images > 0).then_some(images)),
+    ];
+    let mut text = String::new();
+    for (label, value) in fields {
+        if let Some(value) = value {
+            text += &format!("{label:<14}{}\n", escape_line(&value));
+        }
+    }
+    for difference in &report.differences {
+        let line = format!("{}: {}", difference.image, difference.why);
+        text += &format!("  {}\n", escape_line(&line));
+    }
+    text
+}

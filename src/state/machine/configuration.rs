@@ -1,0 +1,268 @@
+//! Applies `ApplyConfiguration`, which changes any number of configuration objects atomically.
+//!
+//! Invariants:
+//! - An object is *managed* only from the step that created it until it is deleted, by any command.
+//!   Only a managed object can be pruned.
+//! - The command never lowers the cluster's `AdminLevel`.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use crate::db::decode::decode;
+use crate::model::access::{Grant, Pattern, Rights, has_expired};
+use crate::model::policy::{Prefix, Settings};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::keys;
+use crate::state::machine::accounts::{invalid, parse_grants, unknown};
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal};
+use crate::state::machine::groups::MAX_GROUPS_PER_USER;
+
+/// A refusal, with the position of the step that caused it, if a single step did.
+pub type StepRefusal = (Option<usize>, Refusal);
+
+/// How reliably someone can still administer the registry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AdminLevel {
+    Nobody,
+    /// Access that expires, depends on another system, or belongs to a machine.
+    Conditional,
+    /// A user with a password and a grant, neither of which expires.
+    Permanent,
+}
+
+fn admin_level_of(grants: &[pb::GrantRecord], now_ms: u64) -> AdminLevel {
+    let grants = grants
+        .iter()
+        .filter_map(|grant| Grant::try_from(grant).ok());
+    let levels = grants.map(|grant| {
+        let is_admin = grant.pattern == Pattern::All && grant.rights.has(Rights::ADMIN);
+        match (is_admin && grant.is_valid_at(now_ms), grant.expires_at_ms) {
+            (false, _) => AdminLevel::Nobody,
+            (true, 0) => AdminLevel::Permanent,
+            (true, _) => AdminLevel::Conditional,
+        }
+    });
+    levels.max().unwrap_or(AdminLevel::Nobody)
+}
+
+/// Returns the key of the object that `step` changes.
+fn object_key(step: &Step) -> Vec<u8> {
+    match step {
+        Step::PutAccount(put) => keys::account(&put.name),
+        Step::UpdateAccount(update) => keys::account(&update.name),
+        Step::RemoveAccount(remove) => keys::account(&remove.name),
+        Step::ReplaceGroup(put) => keys::group(&put.name),
+        Step::RemoveGroup(remove) => keys::group(&remove.name),
+        Step::ReplacePolicy(set) => keys::policy(&set.prefix),
+        Step::PutUpstream(put) => keys::upstream(&put.name),
+        Step::RemoveUpstream(remove) => keys::upstream(&remove.name),
+        Step::PutWebhook(put) => keys::webhook(&put.name),
+        Step::RemoveWebhook(remove) => keys::webhook(&remove.name),
+        Step::PutScanner(put) => keys::scanner(&put.name),
+        Step::RemoveScanner(remove) => keys::scanner(&remove.name),
+        Step::PutProvider(put) => keys::provider(&put.name),
+        Step::RemoveProvider(remove) => keys::provider(&remove.name),
+        Step::PutReplicationRule(put) => keys::replication_rule(&put.name),
+        Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
+    }
+}
+
+impl Apply<'_> {
+    pub fn apply_configuration(&mut self, command: &pb::ApplyConfiguration) -> Decision {
+        self.atomically(|apply| {
+            let refusal = apply.run_configuration_steps(command)?;
+            Ok(refusal.map_or(Ok(DONE), |(_, refusal)| Err(refusal)))
+        })
+    }
+
+    /// Runs the steps in order until one is refused. The caller must then discard the writes.
+    pub fn run_configuration_steps(
+        &mut self,
+        command: &pb::ApplyConfiguration,
+    ) -> io::Result<Option<StepRefusal>> {
+        let level_before = self.admin_level(command.now_ms)?;
+        for (position, step) in command.steps.iter().enumerate() {
+            if let Err(refusal) = self.configuration_step(step)? {
+                return Ok(Some((Some(position), refusal)));
+            }
+        }
+        if self.admin_level(command.now_ms)? < level_before {
+            let refusal = invalid("last administrator").shown_as(
+                "the changes would remove the last administrator; keep a user who has a password \
+                 and `*:admin`, without an expiry",
+            );
+            return Ok(Some((None, refusal)));
+        }
+        Ok(None)
+    }
+
+    /// Ends the management of the object that `body` deleted, if it deleted one.
+    pub fn release_deleted_object(&mut self, body: &Body) -> io::Result<()> {
+        let key = match body {
+            Body::RemoveAccount(remove) => keys::account(&remove.name),
+            Body::RemoveGroup(remove) => keys::group(&remove.name),
+            Body::UnsetPolicy(unset) => keys::policy(&unset.prefix),
+            Body::ChangeDelegatedPolicy(change) => keys::policy(&change.prefix),
+            Body::RemoveUpstream(remove) => keys::upstream(&remove.name),
+            Body::RemoveWebhook(remove) => keys::webhook(&remove.name),
+            Body::RemoveScanner(remove) => keys::scanner(&remove.name),
+            Body::RemoveProvider(remove) => keys::provider(&remove.name),
+            Body::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
+            _ => return Ok(()),
+        };
+        if !self.tx.has(&key)? {
+            self.tx.delete(keys::managed(&key));
+        }
+        Ok(())
+    }
+
+    fn configuration_step(&mut self, step: &pb::ConfigurationStep) -> Decision {
+        let Some(body) = &step.body else {
+            return Ok(Err(invalid("a configuration step is empty")));
+        };
+        let key = object_key(body);
+        if step.prune && !self.tx.has(&keys::managed(&key))? {
+            return Ok(Err(invalid("not managed").shown_as(
+                "an object to prune was deleted or replaced after the plan was made",
+            )));
+        }
+        let existed = self.tx.has(&key)?;
+        let decision = match body {
+            Step::PutAccount(put) => self.put_account(put),
+            Step::UpdateAccount(update) => self.update_account(update),
+            Step::RemoveAccount(remove) => self.remove_account(remove),
+            Step::ReplaceGroup(put) => {
+                // Memberships are stored with the accounts, so they remain.
+                self.tx.delete(key.clone());
+                self.put_group(put)
+            }
+            Step::RemoveGroup(remove) => self.remove_group(remove),
+            Step::ReplacePolicy(set) => self.replace_all_policy_keys(set),
+            Step::PutUpstream(put) => self.put_upstream(put),
+            Step::RemoveUpstream(remove) => self.remove_upstream(remove),
+            Step::PutWebhook(put) => self.put_webhook(put),
+            Step::RemoveWebhook(remove) => self.remove_webhook(remove),
+            Step::PutScanner(put) => self.put_scanner(put),
+            Step::RemoveScanner(remove) => self.remove_scanner(remove),
+            Step::PutProvider(put) => self.put_provider(put),
+            Step::RemoveProvider(remove) => self.remove_provider(remove),
+            Step::PutReplicationRule(put) => self.put_replication_rule(put),
+            Step::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
+        }?;
+        if !self.tx.has(&key)? {
+            self.tx.delete(keys::managed(&key));
+        } else if !existed {
+            self.tx.put(keys::managed(&key), Vec::<u8>::new());
+        }
+        Ok(decision)
+    }
+
+    fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy) -> Decision {
+        let settings = Settings::try_from(&set.set.clone().unwrap_or_default());
+        let (Ok(prefix), Ok(settings)) = (set.prefix.parse::<Prefix>(), settings) else {
+            return Ok(Err(invalid("the policy or its prefix is not valid")));
+        };
+        let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
+        let regions = settings.regions.as_ref();
+        let new_regions = regions.filter(|_| settings.regions != before.regions);
+        self.replace_policy(&prefix, new_regions, &settings)
+    }
+
+    fn update_account(&mut self, update: &pb::UpdateAccount) -> Decision {
+        let fits = |record: &pb::AccountRecord| match record.kind() {
+            pb::AccountKind::User => update.secret.is_none(),
+            pb::AccountKind::Token => update.password.is_empty() && update.groups.is_empty(),
+            _ => false,
+        };
+        let Some(mut record) = self.account(&update.name)?.filter(fits) else {
+            return Ok(Err(unknown("account", &update.name)));
+        };
+        if let Err(refusal) = parse_grants(&update.grants) {
+            return Ok(Err(refusal));
+        }
+        if update.groups.len() > MAX_GROUPS_PER_USER {
+            let message = format!("a user can be in at most {MAX_GROUPS_PER_USER} groups");
+            return Ok(Err(invalid(message)));
+        }
+        for group in &update.groups {
+            if !self.tx.has(&keys::group(group))? {
+                return Ok(Err(unknown("group", group)));
+            }
+        }
+        if let Some(secret) = &update.secret {
+            for old in &record.secrets {
+                self.tx.delete(keys::secret(&old.hash));
+            }
+            let key = keys::secret(&secret.hash);
+            if secret.hash.len() != 32 || self.tx.has(&key)? {
+                return Ok(Err(invalid("another account has the same secret")));
+            }
+            self.tx.put(key, update.name.as_bytes().to_vec());
+            record.secrets = vec![secret.clone()];
+        }
+        if !update.password.is_empty() {
+            record.password.clone_from(&update.password);
+        }
+        record.grants.clone_from(&update.grants);
+        record.groups.clone_from(&update.groups);
+        // Sign-ins set the expiry of a linked user.
+        if record.identity.is_none() {
+            record.expires_at_ms = update.expires_at_ms;
+        }
+        self.store_account(&update.name, &record);
+        Ok(Ok(DONE))
+    }
+
+    /// Returns the highest level of any account.
+    fn admin_level(&self, now_ms: u64) -> io::Result<AdminLevel> {
+        let mut highest = AdminLevel::Nobody;
+        for (_, value) in self.tx.scan(keys::ACCOUNTS)? {
+            let account: pb::AccountRecord = decode("account", &value)?;
+            // An access key has no more permissions than its owner.
+            if account.kind() == pb::AccountKind::Key || has_expired(account.expires_at_ms, now_ms)
+            {
+                continue;
+            }
+            let mut level = admin_level_of(&account.grants, now_ms);
+            for name in self.effective_groups(&account)? {
+                let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(&name))?;
+                level = level.max(admin_level_of(&group.unwrap_or_default().grants, now_ms));
+            }
+            if account.password.is_empty() || account.expires_at_ms != 0 {
+                level = level.min(AdminLevel::Conditional);
+            }
+            highest = highest.max(level);
+        }
+        Ok(highest)
+    }
+
+    /// Returns the account's own groups and those that its identity provider maps it to. Unlike
+    /// the query of permissions, this uses a comparison that no release may change.
+    fn effective_groups(&self, account: &pb::AccountRecord) -> io::Result<BTreeSet<String>> {
+        let mut groups: BTreeSet<String> = account.groups.iter().cloned().collect();
+        let Some(identity) = &account.identity else {
+            return Ok(groups);
+        };
+        let key = keys::provider(&identity.provider);
+        let provider: Option<pb::ProviderRecord> = self.tx.message(&key)?;
+        if let Some(provider) = provider.filter(|provider| provider.issuer == identity.issuer) {
+            let is_ldap = provider.ldap.is_some();
+            let normalize = |name: &str| {
+                if is_ldap {
+                    name.to_ascii_lowercase().replace(", ", ",")
+                } else {
+                    name.trim_start_matches('/').to_owned()
+                }
+            };
+            let own: BTreeSet<String> = identity.groups.iter().map(|g| normalize(g)).collect();
+            for mapping in provider.groups {
+                if own.contains(&normalize(&mapping.theirs)) {
+                    groups.insert(mapping.ours);
+                }
+            }
+        }
+        Ok(groups)
+    }
+}
