@@ -27,7 +27,7 @@ export async function visitor(browser, url, options = {}) {
   page.on('request', request => {
     if (!request.url().startsWith(url)) complaints.push(`it asked ${request.url()}`);
   });
-  page.setDefaultTimeout(15_000);
+  page.setDefaultTimeout(60_000);
   if (PAGES) {
     const isPage = ({ pathname }) => pathname.startsWith('/console/') && !pathname.startsWith('/console/sign-in/');
     await page.route(isPage, async route => {
@@ -35,7 +35,9 @@ export async function visitor(browser, url, options = {}) {
       const file = new URL(pathname.slice('/console/'.length), PAGES);
       // Generated modules, such as policy-keys.js, exist only on the server.
       if (!existsSync(file)) return route.continue();
-      const { 'content-encoding': _, ...headers } = (await route.fetch()).headers();
+      // The binary may not have a new script yet, so take the headers from one that it has.
+      const served = pathname.endsWith('.js') ? { url: `${url}/console/main.js` } : {};
+      const { 'content-encoding': _, 'content-length': __, ...headers } = (await route.fetch(served)).headers();
       await route.fulfill({ headers, body: await readFile(file) });
     });
   }

@@ -5,14 +5,28 @@ import { execFile, spawnSync } from 'node:child_process';
 import { mkdir } from 'node:fs/promises';
 import { after, afterEach, before, beforeEach, test } from 'node:test';
 import { promisify } from 'node:util';
+import { adminTests } from './admin.mjs';
 import { accessible, login, open, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
+import { imageTests } from './images.mjs';
 import { Provider } from './provider.mjs';
 
 const PAGES = ['regions', 'regions/eu-west', 'images', 'images/shop/web', 'image/shop/web:v1.4.0', 'image/shop/payments:v2.0.1',
-  'risk', 'drills', 'storage', 'policies', 'upstreams', 'webhooks', 'access', 'audit', 'usage'];
+  'risk', 'drills', 'storage', 'policies', 'policies/shop', 'upstreams', 'webhooks', 'access', 'audit', 'usage'];
 /// Each page is seen so; with ROADSTEAD_PICTURES=DIR a picture of it is kept.
 const WAYS = { light: {}, dark: { colorScheme: 'dark' }, phone: { viewport: { width: 390, height: 800 }, hasTouch: true } };
+/// Dialogs to check and to take screenshots of: the page, the button that opens the dialog, and the steps before the screenshot.
+const DIALOGS = {
+  retention: ['policies/shop', 'Edit …', async dialog => {
+    await dialog.getByLabel('Tags to keep').fill('v1.*,v2.0.2');
+    await button('Preview', dialog).click();
+    await dialog.getByText('would be deleted').waitFor();
+  }],
+  permissions: ['access', 'Grant permissions …'],
+  password: ['access', 'Change password …'],
+  promote: ['images/shop/web', 'Promote …'],
+  delete: ['images/shop/web', 'Delete …', dialog => dialog.getByText('This deletes').waitFor()],
+};
 const PICTURES = process.env.ROADSTEAD_PICTURES;
 
 let browser, cluster, page, complaints, close;
@@ -74,13 +88,13 @@ for (const [way, options] of Object.entries(WAYS)) {
   test(`every page is for everybody: ${way}`, async () => {
     const seen = await visitor(browser, cluster.url(), options);
     await seen.page.getByLabel('Username').waitFor();
-    const look = async name => {
+    const look = async (name, fullPage = true) => {
       await accessible(seen.page);
       const overflow = await seen.page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
       assert.ok(overflow <= 0, `${name} is ${overflow} pixels too wide`);
       if (!PICTURES) return;
       await mkdir(PICTURES, { recursive: true });
-      await seen.page.screenshot({ path: `${PICTURES}/${name.replaceAll(/[^a-z0-9]+/g, '-')}-${way}.png`, fullPage: true });
+      await seen.page.screenshot({ path: `${PICTURES}/${name.replaceAll(/[^a-z0-9]+/g, '-')}-${way}.png`, fullPage });
     };
     await look('login');
     await login(seen.page, 'admin', cluster.password);
@@ -90,6 +104,17 @@ for (const [way, options] of Object.entries(WAYS)) {
       await seen.page.waitForFunction(() => !document.body.innerText.includes('Loading '));
       await look(path);
       await remember(seen.page);
+    }
+    // Other tests check these dialogs at the default size.
+    for (const [name, [path, label, prepare]] of PICTURES || way === 'phone' ? Object.entries(DIALOGS) : []) {
+      await seen.page.goto(`${cluster.url()}/#/${path}`);
+      await button(label, seen.page.locator(`main[data-page="${path}"]`)).first().click();
+      const dialog = seen.page.getByRole('dialog');
+      await dialog.waitFor();
+      await prepare?.(dialog);
+      assert.ok(await dialog.evaluate(it => it.scrollWidth <= it.clientWidth), `the ${name} dialog is too wide`);
+      await look(`dialog-${name}`, false);
+      await seen.page.keyboard.press('Escape');
     }
     assert.deepEqual(seen.complaints, []);
     await seen.close();
@@ -155,9 +180,10 @@ test('a receiver is told of images, and its answer is shown', async () => {
   await told.getByText('up to 1 event pending').waitFor();
   const wraps = await told.locator('.response').evaluate(response => {
     response.textContent = 'x'.repeat(500);
-    return response.scrollWidth <= response.closest('td').clientWidth;
+    const table = response.closest('.scroll');
+    return response.scrollWidth <= response.closest('td').clientWidth && table.scrollWidth <= table.clientWidth;
   });
-  assert.ok(wraps, 'a long response overflows its cell');
+  assert.ok(wraps, 'a long response overflows its cell or widens the table');
   const tested = await act('Test', {}, told);
   await tested.getByText('Delivery failed').waitFor();
   await button('Close', tested).click();
@@ -192,6 +218,8 @@ test('what an import could not copy is named', async () => {
   await told.getByText('team/<b>app</b>:v1').waitFor();
   await remember();
   await accessible(page);
+  // A repeating transfer would become overdue, and later tests expect a healthy cluster.
+  await cluster.api('POST', '/transfers', { name: 'import old.example.com', report: { ...report, every_seconds: null } });
 });
 
 test('no script runs but those of the console', async () => {
@@ -270,6 +298,9 @@ test('a tag goes back to what it was, and what was deleted comes back', async ()
   await act('Restore …', {}, deleted);
   await page.getByText('The recycle bin is empty.').waitFor();
 });
+
+imageTests({ current: () => ({ page, cluster }), go, row, button, act });
+adminTests({ current: () => ({ page, cluster }), go, row, button, act, remember });
 
 test('what dies with a region is found, and brought to another', async () => {
   await go('policies');

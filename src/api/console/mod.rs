@@ -32,6 +32,8 @@ const FILES: &[(&str, &[u8])] = &files! {
     "index.html" "style.css" "icon.svg" "main.js" "api.js" "ui.js" "words.js" "map.js" "land.js" "access.js"
     "audit.js" "config.js" "drills.js" "history.js" "image.js" "images.js" "policies.js" "regions.js" "risk.js" "storage.js"
     "upstreams.js" "usage.js" "webhooks.js"
+    "badges.js" "deletion.js" "helm.js" "pager.js" "promote.js" "tags.js"
+    "attention.js" "password.js" "permissions.js" "retention.js"
     "vendor/preact-htm.js"
 };
 
@@ -99,11 +101,11 @@ impl File {
 
 /// Returns the JavaScript module that describes the policy keys.
 fn policy_keys() -> Bytes {
-    let entries = Key::ALL.map(|key| {
+    let entries = Key::all().map(|key| {
         let help = key.help();
         serde_json::json!([key.as_str(), [help.values, help.description]])
     });
-    let entries = serde_json::json!(entries);
+    let entries: serde_json::Value = entries.collect();
     format!("export default Object.fromEntries({entries});\n").into()
 }
 
@@ -178,7 +180,8 @@ mod tests {
             for entry in std::fs::read_dir(app.join(folder)).unwrap() {
                 let entry = entry.unwrap();
                 let name = entry.file_name().into_string().unwrap();
-                if entry.path().is_file() && !name.starts_with("LICENSE") {
+                let is_asset = !name.starts_with("LICENSE") && !name.ends_with(".d.ts");
+                if entry.path().is_file() && is_asset {
                     on_disk.insert(format!("{folder}{name}"));
                 }
             }

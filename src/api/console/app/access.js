@@ -2,14 +2,13 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { ChangePassword } from './password.js';
+import { AddGrant, Grants, MemberActions, covers } from './permissions.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { counted, duration } from './words.js';
+import { counted, duration, shellWord } from './words.js';
 
 const RIGHTS = { push: ['create', 'overwrite', 'push'], pull: ['pull'], delete: ['delete'], admin: [] };
 
-/// `*` is all, `acme/*` is acme and what is under it, anything else is one repository.
-const covers = (pattern, name) => pattern === '*' || pattern === name ||
-  pattern.endsWith('/*') && `${name}/`.startsWith(pattern.slice(0, -1));
 const allows = (grant, name, right) => covers(grant.pattern, name) && !(grant.expires_at_ms < Date.now() && grant.expires_at_ms) &&
   grant.rights.some(given => given === 'admin' || RIGHTS[right].includes(given));
 const words = grant => `${grant.pattern}:${grant.rights.join(',')}`;
@@ -45,14 +44,14 @@ const Secret = ({ name, secret }) => html`<p>Copy the secret for <strong>${name}
   <${Command} text="docker login ${location.host} --username ${name}" />`;
 
 const AddToken = ({ done }) => html`<${Action} label="New robot account …" title="Create robot account" done=${done}
-  command=${it => `roadstead token create ${it.name || 'NAME'} --grant '${it.grant || 'GRANT'}'${it.days ? ` --expires ${it.days}d` : ''}`}
+  command=${it => `roadstead token create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'token', grants: [{ grant: it.grant }],
     expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
   <label>Name<input name="name" required /></label><${Grant} />
   <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" value="365" /></label><//>`;
 
 const AddKey = ({ me, done }) => html`<${Action} label="New access key …" title="Create access key for Docker, Podman or Kubernetes" done=${done}
-  command=${it => `roadstead key create ${it.name || 'NAME'}${it.grant ? ` --grant '${it.grant}'` : ''}${it.days ? ` --expires ${it.days}d` : ''}`}
+  command=${it => `roadstead key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'key', grants: it.grant ? [{ grant: it.grant }] : [],
     expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
   <label>Name<input name="name" required placeholder="${me.name}-laptop" autocomplete="off" /></label>
@@ -60,7 +59,7 @@ const AddKey = ({ me, done }) => html`<${Action} label="New access key …" titl
   <label>Expiration in days (leave empty to match your account)<input name="days" type="number" min="1" max="3650" /></label><//>`;
 
 const AddUser = ({ done }) => html`<${Action} label="New user …" title="Create user" done=${done}
-  command=${it => `roadstead user add ${it.name || 'NAME'} --grant '${it.grant || 'GRANT'}'`}
+  command=${it => `roadstead user add ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}`}
   run=${it => call('PUT', `/accounts/${named(it.name)}`, { kind: 'user', password: it.password, grants: [{ grant: it.grant }] }).then(() => null)}>
   <label>Name<input name="name" required autocomplete="off" /></label><${Grant} />
   <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><//>`;
@@ -93,21 +92,26 @@ export default function AccessPage({ me, isAdmin }) {
   const accounts = useLive('/accounts', 10000), groups = useLive('/groups', 10000);
   if (!me.kind) return html`<h1>Access</h1><p>Authentication is disabled: anyone who can reach this registry has full access. To enable
     authentication, start the nodes without <code>--no-auth</code>.</p>`;
+  const refresh = () => (accounts.again(), groups.again());
+  const grants = (row, kind) => html`<${Grants} grantee=${{ kind, name: row.name }} grants=${row.grants} me=${me} done=${refresh} />`;
+  const isLocalUser = me.kind === 'user' && accounts.data?.accounts.some(row => row.name === me.name && !row.provider);
   const columns = [
     ['Account', row => row.name], ['Type', row => row.owner ? `access key (${row.owner})` : row.provider ? `user (${row.provider})` : row.kind],
-    ['Permissions', row => html`<code>${row.grants.map(words).join(' ') || '–'}</code>`], ['Groups', row => row.groups.join(', ') || '–'],
+    ['Permissions', row => grants(row, row.kind)], ['Groups', row => row.groups.join(', ') || '–'],
     ['Last used', row => html`<${Time} at=${row.used_at_ms} />`],
     ['Expires', row => row.expires_at_ms ? html`<${Time} at=${row.expires_at_ms} />` : 'never'],
     ...(me.administers.length || me.kind === 'user' ? [['Actions', row => html`<${Change} account=${row} me=${me} done=${accounts.again} />`]] : []),
   ];
-  return html`<div class="title"><h1>Access</h1><div class="buttons">${me.kind === 'user' && html`<${AddKey} me=${me} done=${accounts.again} />`}
+  return html`<div class="title"><h1>Access</h1><div class="buttons">${isLocalUser && html`<${ChangePassword} name=${me.name} />`}
+      ${me.administers.length > 0 && html`<${AddGrant} me=${me} done=${refresh} />`}${me.kind === 'user' && html`<${AddKey} me=${me} done=${accounts.again} />`}
       ${me.administers.length > 0 && html`<${AddToken} done=${accounts.again} />`}${isAdmin && html`<${AddUser} done=${accounts.again} />`}</div></div>
     <${Answer} of=${accounts} what="accounts">${told => html`
       <${WhoMay} accounts=${told.accounts} groups=${groups.data?.groups ?? []} />
       <h2>Accounts</h2><p class="quiet">${counted(told.accounts.length, 'account')} visible to you.</p>
       <${Table} of="Accounts" columns=${columns} rows=${told.accounts} id=${row => row.name} />`}<//>
-    ${groups.data?.groups.length > 0 && html`<h2>Groups</h2><${Table} of="Groups" rows=${groups.data.groups} columns=${[
-      ['Group', row => row.name], ['Permissions', row => html`<code>${row.grants.map(words).join(' ')}</code>`], ['Members', row => row.members.join(', ')]]} />`}
+    ${groups.data?.groups.length > 0 && html`<h2>Groups</h2><${Table} of="Groups" rows=${groups.data.groups} id=${row => row.name} columns=${[
+      ['Group', row => row.name], ['Permissions', row => grants(row, 'group')], ['Members', row => row.members.join(', ') || '–'],
+      ...(me.administers.length ? [['Actions', row => html`<${MemberActions} group=${row} me=${me} done=${refresh} />`]] : [])]} />`}
     ${isAdmin && html`<${Providers} />`}
     <${Command} text="roadstead user list">CLI equivalent:<//>`;
 }

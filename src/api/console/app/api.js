@@ -3,14 +3,18 @@
 import { useEffect, useReducer, useState } from './vendor/preact-htm.js';
 
 class Problem extends Error {
-  constructor(status, message, next) {
+  constructor(status, message, next, code) {
     super(message);
-    Object.assign(this, { status, next });
+    Object.assign(this, { status, next, code });
   }
 }
 
 /// Of a name in a path: its slashes stay.
 export const named = name => name.split('/').map(encodeURIComponent).join('/');
+
+/** Returns the header that authenticates a request with a password instead of the session. */
+export const basicAuth = (name, password) =>
+  ({ authorization: `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`)))}` });
 
 export async function call(method, path, body, headers = {}) {
   const json = body === undefined ? {} : { 'content-type': 'application/json' };
@@ -32,7 +36,7 @@ export async function call(method, path, body, headers = {}) {
   }
   if (answer.ok) return told;
   if (answer.status === 401 && !headers.authorization) dispatchEvent(new Event('logged-out'));
-  throw new Problem(answer.status, told.error?.message ?? `Request failed with HTTP status ${answer.status}.`, told.error?.next);
+  throw new Problem(answer.status, told.error?.message ?? `Request failed with HTTP status ${answer.status}.`, told.error?.next, told.error?.code);
 }
 
 /// What a GET answers, asked again every so many milliseconds, or when `again` is called. While it cannot be

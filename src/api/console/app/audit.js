@@ -8,14 +8,14 @@ import { counted } from './words.js';
 const SINCE = { 'Last hour': 3600, 'Last 24 hours': 86400, 'Last 7 days': 604800, 'Last 30 days': 2592000 };
 const MOST = 500;
 
-export default function AuditPage() {
+export default function AuditPage({ isAdmin }) {
   const [since, setSince] = useState(86400);
   const [search, setSearch] = useState('');
   const live = useLive(`/audit?since_seconds=${since}`, 10000);
   const columns = [
-    ['Time', event => html`<time datetime=${event.at}>${new Date(event.at).toLocaleString()}</time>`],
-    ['User', event => event.who], ['Source', event => event.from ?? '–'], ['Action', event => event.action], ['Target', event => event.target],
-    ['Outcome', event => event.outcome === 'done' ? 'done' : html`<strong>${event.outcome}</strong>`], ['Details', event => event.detail],
+    ['Time', event => html`<time datetime=${event.at}>${new Date(event.at).toLocaleString()}</time>`, 'narrow'],
+    ['User', event => event.who], ['Source', event => event.from ?? '–'], ['Action', event => event.action], ['Target', event => event.target, 'wrap'],
+    ['Outcome', event => event.outcome === 'done' ? 'done' : html`<strong>${event.outcome}</strong>`], ['Details', event => event.detail, 'wrap'],
   ];
   return html`<h1>Audit log</h1>
     <form class="row" onSubmit=${event => event.preventDefault()}>
@@ -25,6 +25,7 @@ export default function AuditPage() {
     <${Answer} of=${live} what="audit log">${({ region, events }) => {
       const found = events.filter(event => JSON.stringify(event).toLowerCase().includes(search)).reverse();
       return html`<p class="quiet">${counted(found.length, 'event')} in ${region}, newest first. Each region has its own log.
+        ${!isAdmin && ' Only events for your delegated prefixes are shown.'}
         ${found.length > MOST && ` Showing the first ${MOST}.`}</p>
         ${found.length ? html`<${Table} of="Audit log" columns=${columns} rows=${found.slice(0, MOST)} />` : html`<p>No events found.</p>`}`;
     }}<//>

@@ -14,7 +14,7 @@ const Back = ({ name, now, row, number, done }) => html`<${Action} label="Roll b
   <p>The tag <strong>${name}</strong> will point to <code>${short(row.digest)}</code> in all regions.</p><//>`;
 
 /// `name`: with a tag.
-export function History({ name, done }) {
+export function History({ name, canRollBack, done }) {
   const live = useLive(`/history/${named(name)}`);
   const [other, setOther] = useState();
   const changed = () => {
@@ -25,12 +25,12 @@ export function History({ name, done }) {
     const rows = told.moves.map((row, number) => ({ ...row, number }));
     const [now] = rows;
     const columns = [
-      ['Time', row => html`<${Time} at=${row.at_ms} />`],
+      ['Time', row => row.at_ms ? html`<${Time} at=${row.at_ms} />` : 'unknown'],
       ['Event', row => `${WAYS[row.how] ?? row.how} by ${row.by || 'unknown'}${row.region ? ` in ${row.region}` : ''}`],
       ['Image', row => row.digest ? html`<code>${short(row.digest)}</code>${row.is_there ? '' : ' (deleted)'}` : '–'],
       ['Actions', row => row.number > 0 && row.is_there && row.digest !== now.digest && html`
         <button type="button" onClick=${() => setOther(row.digest)}>Compare</button>${' '}
-        <${Back} name=${name} now=${now} row=${row} number=${row.number} done=${changed} />`],
+        ${canRollBack && html`<${Back} name=${name} now=${now} row=${row} number=${row.number} done=${changed} />`}`],
     ];
     return html`<${Table} of="History of ${name}" columns=${columns} rows=${rows} id=${row => row.number} />
       ${other && now.digest && html`<${Difference} repository=${told.repository} before=${other} now=${now.digest} />`}

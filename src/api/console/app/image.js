@@ -2,8 +2,12 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { ImageFacts } from './badges.js';
 import { platform, readConfig } from './config.js';
+import { Delete, useDeletion } from './deletion.js';
+import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
+import { Promote, mayPromote } from './promote.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
 
@@ -24,27 +28,30 @@ function Pull({ name, me }) {
   </section>`;
 }
 
-function Where({ name }) {
+function Where({ name, canReplicate }) {
   const live = useLive(`/images/${named(name)}`, 2000);
   const columns = [
     ['Region', row => html`<a href="#/regions/${row.name}">${row.name}</a>`],
-    ['Status', row => html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>`],
+    ['Status', row => html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>
+      ${row.excluded && html`<div class="quiet">excluded by the regions policy</div>`}`],
     ['Stored', row => html`<${Bar} part=${row.bytes_held} of=${row.bytes_total} what="Replication progress for ${row.name}" />
       ${' '}${bytes(row.bytes_held)} of ${bytes(row.bytes_total)}`],
     ['Replicas', row => `${row.counted} of ${row.blobs_total} blobs`],
   ];
-  const isShort = row => row.counted < row.blobs_total;
+  const isShort = row => canReplicate && !row.excluded && row.counted < row.blobs_total;
   if (live.data?.regions.some(isShort)) {
     columns.push(['Actions', row => isShort(row) && html`<${Bring} name=${name} region=${row.name} done=${live.again} />`]);
   }
   return html`<section><h2>Replication status</h2>
     <${Answer} of=${live} what="replication status">${told => {
       const there = told.regions.filter(region => region.state === 'complete').map(region => region.name);
+      const permitted = told.regions.filter(region => !region.excluded).map(region => region.name);
       return html`<p>${there.length === told.regions.length ? 'Stored in all regions.'
+        : there.length && permitted.every(region => there.includes(region)) ? 'Stored in all regions that the regions policy allows.'
         : there.length ? `Stored in ${list(there)}. Other regions fetch the image when it is pulled.`
           : 'No region has the complete image.'}</p>
         <${Table} of="Replication status of ${name}" columns=${columns} rows=${told.regions} id=${row => row.name} />
-        <${Command} text="roadstead image wait ${name} --regions ${told.regions.map(region => region.name)}">Wait for replication in a script:<//>`;
+        ${permitted.length > 0 && html`<${Command} text="roadstead image wait ${name} --regions ${permitted}">Wait for replication in a script:<//>`}`;
     }}<//></section>`;
 }
 
@@ -106,8 +113,8 @@ function Findings({ name }) {
   return html`<section><h2>Vulnerabilities and signatures</h2>${looked.map(image => html`
     <p><code>${short(image.digest)}</code> ${image.scanner ? html`${words(image)} (scanned by ${image.scanner} <${Time} at=${image.scanned_at_ms} />)` : image.is_container_image === false ? 'needs no scan' : 'not scanned'};
       ${image.signers.length ? ' signed by a key listed in a policy' : ' not signed by any key listed in a policy'}</p>
-    ${image.scans?.filter(scan => scan.failure).map(scan => html`<p class="warning">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
-    ${image.objection && html`<p class="warning">${image.objection}</p>`}
+    ${image.scans?.filter(scan => scan.failure).map(scan => html`<p class="warning response">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
+    ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${image.objection}</p>`}
     ${image.findings.length > 0 && html`<${Table} of="Vulnerabilities in ${short(image.digest)}" columns=${columns} rows=${image.findings} id=${row => `${row.id} ${row.package}`} />`}`)}
     <${Command} text="roadstead image findings ${name}">CLI equivalent:<//></section>`;
 }
@@ -125,14 +132,31 @@ function Referrers({ told }) {
     : html`<p class="quiet">No attached artifacts. Add one with <code>cosign sign</code> or <code>oras attach</code>.</p>`}`;
 }
 
+function Actions({ image, tag, me, onDeleted, reload }) {
+  const { repository, digest, allowed, badges } = image;
+  const canDelete = allowed?.delete && !badges?.immutable && !badges?.held;
+  const done = deletion => onDeleted(deletion, allowed);
+  return html`<div class="buttons left">
+    ${mayPromote(me) && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
+    ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" done=${done} />`}
+    ${canDelete && html`<${Delete} label="Delete image …" name="${repository}@${digest}" done=${done} />`}</div>`;
+}
+
 export default function ImagePage({ rest: name, me }) {
   const contents = useLive(`/contents/${named(name)}`);
+  // The deleted image is not requested again, because its 404 would be shown after an undo.
+  const { notice, isDeleted, onDeleted } = useDeletion(() => isDeleted && contents.again());
   const repository = name.split(/[:@]/)[0];
-  return html`<p><a href="#/images/${repository}">← ${repository}</a></p><h1>${name}</h1>
-    <${Answer} of=${contents} what=${name}>${told => html`
+  const tag = name.includes('@') ? undefined : name.split(':')[1];
+  return html`<p><a href="#/images/${repository}">← ${repository}</a></p><h1>${name}</h1>${notice}
+    ${!isDeleted && html`<${Answer} of=${contents} what=${name}>${told => html`
       <p class="quiet"><code class="step">${told.digest}</code></p>
-      <${Pull} name=${name} me=${me} /><${Where} name=${name} />
+      <${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />
+      <${Actions} image=${told} tag=${tag} me=${me} onDeleted=${onDeleted} reload=${contents.again} />
+      ${isChart(told.manifest) ? html`<${HelmCommands} repository=${repository} digest=${told.digest} tag=${tag} />`
+        : html`<${Pull} name=${name} me=${me} />`}
+      <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
       <${Findings} name=${name} /><${Referrers} told=${told} />
-      ${!name.includes('@') && html`<${History} name=${name} done=${contents.again} />`}`}<//>`;
+      ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }

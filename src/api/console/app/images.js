@@ -1,9 +1,11 @@
-// Repositories, and the tags of one.
+// The list of repositories.
 
 import { html, useEffect, useState } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { call, useLive } from './api.js';
+import { LastPull } from './badges.js';
+import { Repository } from './tags.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { bytes, counted, number, short } from './words.js';
+import { number } from './words.js';
 
 const PAGE = 50;
 
@@ -32,8 +34,8 @@ function Repositories({ me }) {
   const columns = [
     ['Repository', row => html`<a href="#/images/${row.name}">${row.name}</a>
       ${row.description && html`<div class="quiet">${row.description}</div>`}`],
-    ['Last push', row => html`<${Time} at=${row.pushed_at_ms} />`],
-    ['Last pull', row => html`<${Time} at=${row.pulled_at_ms} />`],
+    ['Last push', row => row.pushed_at_ms ? html`<${Time} at=${row.pushed_at_ms} />` : 'unknown'],
+    ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
     ['Manifests', row => number(row.manifests), 'number'],
   ];
   return html`<h1>Images</h1>
@@ -52,24 +54,4 @@ const First = ({ me }) => html`<section class="empty"><h2>No images yet</h2>
   <${Command} text="docker tag IMAGE ${location.host}/team/app:v1" />
   <${Command} text="docker push ${location.host}/team/app:v1" /></section>`;
 
-function Repository({ name }) {
-  const found = usePages(`/repositories/${named(name)}?limit=${PAGE}`, 'tags');
-  const columns = [
-    ['Tag', row => html`<a href="#/image/${name}:${row.tag}">${row.tag}</a>`],
-    ['Pushed', row => html`<${Time} at=${row.pushed_at_ms} /> by ${row.pushed_by}`],
-    ['Size', row => bytes(row.bytes), 'number'],
-    ['Platforms', row => row.platforms.join(', ') || '–'],
-    ['Stored in', row => row.complete_in.join(', ') || 'no region'],
-    ['Digest', row => html`<code>${short(row.digest)}</code>`],
-  ];
-  return html`<p><a href="#/images">← All repositories</a></p><h1>${name}</h1>
-    <${Answer} of=${found} what=${name}>${told => html`
-      ${told.description && html`<p>${told.description}</p>`}
-      <p class="quiet">${counted(told.manifests, 'manifest')}; last push <${Time} at=${told.pushed_at_ms} />,
-        last pull <${Time} at=${told.pulled_at_ms} /></p>
-      ${found.rows.length ? html`<${Table} of="Tags of ${name}" columns=${columns} rows=${found.rows} id=${row => row.tag} />
-        <${More} of=${found} />` : html`<p>This repository has no tags.</p>`}`}<//>
-    <${Command} text="roadstead repo show ${name}">CLI equivalent:<//>`;
-}
-
-export default ({ rest, me }) => rest ? html`<${Repository} name=${rest} />` : html`<${Repositories} me=${me} />`;
+export default ({ rest, me }) => rest ? html`<${Repository} name=${rest} me=${me} />` : html`<${Repositories} me=${me} />`;

@@ -1,7 +1,7 @@
 // The frame of all pages: who is logged in, where they are, how the cluster is, and what happened since.
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact-htm.js';
-import { call, useLive } from './api.js';
+import { basicAuth, call, useLive } from './api.js';
 import { Failure, Loading } from './ui.js';
 import { counted } from './words.js';
 
@@ -17,7 +17,7 @@ const PAGES = {
   upstreams: ['Upstreams', () => import('./upstreams.js'), 'admin'],
   webhooks: ['Webhooks', () => import('./webhooks.js'), 'admin'],
   access: ['Access', () => import('./access.js')],
-  audit: ['Audit', () => import('./audit.js'), 'admin'],
+  audit: ['Audit', () => import('./audit.js'), 'auditor'],
 };
 const MOST_EVENTS = 200;
 
@@ -84,21 +84,21 @@ function SignIn() {
     ${data?.providers.length > 0 && html`<p class="quiet">or</p>`}`;
 }
 
-function Login({ enter }) {
+function Login({ enter, notice }) {
   const [state, setState] = useState({});
   const submit = async event => {
     event.preventDefault();
     setState({ isBusy: true });
     const { name, password } = Object.fromEntries(new FormData(event.target));
-    const pair = String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`));
     try {
-      enter(await call('POST', '/session', undefined, { authorization: `Basic ${btoa(pair)}` }));
+      enter(await call('POST', '/session', undefined, basicAuth(name, password)));
     } catch (problem) {
       setState({ problem });
     }
   };
   return html`<main class="login"><form onSubmit=${submit}>
     <h1><img src="/console/icon.svg" alt="" width="36" height="36" /> Roadstead</h1>
+    ${notice && html`<p role="status">${notice}</p>`}
     <${SignIn} />
     <label>Username<input name="name" autocomplete="username" required autofocus /></label>
     <label>Password<input name="password" type="password" autocomplete="current-password" required /></label>
@@ -135,7 +135,7 @@ function Console({ me, leave }) {
   const live = useLive('/status', 2000);
   const events = useEvents(live.data);
   const isAdmin = me.administers.includes('*');
-  const shown = Object.entries(PAGES).filter(([, [title, , who]]) => title && (isAdmin || !who));
+  const shown = Object.entries(PAGES).filter(([, [title, , who]]) => title && (isAdmin || !who || who === 'auditor' && me.may_read_audit));
   const current = route.name === 'image' ? 'images' : route.name;
   const logout = async () => {
     await call('DELETE', '/session').catch(() => {});
@@ -162,16 +162,20 @@ function Console({ me, leave }) {
 function App() {
   const [me, setMe] = useState();
   const [problem, setProblem] = useState();
+  const [notice, setNotice] = useState();
   const look = () => call('GET', '/session').then(told => (setMe(told.account), setProblem()), setProblem);
   useEffect(() => {
     look();
-    const leave = () => setMe(null);
+    const leave = ({ detail }) => {
+      if (detail) setNotice(detail);
+      setMe(null);
+    };
     addEventListener('logged-out', leave);
     return () => removeEventListener('logged-out', leave);
   }, []);
   if (problem) return html`<main><${Failure} problem=${problem} /><button onClick=${look}>Try again</button></main>`;
   if (me === undefined) return html`<main><${Loading} of="console" /></main>`;
-  return me ? html`<${Console} me=${me} leave=${look} />` : html`<${Login} enter=${setMe} />`;
+  return me ? html`<${Console} me=${me} leave=${look} />` : html`<${Login} notice=${notice} enter=${account => (setNotice(), setMe(account))} />`;
 }
 
 render(html`<${App} />`, document.body);

@@ -3,8 +3,12 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import KEYS from './policy-keys.js';
+import { RETENTION_KEYS, Retention } from './retention.js';
 import { Action, Answer, Command, Table } from './ui.js';
+import { shellWord } from './words.js';
 
+// Retention rules have their own editor, which previews their deletions.
+const plainKeys = values => Object.keys(values).filter(key => !RETENTION_KEYS.includes(key));
 const words = values => Object.entries(values).map(([key, value]) => `${key}=${value}`).join(' ');
 
 function Holds() {
@@ -22,28 +26,30 @@ function Holds() {
 }
 
 const Change = ({ done, prefix }) => html`<${Action} label="Set policy …" title="Set policy" done=${done}
-  command=${it => `roadstead policy set '${it.prefix || 'PREFIX'}' ${it.key}=${it.value || 'VALUE'}`}
+  command=${it => `roadstead policy set ${shellWord(it.prefix || 'PREFIX')} ${shellWord(`${it.key}=${it.value || 'VALUE'}`)}`}
   run=${it => call('PUT', `/policies/${named(it.prefix)}`, { [it.key]: it.value }).then(told => told.warnings.length
     ? html`${told.warnings.map(warning => html`<p class="warning">${warning}</p>`)}` : null)}>${({ key = 'ack' }) => html`
   <label>Repository prefix (* for all)<input name="prefix" required value=${prefix} /></label>
-  <label>Key<select name="key">${Object.keys(KEYS).map(key => html`<option>${key}</option>`)}</select></label>
+  <label>Key<select name="key">${plainKeys(KEYS).map(key => html`<option>${key}</option>`)}</select></label>
   <p class="quiet">${KEYS[key][1]}</p>
   <label>Value: ${KEYS[key][0]}<input name="value" required /></label>`}<//>`;
 
 const Unset = ({ policy: { prefix, set }, done }) => html`<${Action} label="Unset …" title="Unset a policy for ${prefix}" done=${done}
-  command=${({ key }) => `roadstead policy unset '${prefix}' ${key ?? 'KEY'}`}
+  command=${({ key }) => `roadstead policy unset ${shellWord(prefix)} ${key ?? 'KEY'}`}
   run=${({ key }) => call('DELETE', `/policies/${named(prefix)}?key=${key}`).then(() => null)}>
-  <label>Key<select name="key">${Object.keys(set).map(key => html`<option>${key}</option>`)}</select></label><//>`;
+  <label>Key<select name="key">${plainKeys(set).map(key => html`<option>${key}</option>`)}</select></label><//>`;
 
-export default function PoliciesPage({ isAdmin }) {
+export default function PoliciesPage({ isAdmin, me, rest }) {
   const live = useLive('/policies', 10000);
-  const columns = done => [['Prefix', row => row.prefix], ['Settings', row => html`<code>${words(row.set)}</code>`],
-    ...(isAdmin ? [['Actions', row => html`<${Unset} policy=${row} done=${done} />`]] : [])];
+  const columns = done => [['Prefix', row => html`<a href="#/policies/${named(row.prefix)}">${row.prefix}</a>`],
+    ['Settings', row => html`<code>${words(row.set)}</code>`, 'wrap'],
+    ...(isAdmin ? [['Actions', row => plainKeys(row.set).length > 0 && html`<${Unset} policy=${row} done=${done} />`]] : [])];
   return html`<div class="title"><h1>Policies</h1>${isAdmin && html`<${Change} done=${live.again} />`}</div>
     <p>If several matching prefixes set the same key, the longest prefix takes precedence.</p>
     <${Answer} of=${live} what="policies">${told => html`
       <p>Defaults: <code>${words(told.defaults)}</code></p>
       ${told.policies.length ? html`<${Table} of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
         : html`<p class="quiet">No policies yet.</p>`}`}<//>
+    <${Retention} prefix=${rest} me=${me} done=${live.again} />
     <${Holds} /><${Command} text="roadstead policy show">CLI equivalent:<//>`;
 }

@@ -2,6 +2,7 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
+import { useAttention } from './attention.js';
 import { WorldMap, displayState, hasFailingBucket, hasStalledDisk, relaysBetween, said } from './map.js';
 import { Action, Bar, Command, Failure, Loading, State, Table, Time } from './ui.js';
 import { bytes, counted, duration, list, number } from './words.js';
@@ -23,18 +24,19 @@ function useRates(status) {
   return rates;
 }
 
-function Health({ status }) {
+function Health({ status, isAdmin }) {
+  const { problems, isLoading } = useAttention(status, isAdmin);
   const { regions, failure_tolerance: spare, repair } = status;
   const survives = spare ? `The cluster tolerates ${counted(spare, 'region failure')}`
     : 'The cluster cannot currently tolerate a region failure';
-  const jobsHealthy = !status.unhealthy_jobs?.length;
   const hasStorageFailure = regions.some(region => hasFailingBucket(region) || hasStalledDisk(region));
   const title = !status.healthy ? (status.writable || (status.leader && hasStorageFailure) ? 'Cluster degraded' : 'Cluster read-only')
-    : jobsHealthy ? 'Cluster healthy' : 'Background jobs need attention';
-  return html`<section class="health ${status.healthy && jobsHealthy ? 'well' : 'ill'}" aria-label="Health">
+    : problems.length ? 'Cluster needs attention' : isLoading ? 'Loading cluster health …' : 'Cluster healthy';
+  return html`<section class="health ${status.healthy && !problems.length ? 'well' : 'ill'}" aria-label="Health">
     <h1>${title}</h1>
     <p>${counted(regions.length, 'region')}${status.leader ? `, leader: ${status.leader}` : ', no leader'}. ${survives}.</p>
     ${status.reasons.length > 0 && html`<ul>${status.reasons.map(reason => html`<li>${reason}</li>`)}</ul>`}
+    ${problems.length > 0 && html`<ul class="response">${problems.map(problem => html`<li>${problem}</li>`)}</ul>`}
     ${status.warnings.map(warning => html`<p class="warning">${warning}</p>`)}
     ${repair && html`<p>Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)},
       ${' '}${repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.</p>`}
@@ -78,7 +80,7 @@ function Regions({ status, events, isAdmin, again }) {
     ['Sole replicas', region => number(region.sole_copies), 'number'],
     ['Version', region => region.version],
   ];
-  return html`<${Health} status=${status} />
+  return html`<${Health} status=${status} isAdmin=${isAdmin} />
     <${WorldMap} status=${status} rates=${rates} />
     <div class="title"><h2>Regions</h2>${isAdmin && html`<${AddRegion} done=${again} />`}</div>
     <${Table} of="Regions" columns=${columns} rows=${status.regions} id=${region => region.name} />

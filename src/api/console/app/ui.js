@@ -61,7 +61,7 @@ export const Bar = ({ part, of, what }) => html`
 
 /// A button that opens what is to be decided. `run` gets the fields by name; what it returns is shown, if
 /// anything. `typed`: a name to be typed before anything is destroyed.
-export function Action({ label, title, command, typed, run, done, danger, children }) {
+export function Action({ label, submitLabel, title, command, typed, opened, ready, run, done, danger, children }) {
   const dialog = useRef(), form = useRef();
   const [isOpen, setOpen] = useState(false);
   const [fields, setFields] = useState({});
@@ -73,6 +73,7 @@ export function Action({ label, title, command, typed, run, done, danger, childr
     read();
   }, [isOpen]);
   const open = () => {
+    opened?.();
     setState({});
     setOpen(true);
   };
@@ -80,16 +81,17 @@ export function Action({ label, title, command, typed, run, done, danger, childr
     event.preventDefault();
     setState({ isBusy: true });
     try {
-      const result = await run(fields);
+      const element = dialog.current;
+      const result = await run(fields, () => element.open);
       setState({ result });
       done?.();
-      if (!result) dialog.current.close();
+      if (!result) element.close();
     } catch (problem) {
       setState({ problem });
     }
   };
   const text = typeof command === 'function' ? command(fields) : command;
-  const isHeld = state.isBusy || typed && fields.typed !== typed;
+  const isHeld = state.isBusy || typed && fields.typed !== typed || ready?.(fields) === false;
   return html`<button type="button" class=${danger ? 'danger' : ''} onClick=${open}>${label}</button>
     ${isOpen && html`<dialog ref=${dialog} onClose=${() => setOpen(false)} aria-labelledby="asked">
       <h2 id="asked">${title ?? label}</h2>
@@ -105,7 +107,7 @@ export function Action({ label, title, command, typed, run, done, danger, childr
           <div class="buttons">
             <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
             <button type="submit" class=${danger ? 'danger main' : 'main'} disabled=${isHeld}>
-              ${state.isBusy ? 'Working …' : label.replace(' …', '')}</button>
+              ${state.isBusy ? 'Working …' : submitLabel ?? label.replace(' …', '')}</button>
           </div></form>`}
     </dialog>`}`;
 }

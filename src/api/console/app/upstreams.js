@@ -2,6 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { isOverdue } from './attention.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
 import { bytes, duration, number } from './words.js';
 
@@ -34,17 +35,21 @@ const Remove = ({ row: { name, prefix }, done }) => html`<${Action} label="Remov
   command="roadstead upstream remove ${name}" run=${() => call('DELETE', `/upstreams/${named(name)}`).then(() => null)}>
   <p>Cached images remain under ${prefix}/.</p><//>`;
 
-const state = ({ at_ms, report }) => {
-  if (report.error) return html`<span class="warning">${report.error}</span>`;
-  if (report.is_running) return Date.now() - at_ms > 90_000 ? html`<span class="warning">stopped</span>` : 'running';
-  return report.every_seconds ? `repeats every ${duration(report.every_seconds)}` : 'finished';
+const state = transfer => {
+  const { at_ms, report } = transfer;
+  if (isOverdue(transfer)) return html`<p class="warning response">overdue${report.error && `: ${report.error}`}</p>`;
+  if (report.error) return html`<p class="warning response">${report.error}</p>`;
+  if (report.is_running) return !transfer.rule && Date.now() - at_ms > 90_000 ? html`<p class="warning response">stopped</p>` : 'running';
+  if (report.every_seconds) return `repeats every ${duration(report.every_seconds)}`;
+  if (transfer.next_run_ms) return `next run in ${duration(Math.max(transfer.next_run_ms - Date.now(), 0) / 1000)}`;
+  return transfer.rule ? 'not scheduled' : 'finished';
 };
 const differences = ({ report }) => report.differences.map(({ image, why }) => html`<div><code>${image}</code> ${why}</div>`);
 
 function Transfers() {
   const live = useLive('/transfers', 5000);
   const columns = [
-    ['Command', row => row.name], ['By', row => row.by], ['Last update', row => html`<${Time} at=${row.at_ms} />`],
+    ['Name', row => row.name], ['By', row => row.by], ['Last update', row => html`<${Time} at=${row.at_ms} />`],
     ['Images', row => number(row.report.images)], ['Copied', row => `${number(row.report.copied)} (${bytes(row.report.bytes)})`],
     ['Differences', row => html`${number(row.report.different)}${differences(row)}`], ['Status', state],
   ];
@@ -60,7 +65,7 @@ export default function UpstreamsPage() {
   const columns = [
     ['Name', row => row.name], ['Registry', row => row.registry], ['Prefix', row => `${row.prefix}/`],
     ['Allowed', row => row.allow.join(', ') || 'all'], ['Cache limits', limits], ['Pulls left', left],
-    ['Status', row => row.trouble ? html`<span class="warning">${row.trouble}</span>` : 'ok'],
+    ['Status', row => row.trouble ? html`<p class="warning response">${row.trouble}</p>` : 'ok'],
     ['Pinned', row => html`<${Pinned} row=${row} />`],
     ['Actions', row => html`<${Pin} row=${row} done=${live.again} /> <${Test} name=${row.name} done=${live.again} /> <${Remove} row=${row} done=${live.again} />`],
   ];

@@ -55,10 +55,12 @@ function Bin() {
     ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
     ['Size', row => bytes(row.bytes), 'number'],
     ['Permanent deletion', row => `in ${counted(Math.ceil(row.seconds_left / 86400), 'day')}`],
-    ['Actions', row => html`<${Action} label="Restore …" title="Restore ${name(row)}" done=${live.again}
-      command="roadstead undelete ${name(row)}" run=${() => back(row)}>
-      <p>The image is restored in all regions, including its platforms and signatures.</p><//>`],
   ];
+  if (live.data?.manifests.some(row => row.allowed?.restore)) {
+    columns.push(['Actions', row => row.allowed?.restore && html`<${Action} label="Restore …" title="Restore ${name(row)}" done=${live.again}
+      command="roadstead undelete ${name(row)}" run=${() => back(row)}>
+      <p>The image is restored in all regions, including its platforms and signatures.</p><//>`]);
+  }
   return html`<h2>Recycle bin</h2><${Answer} of=${live} what="recycle bin">${told => told.manifests.length
     ? html`<${Table} of="Recycle bin" columns=${columns} rows=${told.manifests} id=${row => row.repository + row.digest} />
       ${told.last && html`<p class="quiet">Some entries are not shown. Use the command below to list them all.</p>`}`

@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { counted } from './words.js';
+import { counted, shellWord } from './words.js';
 
 const KINDS = { push: 'Image pushed', delete: 'Image deleted', whole: 'Image replicated to a region', pullable: 'Image passed the pull policies' };
 const DEFAULT_KINDS = ['push', 'delete', 'whole'];
@@ -11,7 +11,7 @@ const DEFAULT_KINDS = ['push', 'delete', 'whole'];
 const chosen = it => Object.keys(KINDS).filter(kind => it[kind]);
 
 const Add = ({ done }) => html`<${Action} label="Add webhook …" title="Add webhook" done=${done}
-  command=${it => `roadstead webhook add ${it.name || 'NAME'} ${it.url || 'URL'} --format ${it.format || 'harbor'}${it.prefix ? ` --prefix ${it.prefix}` : ''}${chosen(it).length ? ` --events ${chosen(it)}` : ''}${it.secret ? ' --secret-stdin' : ''}${it.authorization ? ' --authorization-stdin' : ''}`}
+  command=${it => `roadstead webhook add ${shellWord(it.name || 'NAME')} ${shellWord(it.url || 'URL')} --format ${it.format || 'harbor'}${it.prefix ? ` --prefix ${shellWord(it.prefix)}` : ''}${chosen(it).length ? ` --events ${chosen(it)}` : ''}${it.secret ? ' --secret-stdin' : ''}${it.authorization ? ' --authorization-stdin' : ''}`}
   run=${it => call('PUT', `/webhooks/${named(it.name)}`, { url: it.url, format: it.format, prefix: it.prefix || '*', secret: it.secret || undefined,
     authorization: it.authorization || undefined, events: chosen(it) }).then(() => null)}>
   <label>Name<input name="name" required placeholder="ci" /></label>
@@ -20,7 +20,7 @@ const Add = ({ done }) => html`<${Action} label="Add webhook …" title="Add web
     <option value="distribution">Distribution (registry:2)</option><option value="cloudevents">CloudEvents</option></select></label>
   <label>Repository prefix (leave empty for all)<input name="prefix" placeholder="team" /></label>
   <fieldset class="choice"><legend>Events</legend>${Object.entries(KINDS).map(([kind, words]) => html`
-    <label><input type="checkbox" name=${kind} checked=${kind === 'push' || kind === 'delete'} /> ${words}</label>`)}</fieldset>
+    <label><input type="checkbox" name=${kind} defaultChecked=${kind === 'push' || kind === 'delete'} /> ${words}</label>`)}</fieldset>
   <label>Signing secret (optional)<input name="secret" type="password" autocomplete="new-password" /></label>
   <label>Authorization header (required by Flux and Kargo)<input name="authorization" type="password" autocomplete="new-password" /></label><//>`;
 
@@ -50,7 +50,7 @@ function Rejected({ name }) {
 const Replay = ({ row: { name }, told, done }) => html`<${Action} label="Replay …" title="Replay events to ${name}" done=${done}
   command=${it => `roadstead webhook replay ${name} --from ${it.from || told.first_event}`}
   run=${it => call('POST', `/webhooks/${named(name)}/replay`, { from: Number(it.from) }).then(() => null)}>
-  <label>From event<input name="from" type="number" required min=${told.first_event} max=${told.next_event} value=${told.first_event} /></label><//>`;
+  <label>From event<input name="from" type="number" required min=${told.first_event} max=${told.next_event} defaultValue=${told.first_event} /></label><//>`;
 
 const Remove = ({ row: { name }, done }) => html`<${Action} label="Remove …" title="Remove webhook ${name}" done=${done}
   command="roadstead webhook remove ${name}" run=${() => call('DELETE', `/webhooks/${named(name)}`).then(() => null)}>
@@ -64,10 +64,11 @@ const State = ({ row: { trouble, next_event }, told }) => trouble
 export default function WebhooksPage() {
   const live = useLive('/webhooks', 5000);
   const columns = told => [
-    ['Name', row => row.name], ['Endpoint', row => html`<code>${row.url}</code>`], ['Repositories', row => row.prefix === '*' ? 'all' : `${row.prefix}/`],
+    ['Name', row => row.name], ['Endpoint', row => html`<code>${row.url}</code>`, 'wrap'], ['Repositories', row => row.prefix === '*' ? 'all' : `${row.prefix}/`],
     ['Events', row => (row.events.length ? row.events : DEFAULT_KINDS).map(kind => KINDS[kind] ?? kind).join(', ')],
-    ['Format', row => row.format], ['Status', row => html`<${State} row=${row} told=${told} />`],
-    ['Actions', row => html`<${Test} row=${row} /> <${Replay} row=${row} told=${told} done=${live.again} /> <${Remove} row=${row} done=${live.again} />`],
+    ['Format', row => row.format], ['Status', row => html`<${State} row=${row} told=${told} />`, 'wrap'],
+    ['Actions', row => html`<div class="buttons left"><${Test} row=${row} /><${Replay} row=${row} told=${told} done=${live.again} />
+      <${Remove} row=${row} done=${live.again} /></div>`],
   ];
   return html`<div class="title"><h1>Webhooks</h1><${Add} done=${live.again} /></div>
     <p>Events are delivered in order and retried after failures, even if the sending region fails. An event that the endpoint rejects three times

@@ -29,4 +29,6 @@ export function ago(at, now = Date.now()) {
 }
 
 export const list = names => new Intl.ListFormat('en').format(names);
+/** Quotes `text` so that a shell reads it as one word. */
+export const shellWord = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 export const short = digest => digest.slice(0, digest.indexOf(':') + 13);

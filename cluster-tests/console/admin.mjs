@@ -1,0 +1,181 @@
+// Tests retention, permissions, passwords, the audit log and the overview, as a registry administrator and as the users of one prefix.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { accessible, login } from './browser.mjs';
+
+const EMPTY_INDEX = { mediaType: 'application/vnd.oci.image.index.v1+json', manifests: [] };
+const PASSWORD = 'a lab password';
+/** A registry administrator, a prefix administrator and a user without the admin permission. */
+const USERS = { root: '*:admin', lena: 'lab/*:admin', lou: 'lab/*:pull' };
+
+async function fill(cluster) {
+  await Promise.all(Object.entries(USERS).map(([name, grant]) =>
+    cluster.api('PUT', `/accounts/${name}`, { kind: 'user', password: PASSWORD, grants: [{ grant }] })));
+  await cluster.api('PUT', '/accounts/lab-ci', { kind: 'token', grants: [{ grant: 'lab/ci:pull' }] });
+  await cluster.api('PUT', '/groups/lab-devs', { grants: [{ grant: 'lab/ci:pull' }] });
+  await Promise.all(['v1', 'pr-1', 'pr-2'].map(tag => cluster.manifest('lab/app', tag, { ...EMPTY_INDEX, annotations: { tag } })));
+}
+
+/** Registers the tests. `current` returns the shared cluster, and the running test's page, on which `admin` is logged in. */
+export function adminTests({ current, go, row, button, act, remember }) {
+  let filled;
+  const switchTo = async user => {
+    await button('Log out').click();
+    await login(current().page, user, PASSWORD);
+  };
+  const testAs = (user, title, run) => test(`${title}: ${user}`, async t => {
+    const { page, cluster } = current();
+    await (filled ??= fill(cluster));
+    if (user !== 'admin') await switchTo(user);
+    await run(page, cluster, t);
+  });
+  const submit = async dialog => {
+    await remember();
+    await dialog.locator('button.main').click();
+    await dialog.waitFor({ state: 'detached' });
+  };
+
+  for (const user of ['admin', 'lena']) {
+    testAs(user, 'retention is previewed, saved and unset, and audited', async (page, cluster, t) => {
+      const rule = row('Retention for lab', 'Tags'), dialog = page.getByRole('dialog'), save = button('Save', dialog);
+      const auditLink = page.getByRole('link', { name: 'Audit' });
+      const preview = async value => {
+        await dialog.getByLabel('Tags to keep').fill(value);
+        await dialog.getByText('Preview the change before you save it.').waitFor();
+        assert.ok(await save.isDisabled());
+        await button('Preview', dialog).click();
+      };
+      await go('policies/lab');
+      if (user === 'lena') {
+        await page.getByText('ask a registry administrator to delegate').waitFor();
+        assert.deepEqual([await button('Edit …').count(), await auditLink.count()], [0, 0]);
+        await cluster.api('PUT', '/policies/lab', { delegate: 'retention,audit' });
+        t.after(() => cluster.api('DELETE', '/policies/lab?key=delegate'));
+        await page.reload();
+      }
+      await button('Edit …', rule).click();
+      await preview('*:newest=x');
+      await dialog.getByRole('alert').waitFor();
+      assert.ok(await save.isDisabled());
+      await preview('v*,pr-2');
+      await dialog.getByText('1 of 3 tags would be deleted.').waitFor();
+      await preview('v*');
+      await dialog.getByText('2 of 3 tags would be deleted.').waitFor();
+      assert.deepEqual((await dialog.getByRole('rowheader').allTextContents()).sort(), ['lab/app:pr-1', 'lab/app:pr-2']);
+      assert.equal((await cluster.api('GET', '/policies/lab')).set.keep, undefined);
+      await accessible(page);
+      await submit(dialog);
+      await rule.getByText('keep=v*').waitFor();
+      await button('Edit …', rule).click();
+      await preview('');
+      await dialog.getByText('This rule deletes nothing.').waitFor();
+      await submit(dialog);
+      await rule.getByText('keep=all').waitFor();
+
+      await auditLink.click();
+      const log = page.getByRole('region', { name: 'Audit log' });
+      await log.getByRole('row').filter({ hasText: user }).getByText('keep=v*').waitFor();
+      assert.equal(await log.getByText('shop/').count() > 0, user === 'admin');
+      assert.ok(await log.evaluate(it => it.scrollWidth <= it.clientWidth), 'the audit log is wider than the page');
+    });
+
+    testAs(user, 'permissions are granted, edited and revoked', async (page, cluster) => {
+      const dialog = page.getByRole('dialog'), pattern = `lab/${user}/*`;
+      await go('access');
+      for (const [kind, name, table] of [['user', 'nora', 'Accounts'], ['group', 'lab-devs', 'Groups'], ['token', 'lab-ci', 'Accounts']]) {
+        const stored = async () => {
+          const list = table.toLowerCase();
+          return (await cluster.api('GET', `/${list}`))[list].find(it => it.name === name).grants.find(it => it.pattern === pattern);
+        };
+        const grant = row(table, name).getByRole('listitem').filter({ hasText: pattern });
+        await button('Grant permissions …').click();
+        await dialog.getByLabel('Grant to').selectOption(kind);
+        for (const [label, value] of Object.entries({ Name: name, Repositories: pattern, Expiration: '2' })) await dialog.getByLabel(label).fill(value);
+        await submit(dialog);
+        await grant.getByText(`${pattern}:pull`).waitFor();
+        const before = await stored();
+        await button('Edit …', grant).click();
+        await dialog.getByRole('checkbox', { name: /^delete/ }).check();
+        if (kind === 'user') await accessible(page);
+        await submit(dialog);
+        await grant.getByText(`${pattern}:pull,delete`).waitFor();
+        assert.ok(Math.abs((await stored()).expires_at_ms - before.expires_at_ms) < 3_600_000, 'editing changed the expiry');
+        await button('Revoke …', grant).click();
+        await submit(dialog);
+        await grant.waitFor({ state: 'detached' });
+        assert.equal(await stored(), undefined);
+      }
+      const group = row('Groups', 'lab-devs'), member = group.getByRole('cell', { name: 'lou', exact: true });
+      await act('Add member …', { User: 'lou' }, group);
+      await member.waitFor();
+      await button('Remove member …', group).click();
+      await submit(dialog);
+      await member.waitFor({ state: 'detached' });
+    });
+
+    testAs(user, 'the overview lists failing jobs, webhooks and overdue transfers', async (page, cluster) => {
+      const report = { is_running: false, every_seconds: 60, error: null };
+      const healthy = { ...await cluster.api('GET', '/status'), healthy: true, reasons: [], unhealthy_jobs: [] };
+      const overrides = {
+        status: { ...healthy, unhealthy_jobs: ['retention'] },
+        jobs: { jobs: [{ name: 'retention', state: 'failing', last_error: { message: 'too many tags' } }] },
+        webhooks: { webhooks: [{ name: 'ci', trouble: { answer: '<b>502</b>', tries: 3 } }, { name: 'flux', trouble: null }] },
+        transfers: { transfers: [{ name: 'export edge', at_ms: 1, report, is_overdue: true }, { name: 'import hub', at_ms: Date.now(), report, is_overdue: false }] },
+      };
+      const cases = user === 'admin'
+        ? [[['status', 'jobs'], 'Job retention is failing: too many tags'], [['webhooks'], 'Webhook ci is failing after 3 attempts: <b>502</b>']]
+        : [[['status'], 'Job retention is unhealthy.']];
+      const health = page.getByRole('region', { name: 'Health' });
+      // The status is always mocked, because a busy machine can degrade the real cluster, which adds items to the list.
+      let mocked = [];
+      await page.route(/\/api\/v1\/(status|jobs|webhooks|transfers)$/, route => {
+        const name = route.request().url().split('/').at(-1);
+        const json = mocked.includes(name) ? overrides[name] : name === 'status' && healthy;
+        return json ? route.fulfill({ json }) : route.continue();
+      });
+      await health.getByText('Cluster healthy').waitFor();
+      for (const [routes, text] of [...cases, [['transfers'], 'Transfer export edge is overdue.']]) {
+        mocked = routes;
+        await page.reload();
+        await health.getByText(text).waitFor();
+        assert.equal(await health.getByRole('heading').textContent(), 'Cluster needs attention');
+        assert.equal(await health.getByRole('listitem').count(), 1);
+      }
+    });
+  }
+
+  testAs('lena', 'a prefix administrator sees the usage of the prefix, and restores from its recycle bin', async (page, cluster) => {
+    const { digest } = await cluster.manifest('lab/old', 'v1', EMPTY_INDEX);
+    await cluster.ask('DELETE', `/v2/lab/old/manifests/${digest}`);
+    await go('usage');
+    await page.getByRole('heading', { name: 'lab usage over time' }).waitFor();
+    await page.getByText('Loading usage history').waitFor({ state: 'detached' });
+    assert.equal(await page.getByRole('alert').count(), 0);
+    await act('Restore …');
+    await page.getByText('The recycle bin is empty.').waitFor();
+  });
+
+  for (const user of ['root', 'lou']) {
+    testAs(user, 'changing a password requires the current one', async page => {
+      const dialog = page.getByRole('dialog'), password = 'ein neues Paßwort';
+      const change = async (current, repeated) => {
+        const fields = { 'Current password': current, 'New password': password, 'Repeat the password': repeated };
+        for (const [label, value] of Object.entries(fields)) await dialog.getByLabel(label).fill(value);
+        await dialog.locator('button.main').click();
+      };
+      await go('access');
+      await row('Accounts', user).waitFor();
+      assert.equal(await button(/^(Edit|Revoke|Grant permissions) …$/).count() > 0, user === 'root');
+      await button('Change password …').click();
+      await remember();
+      await change(PASSWORD, 'a typo');
+      await dialog.getByText('do not match').waitFor();
+      await change('not the password', password);
+      await dialog.getByText('The current password is incorrect.').waitFor();
+      await change(PASSWORD, password);
+      await page.getByText('Password changed.').waitFor();
+      await login(page, user, password);
+    });
+  }
+}

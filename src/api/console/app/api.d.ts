@@ -1,0 +1,20 @@
+// Types of api.js. Callers declare the type of each response.
+
+export interface Problem {
+  status?: number;
+  message: string;
+  next?: string;
+  code?: string;
+}
+
+export interface Live<T> {
+  data?: T;
+  at?: number;
+  problem?: Problem;
+  again(): void;
+}
+
+export function named(name: string): string;
+export function basicAuth(name: string, password: string): Record<string, string>;
+export function call<T = unknown>(method: string, path: string, body?: unknown, headers?: Record<string, string>): Promise<T>;
+export function useLive<T = unknown>(path: string | false | null | undefined, intervalMs?: number): Live<T>;

@@ -1,0 +1,56 @@
+// Shows an image's badges and last pull, in tag lists and on the image page.
+
+import { html } from './vendor/preact-htm.js';
+import { Time } from './ui.js';
+
+/**
+ * @typedef {object} BadgeFacts
+ * @property {boolean | null} signed
+ * @property {string | null} severity
+ * @property {'allow' | 'warn' | 'deny' | 'unavailable'} decision
+ * @property {string | null} objection
+ * @property {boolean} immutable
+ * @property {boolean} held
+ */
+
+/**
+ * Returns the badges that apply, each with its label, its CSS class and an explanation.
+ * @param {BadgeFacts} facts
+ */
+function describe({ signed, severity, decision, objection, immutable, held }) {
+  /** @type {[boolean, string, string, string][]} */
+  const badges = [
+    [decision === 'deny', 'blocked', 'bad', `Pulls are denied: ${objection}`],
+    [decision === 'warn', 'pull warning', 'ill', `Pulls succeed with a warning: ${objection}`],
+    [decision === 'unavailable', 'policy unchecked', 'ill', `The pull policies could not be checked: ${objection}`],
+    [severity != null, `vulnerable: ${severity}`, severity === 'critical' || severity === 'high' ? 'bad' : 'ill',
+      `The highest severity that a scan found is ${severity}.`],
+    [signed === true, 'signed', 'well', 'A key of the signed-by policy signed this image.'],
+    [signed === false, 'unsigned', '', 'No key of the signed-by policy signed this image.'],
+    [immutable, 'immutable', '', 'A policy forbids moving or deleting the tag, and deleting its image.'],
+    [held, 'held', '', 'A legal hold protects this image from deletion.'],
+  ];
+  return badges.filter(([applies]) => applies).map(([, label, tone, explanation]) => ({ label, tone, explanation }));
+}
+
+/** @param {{of?: BadgeFacts}} props */
+export function Badges({ of }) {
+  const badges = of ? describe(of) : [];
+  return badges.length ? badges.map(({ label, tone, explanation }) => html`
+    <span class="badge ${tone}" title=${explanation}>${label}</span>${' '}`) : '–';
+}
+
+/**
+ * Lists the last pull, and each badge with its explanation.
+ * @param {{badges?: BadgeFacts, pulledAt?: number | null}} props
+ */
+export const ImageFacts = ({ badges, pulledAt }) => html`<dl class="facts wide badges">
+  ${badges && describe(badges).map(({ label, tone, explanation }) => html`
+    <div><dt><span class="badge ${tone}">${label}</span></dt><dd>${explanation}</dd></div>`)}
+  <div><dt>Last pull</dt><dd><${LastPull} at=${pulledAt} /></dd></div></dl>`;
+
+/**
+ * Pulls are reported late, and older releases did not record them all, so a missing time does not mean "never".
+ * @param {{at?: number | null}} props
+ */
+export const LastPull = ({ at }) => at ? html`<${Time} at=${at} />` : html`<span class="quiet">none recorded</span>`;

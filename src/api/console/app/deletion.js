@@ -1,0 +1,149 @@
+// Deletes a tag or image after a preview, undoes the deletion, and restores from a repository's recycle bin.
+
+import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
+import { call } from './api.js';
+import { Pager } from './pager.js';
+import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js';
+import { counted, duration, list, short } from './words.js';
+
+/**
+ * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number}} Report
+ * @typedef {{name: string, report: Report}} Deletion
+ * @typedef {{report?: Report, problem?: import('./api.js').Problem}} Preview
+ * @typedef {{delete: boolean, restore: boolean, roll_back: boolean, replicate: boolean}} Allowed Earlier releases omit it.
+ * @typedef {{repository: string, digest: string, tags: string[], deleted_by: string, deleted_seconds_ago: number,
+ *   seconds_left: number, allowed?: Allowed}} Binned
+ * @typedef {{manifests: Binned[], last: string | null}} BinPage
+ */
+
+const MAX_LISTED_ITEMS = 10;
+
+/** @param {string} name */
+const shortName = name => name.replace(/(?<=@).*/, short);
+
+/** @param {{name: string, preview: Preview, setPreview: (preview: Preview) => void}} props */
+function Consequences({ name, preview: { report, problem }, setPreview }) {
+  useEffect(() => {
+    let isOpen = true;
+    call('POST', '/deletions', { name, dry_run: true })
+      .then(report => ({ report: /** @type {Report} */ (report) }), problem => ({ problem }))
+      .then(preview => isOpen && setPreview(preview));
+    return () => {
+      isOpen = false;
+      setPreview({});
+    };
+  }, [name]);
+  if (!report) return problem ? html`<${Failure} problem=${problem} />` : html`<${Loading} of="preview" />`;
+  const { tags, manifests, remaining_tags: others } = report;
+  const items = [...tags.map(tag => ['Tag', tag]), ...manifests.map(digest => ['Manifest', short(digest)])];
+  return html`<p>This deletes ${counted(tags.length, 'tag')} and ${counted(manifests.length, 'manifest')} in all regions:</p>
+    <ul>${items.slice(0, MAX_LISTED_ITEMS).map(([kind, item]) => html`<li>${kind} <code>${item}</code></li>`)}
+      ${items.length > MAX_LISTED_ITEMS && html`<li>${counted(items.length - MAX_LISTED_ITEMS, 'more item')}</li>`}</ul>
+    ${report.permanent ? html`<p class="warning">These manifests bypass the recycle bin and cannot be restored.</p>`
+      : manifests.length ? html`<p>The manifests, which include any platforms and signatures, move to the recycle bin and can be restored.</p>`
+        : html`<p>The image is kept, because ${others.length ? `it is also tagged ${list(others)}` : 'it is part of another image'}.</p>`}`;
+}
+
+/**
+ * Deletes only what the preview listed: the server refuses the request if the plan has changed since.
+ * @param {{name: string, label: string, done: (deletion: Deletion) => void}} props
+ */
+export function Delete({ name, label, done }) {
+  const [preview, setPreview] = useState(/** @type {Preview} */ ({}));
+  const run = async () => {
+    done({ name, report: await call('POST', '/deletions', { name, plan: preview.report?.plan }) });
+    return null;
+  };
+  return html`<${Action} label=${label} title="Delete ${shortName(name)}" danger command="roadstead image delete ${name}"
+    typed=${preview.report?.permanent ? 'delete' : undefined} ready=${() => Boolean(preview.report)} run=${run}>
+    <${Consequences} name=${name} preview=${preview} setPreview=${setPreview} /><//>`;
+}
+
+/** @param {{name: string, since?: number}} request */
+const undeleteCommand = ({ name, since }) => `roadstead undelete ${name}${since ? ` --since ${since}` : ''}`;
+
+/** @param {{label: string, request: {name: string, since?: number}, done: (warnings: string[]) => void}} props */
+function Restore({ label, request, done }) {
+  const run = async () => {
+    /** @type {{expiring: string[], missing: string[]}} */
+    const { expiring, missing } = await call('POST', '/restore', request);
+    done([
+      ...expiring.length ? [`No retention rule keeps ${list(expiring)}, so the next retention run deletes it again.`] : [],
+      ...missing.length ? [`The image is incomplete: ${counted(missing.length, 'platform')} could not be restored.`] : [],
+    ]);
+    return null;
+  };
+  return html`<${Action} label=${label} title="Restore ${shortName(request.name)}" command=${undeleteCommand(request)} run=${run}>
+    <p>The image is restored in all regions, including its platforms and signatures.</p><//>`;
+}
+
+/**
+ * Reports the outcome of an action. It takes the focus, because the button that had it may be gone.
+ * @param {{children: unknown}} props
+ */
+function Notice({ children }) {
+  const element = useRef(/** @type {HTMLElement | null} */ (null));
+  useEffect(() => element.current?.focus(), []);
+  return html`<section class="health" ref=${element} tabindex="-1" aria-label="Result">${children}</section>`;
+}
+
+/**
+ * Tracks a page's last deletion or restore. `notice` reports it, and `reload` is called after each change.
+ * @param {() => void} reload
+ */
+export function useDeletion(reload) {
+  const [last, setLast] = useState(/** @type {{deletion?: Deletion, canUndo?: boolean, restored?: string, warnings?: string[]}} */ ({}));
+  /** @type {(deletion: Deletion, allowed?: Allowed) => void} */
+  const onDeleted = (deletion, allowed) => {
+    setLast({ deletion, canUndo: allowed?.restore });
+    reload();
+  };
+  /** @type {(name: string, warnings: string[]) => void} */
+  const onRestored = (restored, warnings) => {
+    setLast({ restored, warnings });
+    reload();
+  };
+  let notice;
+  if (last.deletion) {
+    const { name, report } = last.deletion;
+    // Without `since`, restoring a digest could also restore tags that were deleted earlier.
+    const request = name.includes('@') ? { name, since: report.since } : { name };
+    notice = html`<${Notice} key="deleted ${name}"><p>Deleted <strong>${shortName(name)}</strong>${report.permanent && ' permanently'}.</p>
+      ${!report.permanent && html`
+        ${last.canUndo && html`<${Restore} label="Undo …" request=${request} done=${onRestored.bind(null, name)} />`}
+        <${Command} text=${undeleteCommand(request)}>${last.canUndo ? 'CLI equivalent:' : 'A user who may push and delete can undo this:'}<//>`}<//>`;
+  } else if (last.restored) {
+    notice = html`<${Notice} key="restored ${last.restored}"><p>Restored <strong>${shortName(last.restored)}</strong>.</p>
+      ${last.warnings?.map(warning => html`<p class="warning">${warning}</p>`)}<//>`;
+  }
+  return { notice, isDeleted: Boolean(last.deletion), onDeleted, onRestored };
+}
+
+/**
+ * Lists a repository's recycle bin, with one row for each deleted tag or untagged manifest. Hidden while the bin is empty.
+ * @param {{repository: string, page: import('./api.js').Live<BinPage> & import('./pager.js').Steps,
+ *   done: (name: string, warnings: string[]) => void}} props
+ */
+export function RecycleBin({ repository, page, done }) {
+  if (!page.data?.manifests.length && !page.problem && !page.previous) return null;
+  const rows = (page.data?.manifests ?? [])
+    .flatMap(entry => (entry.tags.length ? entry.tags : ['']).map(tag => ({
+      ...entry, tag, name: tag ? `${entry.repository}:${tag}` : `${entry.repository}@${entry.digest}`,
+    })))
+    .sort((one, other) => Number(!one.tag) - Number(!other.tag) || one.deleted_seconds_ago - other.deleted_seconds_ago);
+  /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
+  const columns = [
+    ['Tag', row => row.tag || 'untagged'],
+    ['Digest', row => html`<code>${short(row.digest)}</code>`],
+    ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
+    ['Permanent deletion', row => `in ${duration(row.seconds_left)}`],
+  ];
+  if (rows.some(row => row.allowed?.restore)) {
+    columns.push(['Actions', row => html`<${Restore} label="Restore …" request=${{ name: row.name }} done=${done.bind(null, row.name)} />`]);
+  }
+  return html`<h2>Recycle bin</h2>
+    <${Answer} of=${page} what="recycle bin">${() => html`
+      <${Table} of="Recycle bin" columns=${columns} rows=${rows} id=${(/** @type {{name: string}} */ row) => row.name} />`}<//>
+    <${Pager} page=${page} of="the recycle bin" />
+    <${Command} text="roadstead bin list ${repository}">CLI equivalent:<//>`;
+}

@@ -1,0 +1,136 @@
+// Dialogs that change the grants of accounts and groups, and the members of groups.
+
+import { html } from './vendor/preact-htm.js';
+import { call } from './api.js';
+import { Action, Time } from './ui.js';
+import { shellWord } from './words.js';
+
+/**
+ * @import { Fields } from './ui.js'
+ * @typedef {{ pattern: string, rights: string[], expires_at_ms?: number | null }} Grant
+ * @typedef {{ kind: string, name: string }} Grantee An account, or a group with the kind `group`.
+ * @typedef {{ administers: string[] }} Me
+ */
+
+const RIGHTS = {
+  pull: 'Read images',
+  push: 'Push new and existing tags',
+  create: 'Push new tags only',
+  overwrite: 'Push existing tags only',
+  delete: 'Delete images',
+  admin: 'All of these, and manage access',
+};
+const DAY_SECONDS = 86400;
+
+/** @param {Parameters<typeof Action>[0]} props */
+const action = props => html`<${Action} ...${props} />`;
+
+/**
+ * Returns whether the pattern `outer` matches every repository that `inner` matches.
+ * @param {string} outer
+ * @param {string} inner
+ */
+export const covers = (outer, inner) => outer === '*' || outer === inner || outer.endsWith('/*') && `${inner}/`.startsWith(outer.slice(0, -1));
+
+/** @param {Grantee} grantee */
+const grantsPath = ({ kind, name }) => `/${kind === 'group' ? 'groups' : 'accounts'}/${encodeURIComponent(name)}/grants`;
+/** @param {Grantee} grantee */
+const noun = ({ kind }) => kind === 'group' || kind === 'token' ? kind : 'user';
+/** @param {Fields} fields */
+const checkedRights = fields => Object.keys(RIGHTS).filter(right => fields[right]);
+/** @param {Fields} fields */
+const hasRights = fields => checkedRights(fields).length > 0;
+
+/** @param {Grantee} grantee @param {string} pattern @param {Fields} fields */
+const grantCommand = (grantee, pattern, fields) => `roadstead ${noun(grantee)} grant ${shellWord(grantee.name)} `
+  + shellWord(`${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`) + (fields.days ? ` --expires ${fields.days}d` : '');
+
+/** @param {Grantee} grantee @param {string} pattern @param {Fields} fields @param {number | null} seconds */
+const putGrant = (grantee, pattern, fields, seconds = fields.days ? Number(fields.days) * DAY_SECONDS : null) =>
+  call('PUT', grantsPath(grantee), { grant: `${pattern}:${checkedRights(fields).join()}`, expires_in_seconds: seconds }).then(() => null);
+
+/** @param {string[]} rights @param {string} days */
+const rightsFields = (rights, days) => html`<fieldset class="choice stacked"><legend>Permissions</legend>
+  ${Object.entries(RIGHTS).map(([right, description]) => html`<label>
+    <input type="checkbox" name=${right} defaultChecked=${rights.includes(right)} /> ${right} <span class="quiet">${description}</span></label>`)}
+  </fieldset>
+  <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="7300" defaultValue=${days} /></label>`;
+
+/** @param {{ me: Me, done: () => void }} props */
+export function AddGrant({ me, done }) {
+  /** @param {Fields} fields */
+  const granteeOf = fields => ({ kind: fields.kind, name: fields.name?.trim() || 'NAME' });
+  return action({
+    label: 'Grant permissions …',
+    title: 'Grant permissions',
+    ready: fields => hasRights(fields) && Boolean(fields.name?.trim()),
+    command: fields => grantCommand(granteeOf(fields), fields.pattern?.trim() || 'PATTERN', fields),
+    run: fields => putGrant(granteeOf(fields), fields.pattern.trim(), fields),
+    done,
+    children: html`<label>Grant to<select name="kind">
+        <option value="user">User</option><option value="group">Group</option><option value="token">Robot account</option></select></label>
+      <label>Name<input name="name" required autocomplete="off" /></label>
+      <label>Repositories<input name="pattern" required placeholder="team/*" autocomplete="off"
+        defaultValue=${me.administers.includes('*') ? '' : me.administers[0]} /></label>
+      ${rightsFields(['pull'], '')}
+      <p class="quiet">The grant replaces an existing grant for the same pattern.</p>`,
+  });
+}
+
+/** @param {{ grantee: Grantee, grant: Grant, done: () => void }} props */
+function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expiresAt }, done }) {
+  const secondsLeft = () => Math.max(Math.ceil(((expiresAt ?? 0) - Date.now()) / 1000), 0);
+  const days = expiresAt ? String(Math.ceil(secondsLeft() / DAY_SECONDS)) : '';
+  return html`${action({
+    label: 'Edit …',
+    submitLabel: 'Save',
+    title: `Edit the permissions of ${grantee.name} on ${pattern}`,
+    ready: hasRights,
+    command: fields => grantCommand(grantee, pattern, fields),
+    // Rounding up to days must not extend the grant.
+    run: fields => putGrant(grantee, pattern, fields, days && fields.days === days ? secondsLeft() : undefined),
+    done,
+    children: rightsFields(rights, days),
+  })} ${action({
+    label: 'Revoke …',
+    title: `Revoke the permissions of ${grantee.name} on ${pattern}`,
+    danger: true,
+    command: `roadstead ${noun(grantee)} ungrant ${shellWord(grantee.name)} ${shellWord(pattern)}`,
+    run: () => call('DELETE', `${grantsPath(grantee)}?${new URLSearchParams({ pattern })}`).then(() => null),
+    done,
+    children: html`<p>The change takes effect in all regions on the next request. Other grants still apply.</p>`,
+  })}`;
+}
+
+/**
+ * Lists grants, with buttons for those that the user administers.
+ * @param {{ grantee: Grantee, grants: Grant[], me: Me, done: () => void }} props
+ */
+export const Grants = ({ grantee, grants, me, done }) => grants.length === 0 ? '–' : html`<ul class="grants">${grants.map(grant => html`
+  <li key=${grant.pattern}><code>${grant.pattern}:${grant.rights.join()}</code>
+    ${grant.expires_at_ms && html`<span class="quiet">${grant.expires_at_ms < Date.now() ? 'expired' : 'expires'} ${Time({ at: grant.expires_at_ms })}</span>`}
+    ${me.administers.some(own => covers(own, grant.pattern)) && GrantActions({ grantee, grant, done })}</li>`)}</ul>`;
+
+/** @param {{ group: { name: string, members: string[], grants: Grant[] }, me: Me, done: () => void }} props */
+export function MemberActions({ group: { name, members, grants }, me, done }) {
+  if (!grants.every(grant => me.administers.some(own => covers(own, grant.pattern)))) return null;
+  /** @param {string} method @param {string} verb */
+  const change = (method, verb) => ({
+    command: (/** @type {Fields} */ { user }) => `roadstead group ${verb} ${shellWord(name)} ${shellWord(user || 'USER')}`,
+    run: (/** @type {Fields} */ { user }) => call(method, `/groups/${encodeURIComponent(name)}/members/${encodeURIComponent(user)}`).then(() => null),
+    done,
+  });
+  return html`${action({
+    label: 'Add member …',
+    title: `Add a user to ${name}`,
+    ...change('PUT', 'join'),
+    children: html`<label>User<input name="user" required autocomplete="off" /></label>`,
+  })} ${members.length > 0 && action({
+    label: 'Remove member …',
+    title: `Remove a user from ${name}`,
+    danger: true,
+    ...change('DELETE', 'leave'),
+    children: html`<label>User<select name="user">${members.map(member => html`<option>${member}</option>`)}</select></label>
+      <p class="quiet">This does not change memberships that come from an identity provider.</p>`,
+  })}`;
+}

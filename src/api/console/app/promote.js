@@ -1,0 +1,68 @@
+// Promotes an image by copying it to another repository or tag.
+
+import { html } from './vendor/preact-htm.js';
+import { call } from './api.js';
+import { Action } from './ui.js';
+import { counted, shellWord, short } from './words.js';
+
+/**
+ * @typedef {{kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
+ * @typedef {{repository: string, tag: string | null, digest: string, previous: string | null, attachments: number,
+ *   changed: boolean, warnings: string[]}} Copied
+ */
+
+const PUSH_RIGHTS = ['admin', 'push', 'create', 'overwrite'];
+/** The server works on each attempt for 30 seconds, so attempts need no backoff. */
+const MAX_COPY_ATTEMPTS = 20;
+
+/**
+ * Returns whether the user may push to any repository. The server checks the chosen destination.
+ * @param {Me} me
+ */
+export const mayPromote = me => !me.kind || me.permissions.some(grant => grant.rights.some(right => PUSH_RIGHTS.includes(right)));
+
+/** @param {import('./ui.js').Fields} fields */
+const destination = ({ repository = '', tag = '' }) => [repository.trim() || 'REPOSITORY', tag.trim()].filter(Boolean).join(':');
+
+/**
+ * Repeats the request while the server is still fetching layers, until the user closes the dialog.
+ * @param {{source: string, destination: string}} request
+ * @param {() => boolean} isOpen
+ * @returns {Promise<Copied>}
+ */
+async function copy(request, isOpen) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await call('POST', '/copy', request);
+    } catch (problem) {
+      const { code } = /** @type {import('./api.js').Problem} */ (problem);
+      if (code !== 'STILL_FETCHING' || attempt === MAX_COPY_ATTEMPTS || !isOpen()) throw problem;
+    }
+  }
+}
+
+/** @param {Copied} copied */
+function result({ repository, tag, digest, previous, attachments, changed, warnings }) {
+  const name = tag ? `${repository}:${tag}` : `${repository}@${digest}`;
+  const link = html`<a class="step" href="#/image/${name}">${name}</a>`;
+  return html`<p>${changed ? html`Copied to ${link} with ${counted(attachments, 'attached artifact')}.` : html`${link} is already up to date.`}</p>
+    ${previous && previous !== digest && html`<p>The tag previously pointed to <code>${short(previous)}</code>.</p>`}
+    ${warnings.map(warning => html`<p class="warning response">${warning}</p>`)}`;
+}
+
+/**
+ * Copies by digest, so that a concurrent push to the tag cannot change which image is promoted.
+ * @param {{repository: string, digest: string, tag?: string, done?: () => void}} props
+ */
+export function Promote({ repository, digest, tag, done }) {
+  const source = `${repository}@${digest}`;
+  /** @param {import('./ui.js').Fields} fields */
+  const command = fields => `roadstead image copy ${source} ${shellWord(destination(fields))}`;
+  /** @param {import('./ui.js').Fields} fields @param {() => boolean} isOpen */
+  const run = async (fields, isOpen) => result(await copy({ source, destination: destination(fields) }, isOpen));
+  return html`<${Action} label="Promote …" title="Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}"
+    command=${command} run=${run} done=${done}>
+    <p>The image is copied with its platforms, signatures and SBOMs. If the destination tag exists, it moves to this image.</p>
+    <label>Destination repository<input name="repository" required placeholder="prod/app" autocapitalize="off" spellcheck=${false} /></label>
+    <label>Destination tag<input name="tag" required=${Boolean(tag)} defaultValue=${tag} autocapitalize="off" spellcheck=${false} /></label><//>`;
+}

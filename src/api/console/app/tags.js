@@ -1,0 +1,99 @@
+// The page of one repository: its tags, with search and sorting, and its recycle bin.
+
+import { html, useEffect, useState } from './vendor/preact-htm.js';
+import { named } from './api.js';
+import { Badges, LastPull } from './badges.js';
+import { Delete, RecycleBin, useDeletion } from './deletion.js';
+import { Pager, usePage } from './pager.js';
+import { Promote, mayPromote } from './promote.js';
+import { Answer, Command, Table, Time } from './ui.js';
+import { bytes, counted, shellWord, short } from './words.js';
+
+/**
+ * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
+ *   complete_in: string[], pulled_at_ms: number | null, badges?: import('./badges.js').BadgeFacts}} TagRow
+ * @typedef {{description: string, manifests: number, pushed_at_ms: number | null, pulled_at_ms: number | null, tags: TagRow[],
+ *   allowed?: import('./deletion.js').Allowed, last: string | null}} TagPage
+ * @typedef {Event & {currentTarget: {value: string}}} FieldEvent
+ */
+
+const PAGE_SIZE = 50;
+const SEARCH_DELAY_MS = 250;
+const ORDERS = { newest: 'Newest first', oldest: 'Oldest first', name: 'Name' };
+
+/**
+ * Returns `text` once the user pauses typing, because each search may read all tags.
+ * @param {string} text
+ */
+function useDebounced(text) {
+  const [debounced, setDebounced] = useState(text);
+  useEffect(() => {
+    const timer = setTimeout(() => setDebounced(text), SEARCH_DELAY_MS);
+    return () => clearTimeout(timer);
+  }, [text]);
+  return debounced;
+}
+
+/**
+ * @param {{name: string, page: TagPage, me: import('./promote.js').Me, reload: () => void,
+ *   onDeleted: ReturnType<typeof useDeletion>['onDeleted']}} props
+ */
+function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
+  /** @type {import('./ui.js').Column<TagRow>[]} */
+  const columns = [
+    ['Tag', row => html`<a href="#/image/${name}:${row.tag}">${row.tag}</a><div class="quiet"><code>${short(row.digest)}</code></div>`, 'tag'],
+    ['Status', row => html`<${Badges} of=${row.badges} />`],
+    ['Pushed', row => html`${row.pushed_at_ms ? html`<${Time} at=${row.pushed_at_ms} />` : 'unknown'}
+      <div class="quiet">by\u00a0${row.pushed_by || 'unknown'}</div>`],
+    ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
+    ['Size', row => bytes(row.bytes), 'number'],
+    ['Platforms', row => row.platforms.join(', ') || '–'],
+    ['Stored in', row => row.complete_in.length
+      ? row.complete_in.map((region, index) => html`${index > 0 && ', '}<span class="nowrap">${region}</span>`) : 'no region'],
+  ];
+  /** @param {import('./deletion.js').Deletion} deletion */
+  const deleted = deletion => onDeleted(deletion, allowed);
+  if (allowed?.delete || mayPromote(me)) {
+    columns.push(['Actions', row => html`<div>
+      ${mayPromote(me) && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}${' '}
+      ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
+        <${Delete} label="Delete …" name="${name}:${row.tag}" done=${deleted} />`}</div>`]);
+  }
+  return html`<${Table} of="Tags of ${name}" columns=${columns} rows=${tags} id=${(/** @type {TagRow} */ row) => row.tag} />`;
+}
+
+/** @param {{name: string, me: import('./promote.js').Me}} props */
+export function Repository({ name, me }) {
+  const [typed, setTyped] = useState('');
+  const [sort, setSort] = useState('newest');
+  const search = useDebounced(typed.trim());
+  /** @type {ReturnType<typeof usePage<TagPage>>} */
+  const tags = usePage(`/repositories/${named(name)}?limit=${PAGE_SIZE}&badges=true&sort=${sort}&search=${encodeURIComponent(search)}`);
+  /** @type {ReturnType<typeof usePage<import('./deletion.js').BinPage>>} */
+  const bin = usePage(`/bin?limit=${PAGE_SIZE}&repository=${encodeURIComponent(name)}`);
+  const { notice, isDeleted, onDeleted, onRestored } = useDeletion(() => {
+    tags.again();
+    bin.again();
+  });
+  // A repository ceases to exist with its last image, but its recycle bin remains.
+  const isMissing = tags.problem?.status === 404;
+  const isEmptied = isMissing && (isDeleted || Boolean(bin.data?.manifests.length));
+  const empty = tags.previous || tags.next ? 'No tags on this page.'
+    : search ? html`No tags match <strong>${search}</strong>.` : 'This repository has no tags.';
+  return html`<p><a href="#/images">← All repositories</a></p><h1>${name}</h1>${notice}
+    <form class="row" role="search" onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>
+      <label>Search tags<input type="search" value=${typed}
+        onInput=${(/** @type {FieldEvent} */ event) => setTyped(event.currentTarget.value)} /></label>
+      <label>Sort by<select value=${sort} onChange=${(/** @type {FieldEvent} */ event) => setSort(event.currentTarget.value)}>
+        ${Object.entries(ORDERS).map(([value, label]) => html`<option value=${value}>${label}</option>`)}</select></label></form>
+    ${isEmptied ? html`<p>This repository has no images.</p>` : html`
+      <${Answer} of=${isMissing ? { problem: tags.problem } : tags} what=${name}>${(/** @type {TagPage} */ page) => html`
+        ${page.description && html`<p>${page.description}</p>`}
+        <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
+          ${' '}The last pull of each image is accurate to a day.</p>
+        ${page.tags.length ? html`<${Tags} name=${name} page=${page} me=${me} reload=${tags.again} onDeleted=${onDeleted} />`
+          : html`<p>${empty}</p>`}`}<//>
+      <${Pager} page=${tags} of="tags" />`}
+    <${Command} text="roadstead image list ${name} --sort ${sort}${search && ` --search=${shellWord(search)}`}">CLI equivalent:<//>
+    <${RecycleBin} repository=${name} page=${bin} done=${onRestored} />`;
+}

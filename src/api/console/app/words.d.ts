@@ -1,0 +1,10 @@
+// Types of words.js.
+
+export function bytes(count?: number | null): string;
+export function number(count?: number | null): string;
+export function counted(count: number, one: string, many?: string): string;
+export function duration(seconds?: number | null): string;
+export function ago(at: number, now?: number): string;
+export function list(names: string[]): string;
+export function shellWord(text: string): string;
+export function short(digest: string): string;
