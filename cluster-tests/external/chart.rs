@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::cluster::ADMIN_PASSWORD;
-use crate::harness::commands::{command, output_text};
-use crate::harness::daemons::Daemon;
+use serde_json::Value;
+
+use crate::harness::client::Image;
+use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
+use crate::harness::commands::{command, expect_success, output_text};
+use crate::harness::daemons::{Daemon, make_certificate};
 use crate::harness::images::{run, run_checked};
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::ports::free_port;
@@ -21,6 +24,7 @@ const KUBERNETES_VERSIONS: [&str; 2] = ["1.30", "1.37"];
 const BUCKET: &str = "extraConfig.blobs.store=s3://images/r1";
 /// A required value: the chart has no default image.
 const IMAGE: &str = "image.repository=registry.example.com/roadstead";
+const JOB_TOKEN: &str = "jobs.tokenSecret=roadstead-jobs";
 
 fn helm_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("helm")
@@ -56,6 +60,7 @@ const EXAMPLES: &[&[&str]] = &[
     ],
     &["one-region.yaml", "bucket.yaml"],
     &["one-region.yaml", "bucket.yaml", "several-nodes.yaml"],
+    &["one-region.yaml", "apply.yaml"],
     &["one-region.yaml", "upstreams.yaml"],
     &["one-region.yaml", "transfers.yaml"],
     &["one-region.yaml", "ways-in/nginx.yaml"],
@@ -247,6 +252,30 @@ fn rejects_invalid_values_with_advice() {
             ],
             "requires persistence.enabled",
         ),
+        (
+            &[IMAGE, first[0], first[1], "apply.existingConfigMap=mine"],
+            "the apply job needs a token",
+        ),
+        (
+            &[
+                IMAGE,
+                first[0],
+                first[1],
+                JOB_TOKEN,
+                "apply.existingConfigMap=mine,apply.config=users: {}",
+            ],
+            "both apply.config and apply.existingConfigMap",
+        ),
+        (
+            &[
+                IMAGE,
+                first[0],
+                first[1],
+                JOB_TOKEN,
+                "apply.config=registry.yaml",
+            ],
+            "--set-file apply.config=FILE",
+        ),
         // These cases are rejected by the values schema.
         (&[IMAGE, "cluster.regoin=r1"], "regoin"),
         (
@@ -273,6 +302,43 @@ fn rejects_invalid_values_with_advice() {
         let stderr = stderr.replace("Does not", "does not");
         assert!(!output.status.success(), "{set:?} was accepted");
         assert!(stderr.contains(expected), "{helm} {set:?}: {stderr}");
+    }
+}
+
+#[test]
+fn a_secret_in_the_inline_configuration_is_neither_rendered_nor_printed() {
+    for (setting, expected) in [
+        (
+            "users.ann.password=hunter2",
+            "users.ann.password contains a secret",
+        ),
+        ("users.ann.password.value=hunter2", "contains a secret"),
+        ("providers.corp.client_secret=hunter2", "contains a secret"),
+        (
+            "providers.corp.ldap.bind_password=hunter2",
+            "providers.corp.ldap.bind_password contains a secret",
+        ),
+        ("webhooks.ci.authorization=hunter2", "contains a secret"),
+        (
+            "replication.in.remote=me:hunter2@example.com/team",
+            "a URL with a password",
+        ),
+        (
+            "webhooks.ci.url=https://ci:hunter2@example.com",
+            "a URL with a password",
+        ),
+        ("users[0].password=hunter2", "must map names to settings"),
+        ("users.password=hunter2", "must map names to settings"),
+    ] {
+        let output = run(helm(&TEMPLATE)
+            .args(["--values=examples/one-region.yaml", "--set", JOB_TOKEN])
+            .arg(format!("--set=apply.config.{setting}")));
+        let text = output_text(&output);
+        assert!(!output.status.success(), "{setting} was accepted");
+        assert!(
+            text.contains(expected) && !text.contains("hunter2"),
+            "{text}"
+        );
     }
 }
 
@@ -344,7 +410,7 @@ async fn install(machines: &mut Machines, i: usize, role: &str) {
         let add = ["region", "add", &region, "--peer-advertise", &peer];
         let extra_args = ["--role", role, "-o", "json"];
         let added = machines.must(0, &[&add[..], &extra_args].concat());
-        let added: serde_json::Value = serde_json::from_str(&added).unwrap();
+        let added: Value = serde_json::from_str(&added).unwrap();
         std::fs::write(&token, added["token"].as_str().unwrap()).unwrap();
         let join = format!("cluster.join={{{}}}", machines.peer(0));
         template.args(["--set", &join, "--set", "cluster.joinTokenSecret=join"]);
@@ -467,7 +533,7 @@ async fn a_fresh_install_with_several_nodes_creates_exactly_one_cluster() {
         let mut add = command(&["region", "add-node", "r1", "-o", "json", "--data-dir"]);
         let added = run(add.arg(first.path("data")));
         println!("{}", output_text(&added));
-        let added: serde_json::Value = serde_json::from_slice(&added.stdout).ok()?;
+        let added: Value = serde_json::from_slice(&added.stdout).ok()?;
         Some(added["token"].as_str()?.to_owned())
     };
     let created = eventually("a token is created", Duration::from_secs(60), create_token).await;
@@ -481,4 +547,135 @@ async fn a_fresh_install_with_several_nodes_creates_exactly_one_cluster() {
     drop((standby, first));
     std::fs::remove_file(&token).unwrap();
     wait_for_log(&start_with_empty_volume(0), WAITING).await;
+}
+
+/// Kubernetes Secrets, as name, key and value.
+type Secrets<'a> = [(&'a str, &'a str, &'a str)];
+
+/// Runs the apply job as the kubelet would, with only the environment and volumes that the chart
+/// renders. A temporary directory replaces `/etc/roadstead`.
+fn run_apply_job(values: &[&str], secrets: &Secrets<'_>) {
+    let root = tempfile::tempdir().unwrap();
+    let text = |value: &Value| {
+        let text = value.as_str().unwrap();
+        text.replace("/etc/roadstead", root.path().to_str().unwrap())
+    };
+    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+    let entries = |secret: &Value| -> Vec<(&str, &str)> {
+        let found = secrets.iter().filter(|(name, ..)| secret == name);
+        found.map(|(_, key, value)| (*key, *value)).collect()
+    };
+    let entry = |secret: &Value, key: &Value| {
+        let mut entries = entries(secret).into_iter();
+        entries.find(|(name, _)| key == name).unwrap().1.to_owned()
+    };
+
+    let only_apply = "--show-only=templates/apply.yaml";
+    let rendered = run_checked(helm(&TEMPLATE).arg(only_apply).args(values));
+    let objects: Vec<Value> = serde_saphyr::from_multiple(&rendered).unwrap();
+    let of_kind = |kind: &str| objects.iter().find(|it| it["kind"] == kind).unwrap();
+    let pod = &of_kind("Job")["spec"]["template"]["spec"];
+    let container = &pod["containers"][0];
+
+    let volumes = list(&pod["volumes"]);
+    for mount in list(&container["volumeMounts"]) {
+        let dir = PathBuf::from(text(&mount["mountPath"]));
+        assert!(dir.starts_with(root.path()), "{mount}");
+        std::fs::create_dir_all(&dir).unwrap();
+        let write = |name: &str, content: &str| std::fs::write(dir.join(name), content).unwrap();
+        let volume = volumes
+            .iter()
+            .find(|it| it["name"] == mount["name"])
+            .unwrap();
+        let config_map = of_kind("ConfigMap");
+        if volume["configMap"]["name"] == config_map["metadata"]["name"] {
+            for (key, content) in config_map["data"].as_object().unwrap() {
+                write(key, &text(content));
+            }
+        }
+        for (key, content) in entries(&volume["secret"]["secretName"]) {
+            write(key, content);
+        }
+        for source in list(&volume["projected"]["sources"]) {
+            let (secret, item) = (&source["secret"]["name"], &source["secret"]["items"][0]);
+            write(&text(&item["path"]), &entry(secret, &item["key"]));
+        }
+    }
+
+    let mut job = command(&[]);
+    job.env_clear()
+        .args(list(&container["args"]).iter().map(text));
+    for source in list(&container["envFrom"]) {
+        job.envs(entries(&source["secretRef"]["name"]));
+    }
+    for variable in list(&container["env"]) {
+        let value = match &variable["valueFrom"]["secretKeyRef"] {
+            Value::Null => text(&variable["value"]),
+            reference => entry(&reference["name"], &reference["key"]),
+        };
+        job.env(text(&variable["name"]), value);
+    }
+    let output = run(&mut job);
+    let log = output_text(&output);
+    assert!(output.status.success(), "{log}");
+    for (name, _, value) in secrets {
+        assert!(!log.contains(value), "the log contains the Secret {name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_apply_job_applies_the_example_over_tls_and_prunes() {
+    const PASSWORD: &str = "the password of ann";
+    const ROBOT_SECRET: &str =
+        "rst_5f0c2a9e7b314d68a1c3e5f79b2d4086c7e91a3b5d2f4860e1a3c5b7d9f02468";
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    make_certificate(dir, "IP:127.0.0.1");
+    let (cert, key) = (format!("{dir}/cert"), format!("{dir}/key"));
+    let tls = [
+        ("ROADSTEAD_REGISTRY__CERT", cert.as_str()),
+        ("ROADSTEAD_REGISTRY__KEY", key.as_str()),
+    ];
+    let cluster = Cluster::start_with_accounts(1, &tls).await;
+    let expiry = "roadstead_registry_certificate_expires_timestamp_seconds{}";
+    assert!(cluster.metric(0, expiry).await > 0.0);
+
+    let mut create = command(&["token", "create", "jobs", "--grant=*:admin", "-o", "json"]);
+    let created = expect_success(&run(create.arg("--data-dir").arg(cluster.data_dir(0))));
+    let ca = std::fs::read_to_string(&cert).unwrap();
+    let secrets = [
+        (
+            "roadstead-jobs",
+            "token",
+            created["secret"].as_str().unwrap(),
+        ),
+        ("registry-users", "ANN_PASSWORD", PASSWORD),
+        ("registry-robots", "builder", ROBOT_SECRET),
+        ("ca", "ca.crt", ca.as_str()),
+    ];
+    let url = format!(
+        "--set=registry.externalUrls={{https://{}}}",
+        cluster.registry(0)
+    );
+    let mut values = vec![
+        "--values=examples/one-region.yaml",
+        "--values=examples/apply.yaml",
+        "--set=registry.tlsSecret=tls,extraCAs.secret=ca",
+        url.as_str(),
+    ];
+    run_apply_job(&values, &secrets);
+    let accounts = [("ann", PASSWORD), ("builder", ROBOT_SECRET)];
+    for (name, secret) in accounts {
+        let client = cluster.client(0).logged_in(name, secret);
+        let pushed = client.push("team/app", name, &Image::small(name)).await;
+        assert_eq!(pushed.unwrap(), 201, "{name}");
+    }
+
+    values.push("--set=apply.config=users: {}");
+    run_apply_job(&values, &secrets);
+    for (name, secret) in accounts {
+        let client = cluster.client(0).logged_in(name, secret);
+        let response = client.manifest("team/app", name).await.unwrap();
+        assert_eq!(response.status(), 401, "{name}");
+    }
 }

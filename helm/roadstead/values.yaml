@@ -178,7 +178,7 @@ metrics:
 
 jobs:
   # -- Secret that holds a robot account's secret (from `roadstead token create`) under the key `token`. Required for `backup`,
-  # `upstreams`, `transfers` and `helm test`. Backups and upstreams need the permission `*:admin`. `helm test` needs
+  # `apply`, `upstreams`, `transfers` and `helm test`. The first three need the permission `*:admin`. `helm test` needs
   # `roadstead-selftest:pull,push,delete`.
   tokenSecret: ""
   # -- Registry URL that the jobs connect to. Defaults to this release's Service or, with `registry.tlsSecret`, to the last HTTPS
@@ -190,6 +190,21 @@ jobs:
   extraVolumes: []
   # -- Additional mounts for the jobs, in the format of a container's `volumeMounts`.
   extraVolumeMounts: []
+
+apply:
+  # -- (object or string) [Configuration file](#apply-a-configuration-file) that `roadstead apply` applies after each install,
+  # upgrade and rollback. It applies to all regions, so set it in only one release. Secrets in it must be references.
+  config: null
+  # -- ConfigMap that holds the configuration file. Cannot be combined with `apply.config`.
+  existingConfigMap: ""
+  # -- Key of the configuration file in the ConfigMap.
+  key: config.yaml
+  # -- Delete objects that `roadstead apply` created and that the file no longer declares.
+  prune: false
+  # -- Names of Secrets whose keys become environment variables of the apply job.
+  envSecrets: []
+  # -- Names of Secrets whose keys become files of the apply job, at `/etc/roadstead/secrets/SECRET/KEY`.
+  fileSecrets: []
 
 # -- Pull-through caches, by name. They apply to all regions, so define them in only one release. Each entry has a `registry`
 # and, optionally, `options` for `roadstead upstream set`, a `user`, and a `passwordSecret` with the key `password`. `ecr: true`

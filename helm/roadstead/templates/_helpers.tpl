@@ -7,6 +7,7 @@ after the first release needs its default here too, unless a missing value alrea
 {{- define "roadstead.prepare" -}}
 {{- $_ := merge .Values (dict
   "replicas" 1
+  "apply" (dict "key" "config.yaml")
   "extraCAs" (dict)
   "recovery" (dict "toolsImage" "docker.io/library/busybox:1.37.0-musl")
 ) -}}
@@ -210,6 +211,10 @@ volumes:
 {{- if and .Values.upstreams (not .Values.jobs.tokenSecret) }}{{ fail "jobs.tokenSecret is not set, and upstream jobs need a token. Create one with `roadstead token create jobs --grant '*:admin'`, store it with `kubectl create secret generic roadstead-jobs --from-literal=token=THE-TOKEN`, then pass --set jobs.tokenSecret=roadstead-jobs" }}{{ end }}
 {{- if and .Values.transfers (not .Values.jobs.tokenSecret) }}{{ fail "jobs.tokenSecret is not set, and transfer jobs need a token. Create one with `roadstead token create jobs --grant '*:pull,push'`, store it with `kubectl create secret generic roadstead-jobs --from-literal=token=THE-TOKEN`, then pass --set jobs.tokenSecret=roadstead-jobs" }}{{ end }}
 {{- range $name, $set := .Values.transfers }}{{ if not (has (first $set.command) (list "import" "export")) }}{{ fail (printf "transfers.%s.command must start with import or export" $name) }}{{ end }}{{ end }}
+{{- with .Values.apply }}
+{{- if and .config .existingConfigMap }}{{ fail "both apply.config and apply.existingConfigMap are set. Choose one of them as the source of the configuration file" }}{{ end }}
+{{- if and (or .config .existingConfigMap) (not $.Values.jobs.tokenSecret) }}{{ fail "jobs.tokenSecret is not set, and the apply job needs a token. Install the chart without the apply values, create a token with `roadstead token create jobs --grant '*:admin'`, store it with `kubectl create secret generic roadstead-jobs --from-literal=token=THE-TOKEN`, then upgrade with --set jobs.tokenSecret=roadstead-jobs" }}{{ end }}
+{{- end }}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) }}{{ fail "ingress.hosts is empty. List the host names that clients use to reach this region" }}{{ end }}
 {{- if and .Values.ingress.enabled .Values.registry.tlsSecret }}{{ fail "both ingress.enabled and registry.tlsSecret are set, but the Ingress terminates TLS and connects to the node over HTTP. Remove registry.tlsSecret and set ingress.tls instead" }}{{ end }}
 {{- end }}
@@ -234,7 +239,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 
 {{/*
 The `containers` and `volumes` of a job that connects to the registry. Takes `root`, `name`, `args` and, optionally,
-`passwordSecret`, `env`, `mounts` and `volumes`.
+`passwordSecret`, `env`, `envSecrets`, `mounts` and `volumes`.
 */}}
 {{- define "roadstead.jobContainer" -}}
 {{- $values := .root.Values }}
@@ -250,6 +255,12 @@ containers:
     imagePullPolicy: {{ $values.image.pullPolicy }}
     args: {{ toJson .args }}
     env: {{- include "roadstead.env" (list $env $trust.env $values.jobs.extraEnv .env) | nindent 6 }}
+    {{- with .envSecrets }}
+    envFrom:
+      {{- range . }}
+      - secretRef: {name: {{ . | quote }}}
+      {{- end }}
+    {{- end }}
     securityContext: {{- toYaml $values.securityContext | nindent 6 }}
     {{- with concat (.mounts | default list) ($trust.mounts | default list) ($values.jobs.extraVolumeMounts | default list) }}
     volumeMounts: {{- toYaml . | nindent 6 }}
