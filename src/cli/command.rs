@@ -125,14 +125,17 @@ enum Command {
     Upstream(upstream::Command),
     /// Apply a YAML file that declares accounts, policies and integrations
     ///
-    /// Validates the whole file, shows the changes, and makes all of them or none.
+    /// Validates the file, shows the changes and asks for confirmation, then applies them in one
+    /// transaction. In a declared object, omitted settings are reset to their defaults, but stored secrets
+    /// are kept. To create a file from the current configuration, use `roadstead dump`.
     #[command(after_help = "Examples:
   roadstead apply -f registry.yaml --dry-run
   roadstead apply -f registry.yaml --prune --yes")]
     Apply(apply::Args),
     /// Print the cluster's accounts, policies and integrations as YAML
     ///
-    /// Secrets are written as references to environment variables.
+    /// The output is valid input for `roadstead apply`. Secrets are replaced by references to environment
+    /// variables. SSO users, access keys and CI identities are omitted.
     #[command(after_help = "Examples:
   roadstead dump > registry.yaml")]
     Dump,

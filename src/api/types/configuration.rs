@@ -42,7 +42,7 @@ sparse_structs! {
         groups: BTreeMap<String, GroupSpec>,
         users: BTreeMap<String, UserSpec>,
         robots: BTreeMap<String, RobotSpec>,
-        /// Policies by repository prefix; `*` is the whole registry.
+        /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
         policies: BTreeMap<String, PolicySpec>,
         upstreams: BTreeMap<String, UpstreamSpec>,
         webhooks: BTreeMap<String, WebhookSpec>,
@@ -59,18 +59,18 @@ sparse_structs! {
 
     /// A user account.
     UserSpec {
-        /// Required for a new user.
+        /// The user's password. Required for a new user.
         password: Option<SecretRef>,
         groups: Vec<String>,
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
         grants: Vec<String>,
-        /// The expiration time in RFC 3339 format. Not valid for a user of an identity provider.
+        /// The expiration time in RFC 3339 format. Cannot be set for a user of an identity provider.
         expires: Option<String>,
     }
 
     /// A robot account.
     RobotSpec {
-        /// `rst_` followed by at least 32 random characters.
+        /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
         secret: Option<SecretRef>,
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
         grants: Vec<String>,
@@ -83,7 +83,7 @@ sparse_structs! {
     UpstreamSpec {
         /// The registry name used in image references, such as `docker.io`.
         registry: String,
-        /// An alternative URL for upstream requests.
+        /// The URL to fetch images from, such as a mirror. Defaults to the address of `registry`.
         address: Option<String>,
         /// The local prefix of cached images. Defaults to the upstream's name.
         prefix: Option<String>,
@@ -97,7 +97,7 @@ sparse_structs! {
         tag_age: Option<String>,
         /// Require authentication for cache misses.
         needs_login: bool,
-        /// Accept pushes to the cached repositories.
+        /// Accept pushes to the cached repositories, for use during a migration.
         open: bool,
         /// Evict images that are not pulled for this long, such as `30d`.
         keep: Option<String>,
@@ -106,7 +106,8 @@ sparse_structs! {
         /// A CA certificate to trust, in PEM format.
         ca: String,
         pins: Vec<UpstreamPin>,
-        /// Obtain passwords from Amazon ECR. `user` and `password` are then an AWS access key.
+        /// Renew Amazon ECR passwords automatically, using each node's AWS identity. To use an AWS access
+        /// key instead, set `user` to its ID and `password` to its secret.
         ecr: bool,
         ecr_region: String,
         ecr_endpoint: String,
@@ -116,17 +117,19 @@ sparse_structs! {
     #[schemars(extend("oneOf" = [{"required": ["url"]}, {"required": ["secret_url"]}]))]
     WebhookSpec {
         url: String,
-        /// Replaces `url` if the URL contains a token.
+        /// The webhook URL as a secret. Use instead of `url` if the URL contains a token.
         secret_url: Option<SecretRef>,
         /// The prefix of the repositories whose events are delivered. Defaults to `*`.
         prefix: Option<String>,
-        /// Event types: `push`, `delete`, `whole` or `pullable`. Defaults to the first three.
+        /// The events to deliver: `push`, `delete`, `whole` (a region has a complete replica) or `pullable`
+        /// (a pushed tag has passed the pull policies). Defaults to all except `pullable`.
         events: Vec<String>,
         /// The payload format: `harbor` (default), `distribution` or `cloudevents`.
         format: Option<String>,
-        /// The registry URL used in payloads. For a new webhook, defaults to the URL that `apply` uses.
+        /// The registry URL used in payloads. If omitted, an existing webhook keeps its value, and a new
+        /// webhook uses the URL that `apply` connects to.
         registry: Option<String>,
-        /// The key that signs each payload.
+        /// The HMAC key that signs each payload.
         secret: Option<SecretRef>,
         /// The value of the `Authorization` header.
         authorization: Option<SecretRef>,
@@ -157,14 +160,15 @@ sparse_structs! {
         issuer: String,
         client_id: String,
         client_secret: Option<SecretRef>,
-        /// A separate client for the device flow of `roadstead login`.
+        /// The ID of a separate client for the device flow of `roadstead login`.
         cli_client_id: String,
         cli_client_secret: Option<SecretRef>,
         /// Scopes requested in addition to `openid`. Defaults to `profile` and `email`.
         scopes: Option<Vec<String>>,
-        /// Defaults to `preferred_username`, or to `uid` for LDAP.
+        /// The claim or LDAP attribute that contains the account name. Defaults to `preferred_username`, or
+        /// to `uid` for LDAP.
         name_claim: Option<String>,
-        /// Defaults to `groups`.
+        /// The claim that lists the user's groups. Defaults to `groups`.
         groups_claim: Option<String>,
         /// Maps the provider's group names or IDs to registry groups.
         groups: BTreeMap<String, Vec<String>>,
@@ -211,25 +215,25 @@ sparse_structs! {
         only: Vec<String>,
         /// Exclude images that match one of these patterns.
         except: Vec<String>,
-        /// Copy only images that have all of these labels, each as `KEY[=PATTERN]`.
+        /// Copy only images that have all of these labels or annotations, each as `KEY[=PATTERN]`.
         labels: Vec<String>,
-        /// Copy only images that support one of these platforms.
+        /// Copy only images that support one of these platforms, such as `linux/arm64`.
         platforms: Vec<String>,
         /// The source repositories, for a registry without a catalog.
         repositories: Vec<String>,
         /// The number of leading path components to strip from repository names.
         flatten: u32,
-        /// The bandwidth limit per second, such as `50MiB`.
+        /// The bandwidth limit in bytes per second, such as `50MiB`.
         bandwidth: Option<String>,
         /// Overwrite tags that were changed at the target since the last sync.
         overwrite: bool,
         /// Never update a tag that exists at the target.
         only_new: bool,
-        /// The time between runs, such as `1h`.
+        /// The time between the end of a run and the start of the next, such as `1h`.
         every: Option<String>,
         /// A cron schedule in UTC, as an alternative to `every`.
         cron: String,
-        /// The region that runs the rule while it is up.
+        /// The preferred region for runs. If that region is down, another region runs the rule.
         region: String,
         /// Suspend the schedule.
         paused: bool,
@@ -302,14 +306,14 @@ impl JsonSchema for PolicySpec {
     }
 }
 
-/// A reference to a secret. Has exactly one of `env`, `file` and `remove`.
+/// A reference to a secret. Set exactly one of `env`, `file` or `remove`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecretRef {
     /// The environment variable that holds the secret.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: Option<String>,
-    /// The file that holds the secret.
+    /// The file that holds the secret. A relative path is resolved from the YAML file's directory.
     #[serde(default, skip_serializing_if = "is_default")]
     pub file: Option<String>,
     /// Keep the stored secret if the variable or file is missing or empty.

@@ -21,8 +21,8 @@ pub enum ReplicationDirection {
     Export,
 }
 
-/// Response of `GET /api/v1/replication-rules/{name}`. The password is never returned. The request
-/// body describes the settings.
+/// Response of `GET /api/v1/replication-rules/{name}`. The password is never returned. For the meaning of
+/// each setting, see the request body of `PUT` on the same path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicationRule {
     pub name: String,
@@ -72,9 +72,10 @@ pub struct ReplicationRuleRequest {
     pub platforms: Option<Vec<String>>,
     /// The source repositories, for a registry without a catalog.
     pub repositories: Option<Vec<String>>,
-    /// The number of leading path components to strip from repository names. The last one is always kept.
+    /// The number of leading path components to strip from repository names. The last component is always
+    /// kept.
     pub flatten: Option<u32>,
-    /// The bandwidth limit.
+    /// The bandwidth limit, in bytes per second.
     pub bytes_per_second: Option<u64>,
     /// Overwrite tags that were changed at the target since the last sync.
     pub overwrite: Option<bool>,
@@ -85,11 +86,11 @@ pub struct ReplicationRuleRequest {
     pub every_seconds: Option<u64>,
     /// A cron schedule in UTC. Replaces a stored `every_seconds`.
     pub cron: Option<String>,
-    /// The region that runs the rule while it is up.
+    /// The preferred region for runs. If that region is down, another region runs the rule.
     pub region: Option<String>,
     /// Suspend the schedule.
     pub paused: Option<bool>,
-    /// The user at the remote registry. Another user requires `password`.
+    /// The username for the remote registry. Changing the username removes the stored password.
     pub user: Option<String>,
     pub password: Option<String>,
     /// CA certificates to trust in addition to the system trust store, in PEM format.

@@ -27,7 +27,7 @@ const DUMP_HEADER: &str = "# Omits secret values, CI identities, access keys and
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Read the configuration from this YAML file, or from standard input if it is `-`
+    /// Read the configuration from this YAML file; use `-` for standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
     /// Show the changes without making them

@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct CopyArgs {
     /// Image to copy, as REPO:TAG or REPO@DIGEST
     source: ImageName,
-    /// REPO:TAG, or REPO to keep the source's tag
+    /// Destination, as REPO:TAG, or as REPO to use the source's tag
     destination: String,
     /// Copy the image even if the source's pull policies block it (requires admin on the source)
     #[arg(long)]

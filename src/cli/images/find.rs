@@ -11,13 +11,13 @@ use crate::model::oci::Digest;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("criteria").required(true).multiple(true))]
 pub struct FindArgs {
-    /// Text in the repository name or in REPO:TAG, or the start of a manifest digest
+    /// Text to match in any part of REPO:TAG, ignoring case, or a digest prefix such as sha256:4f2a
     #[arg(group = "criteria")]
     name: Option<String>,
     /// Find images that contain this layer
     #[arg(long, group = "criteria", value_name = "DIGEST")]
     layer: Option<Digest>,
-    /// Find images that have or may have this vulnerability
+    /// Find images that are or may be affected by this vulnerability, for example CVE-2021-44228
     #[arg(long, group = "criteria", value_name = "ID")]
     cve: Option<String>,
     /// Search only the repositories under this prefix

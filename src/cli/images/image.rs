@@ -38,7 +38,7 @@ pub enum Command {
         /// List only tags that contain this text, ignoring case
         #[arg(long, value_name = "TEXT")]
         search: Option<String>,
-        /// Sort by name or by push time
+        /// Sort tags by name or by push time
         #[arg(long, value_enum, default_value = "name", value_name = "ORDER")]
         sort: TagOrder,
     },
@@ -85,8 +85,9 @@ pub enum Command {
     },
     /// Copy an image to another repository or tag
     ///
-    /// Copies the image's platforms, signatures and SBOMs inside the cluster. The destination tag is set last. If a copy
-    /// fails, run it again to continue.
+    /// Copies the image within the cluster, including all its platforms, signatures and SBOMs. The
+    /// destination tag is set only after the content is copied. To resume a failed copy, run the same
+    /// command again.
     #[command(after_help = "Examples:\n  \
         roadstead image copy staging/web:v2 prod/web\n  \
         roadstead image copy prod/web:v2 prod/web:stable")]

@@ -25,14 +25,14 @@ const RULES_PATH: &str = "/api/v1/replication-rules";
 pub enum Command {
     /// Add a rule that imports from or exports to a remote registry
     ///
-    /// A rule without `--every` or `--cron` runs only on request.
+    /// A rule without `--every` or `--cron` runs only when you start it with `roadstead replication run`.
     #[command(after_help = "Examples:\n  \
         roadstead replication add vendor import vendor.example.com --prefix vendor --every 1h\n  \
         roadstead replication add partner export partner.example.com/from-us --only 'team/*' --cron '30 2 * * *'")]
     Add {
         /// Rule name
         name: String,
-        /// Direction of the copy
+        /// Whether to import from or export to the remote registry
         #[arg(value_parser = ["import", "export"])]
         direction: String,
         /// Remote registry: HOST or HOST/REPOSITORY for an import, HOST or HOST/PREFIX for an export
@@ -40,17 +40,18 @@ pub enum Command {
         #[command(flatten)]
         settings: Box<Settings>,
     },
-    /// Change a rule
+    /// Change a replication rule
     ///
-    /// Omitted options keep their values. To clear an option, pass '', 0s or 0B. A change restarts the
-    /// current run.
+    /// Omitted options keep their values, and a list option such as `--only` replaces the stored list. To
+    /// clear an option, pass '', or use `--every 0s`, `--rate 0B`, `--flatten 0` or `--repositories
+    /// /dev/null`. Changing a rule restarts a run that is in progress.
     #[command(after_help = "Examples:\n  \
         roadstead replication set vendor --every 15m\n  \
         roadstead replication set vendor --paused")]
     Set {
         /// Rule name
         name: String,
-        /// Change the remote registry. Another scheme, host or port removes the stored credentials
+        /// Set the remote registry. Changing its scheme, host or port removes the stored credentials
         #[arg(long, value_name = "ADDRESS")]
         remote: Option<String>,
         #[command(flatten)]
@@ -63,12 +64,12 @@ pub enum Command {
         /// Rule name
         name: String,
     },
-    /// Start a run now, or after the current run
+    /// Run a rule now, even if it is paused. If the rule is already running, queue another run
     Run {
         /// Rule name
         name: String,
     },
-    /// Delete a rule and cancel its run. Copied images are kept
+    /// Delete a rule and cancel any run in progress. Copied images are kept
     Remove {
         /// Rule name
         name: String,
@@ -77,16 +78,16 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct Settings {
-    /// Run now, and again this long after each run, for example 15m
+    /// Run immediately, then repeat with this interval between runs, for example 15m
     #[arg(long, value_parser = parse_interval, value_name = "TIME", conflicts_with = "cron")]
     every: Option<u64>,
     /// Run on this cron schedule (UTC), for example '30 2 * * *'
     #[arg(long, value_name = "SCHEDULE")]
     cron: Option<String>,
-    /// Run in this region while it is up [default: the least busy region]
+    /// Prefer this region for runs; fail over if it is down [default: the least busy data region]
     #[arg(long)]
     region: Option<String>,
-    /// Suspend the schedule
+    /// Pause the schedule and cancel any run in progress; `--paused=false` resumes the schedule
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     paused: Option<bool>,
     /// Add this prefix to the imported repository names
@@ -104,10 +105,11 @@ pub struct Settings {
     /// Copy only images that support one of these platforms (comma-separated), for example linux/arm64
     #[arg(long, value_delimiter = ',', value_name = "OS/ARCH")]
     platform: Option<Vec<String>>,
-    /// Strip this many leading path components from repository names, or `all`
+    /// Strip this many leading path components from repository names; `all` keeps only the last one
     #[arg(long, value_parser = parse_flatten, value_name = "COUNT")]
     flatten: Option<usize>,
-    /// Store the repository names in this file, one per line, and use them instead of the source's catalog
+    /// Read repository names from this file, one per line, instead of from the source's catalog. The file
+    /// is read once, and the names are stored in the rule
     #[arg(long, value_name = "FILE")]
     repositories: Option<PathBuf>,
     /// Limit bandwidth, in bytes per second, for example 50MB

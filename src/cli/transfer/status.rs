@@ -88,7 +88,8 @@ impl<'a> StatusReporter<'a> {
 
 #[derive(Debug, clap::Args)]
 pub struct ListArgs {
-    /// Remove the report of a command that was stopped on purpose, so that it is no longer overdue
+    /// Remove a stopped `import` or `export` command from the list, so that it is no longer reported as
+    /// overdue. Use the name shown in the list, for example 'import old.example.com'
     #[arg(long, value_name = "TRANSFER")]
     dismiss: Option<String>,
 }

@@ -113,7 +113,7 @@ impl Key {
             Key::Delegate => (
                 "none, retention, audit or retention,audit",
                 "none",
-                "Whether prefix administrators can change keep and untagged (retention), and read the audit entries about their repositories (audit)",
+                "Tasks delegated to prefix administrators: changing the keep and untagged policies (retention), reading their audit entries (audit)",
             ),
         };
         KeyHelp {
