@@ -42,8 +42,10 @@ async fn rule_fails_over_and_obeys_policies() {
     let url = mock.url();
     let empty_list = ["--repositories", "/dev/null"];
     let add = ["replication", "add", "in", "import", url.as_str()];
-    let refused = roadstead(&cluster, &[&add[..], &empty_list[..]].concat());
-    assert!(output_text(&refused).contains("no repository names"));
+    for command in [&add[..], &["replication", "set", "in"]] {
+        let refused = roadstead(&cluster, &[command, &empty_list[..]].concat());
+        assert!(output_text(&refused).contains("no repository names"));
+    }
 
     // The bandwidth limit keeps the first run from ending.
     let (client, region) = (cluster.client(0), cluster.name(2).to_owned());
@@ -60,7 +62,10 @@ async fn rule_fails_over_and_obeys_policies() {
     let has_moved = |status: &Value| status["region"].is_string() && status["region"] != region;
     wait_for(&cluster, "in", has_moved).await;
 
-    admin(&cluster, "replication set in --rate 0B --overwrite");
+    admin(
+        &cluster,
+        "replication set in --rate 0B --overwrite --repositories=",
+    );
     let has_succeeded = |status: &Value| status["last_success_ms"].is_u64();
     let status = wait_for(&cluster, "in", has_succeeded).await;
     let next_run_ms = status["last_success_ms"].as_u64().unwrap() + 3_600_000;

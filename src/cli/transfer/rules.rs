@@ -1,6 +1,7 @@
 //! `roadstead replication`: manages the imports and exports that the cluster runs on a schedule.
 
-use std::path::PathBuf;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -43,8 +44,8 @@ pub enum Command {
     /// Change a replication rule
     ///
     /// Omitted options keep their values, and a list option such as `--only` replaces the stored list. To
-    /// clear an option, pass '', or use `--every 0s`, `--rate 0B`, `--flatten 0` or `--repositories
-    /// /dev/null`. Changing a rule restarts a run that is in progress.
+    /// clear an option, pass '', or use `--every 0s`, `--rate 0B` or `--flatten 0`. Changing a rule
+    /// restarts a run that is in progress.
     #[command(after_help = "Examples:\n  \
         roadstead replication set vendor --every 15m\n  \
         roadstead replication set vendor --paused")]
@@ -111,7 +112,7 @@ pub struct Settings {
     /// Read repository names from this file, one per line, instead of from the source's catalog. The file
     /// is read once, and the names are stored in the rule
     #[arg(long, value_name = "FILE")]
-    repositories: Option<PathBuf>,
+    repositories: Option<OsString>,
     /// Limit bandwidth, in bytes per second, for example 50MB
     #[arg(long, value_parser = units::size, value_name = "SIZE")]
     rate: Option<u64>,
@@ -131,10 +132,27 @@ fn parse_interval(text: &str) -> Result<u64, String> {
     units::duration(text).map(seconds)
 }
 
+/// Returns the names in the `--repositories` file. An empty path clears the list.
+fn read_repositories(path: &OsStr) -> Result<Vec<String>, Failure> {
+    if path.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names = parse_repository_list(&input::read_file(Path::new(path))?);
+    // A file that is empty by accident must not select every repository.
+    if names.is_empty() {
+        return Err(Failure::refused(
+            "the `--repositories` file contains no repository names",
+            "list one repository per line, or pass `--repositories ''` to select all repositories",
+        ));
+    }
+    Ok(names)
+}
+
 impl Settings {
     /// Builds the API request, reading the password and the files that the options name.
     fn request(self, remote: Option<String>) -> Result<ReplicationRuleRequest, Failure> {
-        let repositories = input::read_optional_file(self.repositories.as_deref())?;
+        let repositories = self.repositories.as_deref().map(read_repositories);
+        let repositories = repositories.transpose()?;
         let password = self.login.password()?;
         let flatten = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(ReplicationRuleRequest {
@@ -145,7 +163,7 @@ impl Settings {
             except: self.except,
             labels: self.label,
             platforms: self.platform,
-            repositories: repositories.as_deref().map(parse_repository_list),
+            repositories,
             flatten: self.flatten.map(flatten),
             bytes_per_second: self.rate,
             overwrite: self.overwrite,
@@ -181,13 +199,6 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ));
             }
             let mut request = settings.request(Some(remote))?;
-            // An empty list would select every repository.
-            if request.repositories.as_ref().is_some_and(Vec::is_empty) {
-                return Err(Failure::refused(
-                    "the `--repositories` file contains no repository names",
-                    "list one repository per line, for example team/app",
-                ));
-            }
             request.direction = Some(match direction.as_str() {
                 "export" => ReplicationDirection::Export,
                 _ => ReplicationDirection::Import,
