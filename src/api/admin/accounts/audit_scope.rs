@@ -112,10 +112,11 @@ impl AuditScope {
             return None;
         }
         let is_done = event.outcome == Outcome::Done;
+        let is_member = members.contains(&event.who);
         if !is_done || is_cross_repository {
-            event.detail = redacted_detail(&event);
+            event.detail = redacted_detail(&event, is_member);
         }
-        if !members.contains(&event.who) {
+        if !is_member {
             event.from = None;
             if !is_done {
                 // The destination of a copy takes its default tag from the source.
@@ -131,9 +132,9 @@ impl AuditScope {
 
 /// Returns the parts of the details that are safe to show. The reason for a failure is not, because
 /// it can contain a node's address or the quota usage of a parent prefix.
-fn redacted_detail(event: &Event) -> String {
+fn redacted_detail(event: &Event, is_member: bool) -> String {
     let mut parts = Vec::new();
-    if event.action == PUSH || event.outcome == Outcome::Done {
+    if is_member && event.action == PUSH || event.outcome == Outcome::Done {
         let words = event.detail.split(' ');
         parts.extend(
             words.take_while(|word| word.starts_with("digest=") || word.starts_with("tags=")),
@@ -226,6 +227,10 @@ mod tests {
         );
         assert_eq!(
             show("b-robot", "pull", Outcome::Denied, "b-robot may not pull"),
+            "(other account)||"
+        );
+        assert_eq!(
+            show("b-robot", PUSH, Outcome::Failed, pushed),
             "(other account)||"
         );
         assert_eq!(
