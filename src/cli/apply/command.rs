@@ -80,7 +80,8 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         plan: None,
     };
     if serde_json::to_vec(&request).is_ok_and(|body| body.len() > MAX_REQUEST_BYTES) {
-        let problem = "the settings and secrets exceed 256 KiB; split the file";
+        let problem = "the settings and secrets exceed 256 KiB; split the file, and apply the parts \
+            without `--prune`";
         return Err(invalid_file(&args.file, problem));
     }
     let client = client.with_timeout(REQUEST_TIMEOUT);

@@ -32,7 +32,7 @@ pub struct Args {
     /// Back up only the metadata, and list the omitted blobs in the backup's blobs.list file
     #[arg(long, visible_alias = "metadata-only")]
     no_blobs: bool,
-    /// After a successful backup, keep the newest N generations and delete older ones and unreferenced blobs
+    /// After a successful backup, keep the newest N generations and delete older ones and unreferenced blobs.
     ///
     /// Incomplete and metadata-only generations never displace the newest N complete ones. Without this option,
     /// nothing is pruned.
