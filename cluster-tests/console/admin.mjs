@@ -156,6 +156,70 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await page.getByText('The recycle bin is empty.').waitFor();
   });
 
+  for (const [user, pattern] of [['ada', '*'], ['pia', 'lab/*']]) {
+    testAs('admin', `removing your own ${pattern}:admin requires a typed confirmation`, async (page, cluster) => {
+      const dialog = page.getByRole('dialog'), group = `${user}-admins`, grants = [{ grant: `${pattern}:admin` }];
+      const checkbox = name => dialog.getByRole('checkbox', { name: new RegExp(`^${name}`) });
+      const expectGuard = async isGuarded => {
+        await dialog.getByText(`You may lose your own admin permission on ${pattern}.`).waitFor({ state: isGuarded ? 'visible' : 'detached' });
+        assert.equal(await dialog.locator('button.main').isDisabled(), isGuarded);
+      };
+      const cancel = async () => {
+        await button('Cancel').click();
+        await dialog.waitFor({ state: 'detached' });
+      };
+      const confirm = async () => {
+        await expectGuard(true);
+        await dialog.getByLabel('Type remove my admin').fill('remove my admin');
+        await submit(dialog);
+      };
+      await cluster.api('PUT', `/accounts/${user}`, { kind: 'user', password: PASSWORD, grants });
+      await cluster.api('PUT', `/groups/${group}`, { grants });
+      await cluster.api('PUT', `/groups/${group}/members/lena`);
+      await switchTo(user);
+      await go('access');
+      // A membership that starts after the login must count too.
+      await act('Add member …', { User: user }, row('Groups', group));
+      await row('Groups', group).getByRole('cell', { name: 'lena' }).getByText(user).waitFor();
+
+      for (const [kind, name, table] of [['user', user, 'Accounts'], ['group', group, 'Groups']]) {
+        await button('Edit …', row(table, name)).click();
+        await checkbox('pull').check();
+        await expectGuard(false);
+        await dialog.getByLabel('Expiration').fill('1');
+        await expectGuard(true);
+        await dialog.getByLabel('Expiration').fill('');
+        await expectGuard(false);
+        await checkbox('admin').uncheck();
+        await expectGuard(true);
+        await cancel();
+
+        await button('Grant permissions …').click();
+        await dialog.getByLabel('Grant to').selectOption(kind);
+        await dialog.getByLabel('Name').fill(name);
+        await dialog.getByLabel('Repositories').fill(pattern);
+        await expectGuard(true);
+        await dialog.getByLabel('Repositories').fill('lab/other');
+        await expectGuard(false);
+        await cancel();
+      }
+      await button('Revoke …', row('Groups', group)).click();
+      await expectGuard(true);
+      await accessible(page);
+      await cancel();
+
+      await button('Revoke …', row('Accounts', user)).click();
+      await confirm();
+      await button('Remove member …', row('Groups', group)).click();
+      await dialog.getByRole('combobox').selectOption('lena');
+      await expectGuard(false);
+      await dialog.getByRole('combobox').selectOption(user);
+      await confirm();
+      await button('Grant permissions …').waitFor({ state: 'detached' });
+      await cluster.api('DELETE', `/groups/${group}`);
+    });
+  }
+
   for (const user of ['root', 'lou']) {
     testAs(user, 'changing a password requires the current one', async page => {
       const dialog = page.getByRole('dialog'), password = 'ein neues Paßwort';

@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { ChangePassword } from './password.js';
-import { AddGrant, Grants, MemberActions, covers } from './permissions.js';
+import { AddGrant, Grants, LockoutWarning, MemberActions, covers, findOwnAccess } from './permissions.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
 import { counted, duration, shellWord } from './words.js';
 
@@ -71,9 +71,10 @@ const Change = ({ account: { name, kind }, me, done }) => html`<div class="butto
     <p>The old secret stops working immediately.</p><//>`}
   ${name !== me.name && html`<${Action} danger label="Remove …" title="Remove ${name}" typed=${name} done=${done}
     command="roadstead ${kind} ${END[kind]} ${name}" run=${() => call('DELETE', `/accounts/${name}`).then(() => null)}>
-    <p>The account loses access in all regions on its next request.</p><//>`}</div>`;
+    <p>The account loses access in all regions on its next request.</p>
+    <${LockoutWarning} patterns=${me.names.includes(name) ? me.administers : []} /><//>`}</div>`;
 
-function Providers() {
+function Providers({ ownProvider }) {
   const live = useLive('/providers', 10000);
   const groups = row => Object.entries(row.groups).map(([theirs, ours]) => `${theirs} → ${ours.join(', ')}`).join('; ');
   const columns = [
@@ -81,18 +82,20 @@ function Providers() {
     ['Groups', row => groups(row) || '–'], ['Access expires', row => `${duration(row.stay_seconds)} after last sign-in`],
     ['Actions', row => html`<${Action} danger label="Remove …" title="Remove identity provider ${row.title}" typed=${row.name} done=${live.again}
       command="roadstead provider remove ${row.name}" run=${() => call('DELETE', `/providers/${row.name}`).then(() => null)}>
-      <p>Users without a local password lose access immediately, and their access keys stop working.</p><//>`],
+      <p>Users without a local password lose access immediately, and their access keys stop working.</p>
+      <${LockoutWarning} patterns=${row.name === ownProvider ? ['*'] : []} /><//>`],
   ];
   return html`<h2>Identity providers</h2>${live.data?.providers.length
     ? html`<${Table} of="Identity providers" columns=${columns} rows=${live.data.providers} id=${row => row.name} />`
     : html`<p class="quiet">No identity providers. To set up single sign-on, see <code>roadstead provider add --help</code>.</p>`}`;
 }
 
-export default function AccessPage({ me, isAdmin }) {
+export default function AccessPage({ me: session, reloadMe, isAdmin }) {
   const accounts = useLive('/accounts', 10000), groups = useLive('/groups', 10000);
+  const me = { ...session, ...findOwnAccess(session.name, accounts.data?.accounts ?? [], groups.data?.groups ?? []) };
   if (!me.kind) return html`<h1>Access</h1><p>Authentication is disabled: anyone who can reach this registry has full access. To enable
     authentication, start the nodes without <code>--no-auth</code>.</p>`;
-  const refresh = () => (accounts.again(), groups.again());
+  const refresh = () => (accounts.again(), groups.again(), reloadMe());
   const grants = (row, kind) => html`<${Grants} grantee=${{ kind, name: row.name }} grants=${row.grants} me=${me} done=${refresh} />`;
   const isLocalUser = me.kind === 'user' && accounts.data?.accounts.some(row => row.name === me.name && !row.provider);
   const columns = [
@@ -112,6 +115,6 @@ export default function AccessPage({ me, isAdmin }) {
     ${groups.data?.groups.length > 0 && html`<h2>Groups</h2><${Table} of="Groups" rows=${groups.data.groups} id=${row => row.name} columns=${[
       ['Group', row => row.name], ['Permissions', row => grants(row, 'group')], ['Members', row => row.members.join(', ') || '–'],
       ...(me.administers.length ? [['Actions', row => html`<${MemberActions} group=${row} me=${me} done=${refresh} />`]] : [])]} />`}
-    ${isAdmin && html`<${Providers} />`}
+    ${isAdmin && html`<${Providers} ownProvider=${accounts.data?.accounts.find(row => row.provider && me.names.includes(row.name))?.provider} />`}
     <${Command} text="roadstead user list">CLI equivalent:<//>`;
 }

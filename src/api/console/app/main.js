@@ -130,7 +130,7 @@ function Page({ route, context }) {
       : !problem && html`<${Loading} of="page" />`}</main>`;
 }
 
-function Console({ me, leave }) {
+function Console({ me, reloadMe }) {
   const route = useRoute();
   const live = useLive('/status', 2000);
   const events = useEvents(live.data);
@@ -139,7 +139,7 @@ function Console({ me, leave }) {
   const current = route.name === 'image' ? 'images' : route.name;
   const logout = async () => {
     await call('DELETE', '/session').catch(() => {});
-    leave();
+    reloadMe();
   };
   const toMain = event => {
     event.preventDefault();
@@ -156,7 +156,7 @@ function Console({ me, leave }) {
     ${live.problem && html`<${Failure} problem=${{ message: live.problem.message,
       next: `${live.problem.next ?? ''} Last updated at ${new Date(live.at ?? Date.now()).toLocaleTimeString()}.` }} />`}
     <div class="hidden" role="status">${events[0]?.what}</div>
-    <${Page} route=${route} context=${{ status: live.data, again: live.again, events, me, isAdmin }} />`;
+    <${Page} route=${route} context=${{ status: live.data, again: live.again, events, me, reloadMe, isAdmin }} />`;
 }
 
 function App() {
@@ -175,7 +175,7 @@ function App() {
   }, []);
   if (problem) return html`<main><${Failure} problem=${problem} /><button onClick=${look}>Try again</button></main>`;
   if (me === undefined) return html`<main><${Loading} of="console" /></main>`;
-  return me ? html`<${Console} me=${me} leave=${look} />` : html`<${Login} notice=${notice} enter=${account => (setNotice(), setMe(account))} />`;
+  return me ? html`<${Console} me=${me} reloadMe=${look} />` : html`<${Login} notice=${notice} enter=${account => (setNotice(), setMe(account))} />`;
 }
 
 render(html`<${App} />`, document.body);

@@ -3,13 +3,14 @@
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
 import { Action, Time } from './ui.js';
-import { shellWord } from './words.js';
+import { list, shellWord } from './words.js';
 
 /**
  * @import { Fields } from './ui.js'
  * @typedef {{ pattern: string, rights: string[], expires_at_ms?: number | null }} Grant
  * @typedef {{ kind: string, name: string }} Grantee An account, or a group with the kind `group`.
- * @typedef {{ administers: string[] }} Me
+ * @typedef {{ grantee: Grantee, pattern: string }} AdminGrant
+ * @typedef {{ administers: string[], names: string[], adminGrants: AdminGrant[] }} Me
  */
 
 const RIGHTS = {
@@ -49,6 +50,43 @@ const grantCommand = (grantee, pattern, fields) => `roadstead ${noun(grantee)} g
 const putGrant = (grantee, pattern, fields, seconds = fields.days ? Number(fields.days) * DAY_SECONDS : null) =>
   call('PUT', grantsPath(grantee), { grant: `${pattern}:${checkedRights(fields).join()}`, expires_in_seconds: seconds }).then(() => null);
 
+/**
+ * Returns the logged-in account's name and, for an access key, its owner's, and the admin grants of these accounts and their groups.
+ * @param {string} name
+ * @param {{ name: string, kind: string, owner?: string | null, grants: Grant[] }[]} accounts
+ * @param {{ name: string, members: string[], grants: Grant[] }[]} groups
+ */
+export function findOwnAccess(name, accounts, groups) {
+  const names = [name, accounts.find(account => account.name === name)?.owner ?? name];
+  const grantees = [...accounts.filter(account => names.includes(account.name)),
+    ...groups.filter(group => group.members.some(member => names.includes(member))).map(group => ({ ...group, kind: 'group' }))];
+  const adminGrants = grantees.flatMap(grantee =>
+    grantee.grants.filter(grant => grant.rights.includes('admin')).map(({ pattern }) => ({ grantee, pattern })));
+  return { names, adminGrants };
+}
+
+/**
+ * Returns the patterns on which the logged-in user has admin through `grantee`, or only `pattern` if it is given.
+ * @param {Me} me @param {Grantee} grantee @param {string} [pattern]
+ */
+const ownAdminPatterns = (me, grantee, pattern) => me.adminGrants
+  .filter(own => grantsPath(own.grantee) === grantsPath(grantee) && own.pattern === (pattern ?? own.pattern)).map(own => own.pattern);
+
+/** @param {{ patterns: string[] }} props */
+export const LockoutWarning = ({ patterns }) => patterns.length > 0 && html`<p class="warning" role="alert">
+  <strong>You may lose your own admin permission on ${list([...new Set(patterns)])}.</strong> Only another administrator can grant it again.
+  ${patterns.includes('*') && html`${' '}If there is none, you must run the CLI with <code class="nowrap">--data-dir</code> on a node.`}</p>`;
+
+/**
+ * Returns the dialog properties that show a warning and require a typed confirmation while `atRisk` returns any patterns.
+ * @param {(fields: Fields) => string[]} atRisk
+ * @param {unknown} form
+ */
+const guardLockout = (atRisk, form) => ({
+  typed: (/** @type {Fields} */ fields) => atRisk(fields).length ? 'remove my admin' : undefined,
+  children: (/** @type {Fields} */ fields) => html`${form}${LockoutWarning({ patterns: atRisk(fields) })}`,
+});
+
 /** @param {string[]} rights @param {string} days */
 const rightsFields = (rights, days) => html`<fieldset class="choice stacked"><legend>Permissions</legend>
   ${Object.entries(RIGHTS).map(([right, description]) => html`<label>
@@ -67,18 +105,20 @@ export function AddGrant({ me, done }) {
     command: fields => grantCommand(granteeOf(fields), fields.pattern?.trim() || 'PATTERN', fields),
     run: fields => putGrant(granteeOf(fields), fields.pattern.trim(), fields),
     done,
-    children: html`<label>Grant to<select name="kind">
+    ...guardLockout(fields => fields.admin && !fields.days ? [] : ownAdminPatterns(me, granteeOf(fields), fields.pattern?.trim() ?? ''), html`
+      <label>Grant to<select name="kind">
         <option value="user">User</option><option value="group">Group</option><option value="token">Robot account</option></select></label>
       <label>Name<input name="name" required autocomplete="off" /></label>
       <label>Repositories<input name="pattern" required placeholder="team/*" autocomplete="off"
         defaultValue=${me.administers.includes('*') ? '' : me.administers[0]} /></label>
       ${rightsFields(['pull'], '')}
-      <p class="quiet">The grant replaces an existing grant for the same pattern.</p>`,
+      <p class="quiet">The grant replaces an existing grant for the same pattern.</p>`),
   });
 }
 
-/** @param {{ grantee: Grantee, grant: Grant, done: () => void }} props */
-function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expiresAt }, done }) {
+/** @param {{ grantee: Grantee, grant: Grant, me: Me, done: () => void }} props */
+function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expiresAt }, me, done }) {
+  const own = ownAdminPatterns(me, grantee, pattern);
   const secondsLeft = () => Math.max(Math.ceil(((expiresAt ?? 0) - Date.now()) / 1000), 0);
   const days = expiresAt ? String(Math.ceil(secondsLeft() / DAY_SECONDS)) : '';
   return html`${action({
@@ -90,7 +130,7 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
     // Rounding up to days must not extend the grant.
     run: fields => putGrant(grantee, pattern, fields, days && fields.days === days ? secondsLeft() : undefined),
     done,
-    children: rightsFields(rights, days),
+    ...guardLockout(fields => fields.admin && (!fields.days || fields.days === days) ? [] : own, rightsFields(rights, days)),
   })} ${action({
     label: 'Revoke …',
     title: `Revoke the permissions of ${grantee.name} on ${pattern}`,
@@ -98,7 +138,7 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
     command: `roadstead ${noun(grantee)} ungrant ${shellWord(grantee.name)} ${shellWord(pattern)}`,
     run: () => call('DELETE', `${grantsPath(grantee)}?${new URLSearchParams({ pattern })}`).then(() => null),
     done,
-    children: html`<p>The change takes effect in all regions on the next request. Other grants still apply.</p>`,
+    ...guardLockout(() => own, html`<p>The change takes effect in all regions on the next request. Other grants still apply.</p>`),
   })}`;
 }
 
@@ -109,7 +149,7 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
 export const Grants = ({ grantee, grants, me, done }) => grants.length === 0 ? '–' : html`<ul class="grants">${grants.map(grant => html`
   <li key=${grant.pattern}><code>${grant.pattern}:${grant.rights.join()}</code>
     ${grant.expires_at_ms && html`<span class="quiet">${grant.expires_at_ms < Date.now() ? 'expired' : 'expires'} ${Time({ at: grant.expires_at_ms })}</span>`}
-    ${me.administers.some(own => covers(own, grant.pattern)) && GrantActions({ grantee, grant, done })}</li>`)}</ul>`;
+    ${me.administers.some(own => covers(own, grant.pattern)) && GrantActions({ grantee, grant, me, done })}</li>`)}</ul>`;
 
 /** @param {{ group: { name: string, members: string[], grants: Grant[] }, me: Me, done: () => void }} props */
 export function MemberActions({ group: { name, members, grants }, me, done }) {
@@ -130,7 +170,8 @@ export function MemberActions({ group: { name, members, grants }, me, done }) {
     title: `Remove a user from ${name}`,
     danger: true,
     ...change('DELETE', 'leave'),
-    children: html`<label>User<select name="user">${members.map(member => html`<option>${member}</option>`)}</select></label>
-      <p class="quiet">This does not change memberships that come from an identity provider.</p>`,
+    ...guardLockout(({ user }) => me.names.includes(user) ? ownAdminPatterns(me, { kind: 'group', name }) : [], html`
+      <label>User<select name="user">${members.map(member => html`<option>${member}</option>`)}</select></label>
+      <p class="quiet">This does not change memberships that come from an identity provider.</p>`),
   })}`;
 }

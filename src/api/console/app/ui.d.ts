@@ -20,7 +20,8 @@ export function Action(props: {
   submitLabel?: string;
   title?: string;
   command?: string | ((fields: Fields) => string);
-  typed?: string;
+  /** A word that the user must type to confirm. */
+  typed?: string | ((fields: Fields) => string | undefined);
   opened?: () => void;
   /** Enables the submit button only while it returns true. */
   ready?: (fields: Fields) => boolean;

@@ -91,7 +91,8 @@ export function Action({ label, submitLabel, title, command, typed, opened, read
     }
   };
   const text = typeof command === 'function' ? command(fields) : command;
-  const isHeld = state.isBusy || typed && fields.typed !== typed || ready?.(fields) === false;
+  const word = typeof typed === 'function' ? typed(fields) : typed;
+  const isHeld = state.isBusy || word && fields.typed !== word || ready?.(fields) === false;
   return html`<button type="button" class=${danger ? 'danger' : ''} onClick=${open}>${label}</button>
     ${isOpen && html`<dialog ref=${dialog} onClose=${() => setOpen(false)} aria-labelledby="asked">
       <h2 id="asked">${title ?? label}</h2>
@@ -100,7 +101,7 @@ export function Action({ label, submitLabel, title, command, typed, opened, read
           <div class="buttons"><button type="button" onClick=${() => dialog.current.close()}>Close</button></div>`
         : html`<form ref=${form} onSubmit=${submit} onInput=${read}>
           ${typeof children === 'function' ? children(fields) : children}
-          ${typed && html`<label>Type <strong>${typed}</strong> to confirm
+          ${word && html`<label>Type <strong>${word}</strong> to confirm
             <input name="typed" autocomplete="off" autocapitalize="off" spellcheck=${false} /></label>`}
           ${text && html`<${Command} text=${text}>CLI equivalent:<//>`}
           <${Failure} problem=${state.problem} />
