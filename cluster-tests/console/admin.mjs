@@ -147,13 +147,17 @@ export function adminTests({ current, go, row, button, act, remember }) {
 
   testAs('lena', 'a prefix administrator sees the usage of the prefix, and restores from its recycle bin', async (page, cluster) => {
     const { digest } = await cluster.manifest('lab/old', 'v1', EMPTY_INDEX);
+    for (const tag of ['leaked', 'stable']) await cluster.manifest('lab/old', tag, EMPTY_INDEX);
     await cluster.ask('DELETE', `/v2/lab/old/manifests/${digest}`);
     await go('usage');
     await page.getByRole('heading', { name: 'lab usage over time' }).waitFor();
     await page.getByText('Loading usage history').waitFor({ state: 'detached' });
     assert.equal(await page.getByRole('alert').count(), 0);
-    await act('Restore …');
+    await button('Restore …', page.getByRole('row').filter({ hasText: 'lab/old:v1' })).click();
+    await page.getByLabel('lab/old:stable').check();
+    await submit(page.getByRole('dialog'));
     await page.getByText('The recycle bin is empty.').waitFor();
+    assert.deepEqual((await cluster.api('GET', '/repositories/lab/old')).tags.map(({ tag }) => tag), ['stable', 'v1']);
   });
 
   for (const [user, pattern] of [['ada', '*'], ['pia', 'lab/*']]) {

@@ -59,7 +59,7 @@ async function act(label, fields = {}, within = page) {
 }
 async function remember(seen = page) {
   for (const text of await seen.locator('.command code').allTextContents()) {
-    for (const command of text.split('|').filter(part => part.startsWith('roadstead '))) commands.add(command.trim());
+    for (const command of text.split(/\|| && /).filter(part => part.startsWith('roadstead '))) commands.add(command.trim());
   }
 }
 

@@ -62,19 +62,31 @@ export function Delete({ name, label, done }) {
 /** @param {{name: string, since?: number}} request */
 const undeleteCommand = ({ name, since }) => `roadstead undelete ${name}${since ? ` --since ${since}` : ''}`;
 
-/** @param {{label: string, request: {name: string, since?: number}, done: (warnings: string[]) => void}} props */
-function Restore({ label, request, done }) {
-  const run = async () => {
-    /** @type {{expiring: string[], missing: string[]}} */
-    const { expiring, missing } = await call('POST', '/restore', request);
+/**
+ * `others` names the image's other deleted tags. The dialog offers them, because a restored image leaves the recycle bin.
+ * @param {{label: string, request: {name: string, since?: number}, others?: string[], done: (warnings: string[]) => void}} props
+ */
+export function Restore({ label, request, others = [], done }) {
+  /** @param {import('./ui.js').Fields} fields */
+  const requests = fields => [request, ...others.filter(name => fields[name]).map(name => ({ name }))];
+  /** @param {import('./ui.js').Fields} fields */
+  const command = fields => requests(fields).map(undeleteCommand).join(' && ');
+  /** @param {import('./ui.js').Fields} fields */
+  const run = async fields => {
+    /** @type {{expiring: string[], missing: string[]}[]} */
+    const results = [];
+    for (const one of requests(fields)) results.push(await call('POST', '/restore', one));
+    const expiring = results.flatMap(result => result.expiring), [{ missing }] = results;
     done([
       ...expiring.length ? [`No retention rule keeps ${list(expiring)}, so the next retention run deletes it again.`] : [],
       ...missing.length ? [`The image is incomplete: ${counted(missing.length, 'platform')} could not be restored.`] : [],
     ]);
     return null;
   };
-  return html`<${Action} label=${label} title="Restore ${shortName(request.name)}" command=${undeleteCommand(request)} run=${run}>
-    <p>The image is restored in all regions, including its platforms and signatures.</p><//>`;
+  return html`<${Action} label=${label} title="Restore ${shortName(request.name)}" command=${command} run=${run}>
+    <p>The image is restored in all regions, including its platforms and signatures.</p>
+    ${others.length > 0 && html`<fieldset class="choice stacked"><legend>Also restore its other tags</legend>
+      ${others.map(name => html`<label><input type="checkbox" name=${name} /> ${name}</label>`)}</fieldset>`}<//>`;
 }
 
 /**
@@ -120,16 +132,24 @@ export function useDeletion(reload) {
 }
 
 /**
- * Lists a repository's recycle bin, with one row for each deleted tag or untagged manifest. Hidden while the bin is empty.
+ * Returns one row for each deleted tag or untagged manifest.
+ * @param {Binned[]} manifests
+ */
+export const binRows = manifests => manifests.flatMap(entry => (entry.tags.length ? entry.tags : ['']).map(tag => ({
+  ...entry,
+  tag,
+  name: tag ? `${entry.repository}:${tag}` : `${entry.repository}@${entry.digest}`,
+  others: entry.tags.filter(other => other !== tag).map(other => `${entry.repository}:${other}`),
+})));
+
+/**
+ * Lists a repository's recycle bin. Hidden while the bin is empty.
  * @param {{repository: string, page: import('./api.js').Live<BinPage> & import('./pager.js').Steps,
  *   done: (name: string, warnings: string[]) => void}} props
  */
 export function RecycleBin({ repository, page, done }) {
   if (!page.data?.manifests.length && !page.problem && !page.previous) return null;
-  const rows = (page.data?.manifests ?? [])
-    .flatMap(entry => (entry.tags.length ? entry.tags : ['']).map(tag => ({
-      ...entry, tag, name: tag ? `${entry.repository}:${tag}` : `${entry.repository}@${entry.digest}`,
-    })))
+  const rows = binRows(page.data?.manifests ?? [])
     .sort((one, other) => Number(!one.tag) - Number(!other.tag) || one.deleted_seconds_ago - other.deleted_seconds_ago);
   /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
   const columns = [
@@ -139,11 +159,12 @@ export function RecycleBin({ repository, page, done }) {
     ['Permanent deletion', row => `in ${duration(row.seconds_left)}`],
   ];
   if (rows.some(row => row.allowed?.restore)) {
-    columns.push(['Actions', row => html`<${Restore} label="Restore …" request=${{ name: row.name }} done=${done.bind(null, row.name)} />`]);
+    columns.push(['Actions', row => html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
+      done=${done.bind(null, row.name)} />`]);
   }
   return html`<h2>Recycle bin</h2>
     <${Answer} of=${page} what="recycle bin">${() => html`
-      <${Table} of="Recycle bin" columns=${columns} rows=${rows} id=${(/** @type {{name: string}} */ row) => row.name} />`}<//>
+      <${Table} of="Recycle bin" columns=${columns} rows=${rows} id=${(/** @type {typeof rows[number]} */ row) => row.name + row.digest} />`}<//>
     <${Pager} page=${page} of="the recycle bin" />
     <${Command} text="roadstead bin list ${repository}">CLI equivalent:<//>`;
 }

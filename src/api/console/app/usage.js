@@ -1,8 +1,9 @@
 // Who takes how much, since when, and what is in the bin.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
-import { Action, Answer, Bar, Command, Table, Time } from './ui.js';
+import { named, useLive } from './api.js';
+import { Restore, binRows, useDeletion } from './deletion.js';
+import { Answer, Bar, Command, Table, Time } from './ui.js';
 import { bytes, counted, number, short } from './words.js';
 
 const WIDE = 640, HIGH = 160;
@@ -48,21 +49,19 @@ function Prefixes() {
 
 function Bin() {
   const live = useLive('/bin', 10000);
-  const name = row => row.tags.length ? `${row.repository}:${row.tags[0]}` : `${row.repository}@${row.digest}`;
-  const back = row => call('POST', '/restore', { name: name(row) }).then(() => null);
+  const { notice, onRestored } = useDeletion(live.again);
   const columns = [
-    ['Image', row => html`${name(row).replace(/@.*/, '')} <code>${short(row.digest)}</code>`],
+    ['Image', row => html`${row.name.replace(/@.*/, '')} <code>${short(row.digest)}</code>`],
     ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
     ['Size', row => bytes(row.bytes), 'number'],
     ['Permanent deletion', row => `in ${counted(Math.ceil(row.seconds_left / 86400), 'day')}`],
   ];
   if (live.data?.manifests.some(row => row.allowed?.restore)) {
-    columns.push(['Actions', row => row.allowed?.restore && html`<${Action} label="Restore …" title="Restore ${name(row)}" done=${live.again}
-      command="roadstead undelete ${name(row)}" run=${() => back(row)}>
-      <p>The image is restored in all regions, including its platforms and signatures.</p><//>`]);
+    columns.push(['Actions', row => row.allowed?.restore && html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
+      done=${onRestored.bind(null, row.name)} />`]);
   }
-  return html`<h2>Recycle bin</h2><${Answer} of=${live} what="recycle bin">${told => told.manifests.length
-    ? html`<${Table} of="Recycle bin" columns=${columns} rows=${told.manifests} id=${row => row.repository + row.digest} />
+  return html`<h2>Recycle bin</h2>${notice}<${Answer} of=${live} what="recycle bin">${told => told.manifests.length
+    ? html`<${Table} of="Recycle bin" columns=${columns} rows=${binRows(told.manifests)} id=${row => row.name + row.digest} />
       ${told.last && html`<p class="quiet">Some entries are not shown. Use the command below to list them all.</p>`}`
     : html`<p>The recycle bin is empty.</p>`}<//>
     <${Command} text="roadstead bin list">CLI equivalent:<//>`;
