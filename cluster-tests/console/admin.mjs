@@ -106,6 +106,8 @@ export function adminTests({ current, go, row, button, act, remember }) {
         await grant.waitFor({ state: 'detached' });
         assert.equal(await stored(), undefined);
       }
+      assert.equal(await button('Remove …', row('Accounts', 'lou')).count(), user === 'admin' ? 1 : 0);
+      assert.equal(await button('Remove …', row('Accounts', 'lab-ci')).count(), 1);
       const group = row('Groups', 'lab-devs'), member = group.getByRole('cell', { name: 'lou', exact: true });
       await act('Add member …', { User: 'lou' }, group);
       await member.waitFor();

@@ -12,6 +12,8 @@ const RIGHTS = { push: ['create', 'overwrite', 'push'], pull: ['pull'], delete: 
 const allows = (grant, name, right) => covers(grant.pattern, name) && !(grant.expires_at_ms < Date.now() && grant.expires_at_ms) &&
   grant.rights.some(given => given === 'admin' || RIGHTS[right].includes(given));
 const words = grant => `${grant.pattern}:${grant.rights.join(',')}`;
+const TYPES = { user: 'user', token: 'robot account', key: 'access key', ci: 'CI identity' };
+const typeOf = ({ kind, owner, provider }) => `${TYPES[kind] ?? kind}${owner || provider ? ` (${owner || provider})` : ''}`;
 
 function WhoMay({ accounts, groups }) {
   const [asked, setAsked] = useState({ right: 'push', name: '' });
@@ -32,7 +34,7 @@ function WhoMay({ accounts, groups }) {
       <label>Permission<select name="right">${Object.keys(RIGHTS).map(right => html`<option>${right}</option>`)}</select></label>
       <label>Repository<input name="name" placeholder="team/app" autocomplete="off" /></label></form>
     <div role="status">${name && (found.length ? html`<${Table} of="Accounts with ${right} access to ${name}" rows=${found} columns=${[
-      ['Account', row => row.account.name], ['Type', row => row.account.kind], ['Granted by', row => row.by.join('; ')]]} />`
+      ['Account', row => row.account.name], ['Type', row => typeOf(row.account)], ['Granted by', row => row.by.join('; ')]]} />`
       : html`<p>No accounts visible to you have ${right} access to <strong>${name}</strong>.</p>`)}
       ${name && right === 'pull' && html`<p class="quiet">Anyone can pull from repositories with the policy visibility=public.</p>`}</div>`;
 }
@@ -43,14 +45,15 @@ const Grant = () => html`<label>Permissions (for example, <code>team/*:pull,push
 const Secret = ({ name, secret }) => html`<p>Copy the secret for <strong>${name}</strong> now. It will not be shown again.</p><${Command} text=${secret} />
   <${Command} text="docker login ${location.host} --username ${name}" />`;
 
-const AddToken = ({ done }) => html`<${Action} label="New robot account …" title="Create robot account" done=${done}
+const AddToken = ({ done }) => html`<${Action} label="New robot account …" submitLabel="Create" title="Create robot account" done=${done}
   command=${it => `roadstead token create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'token', grants: [{ grant: it.grant }],
     expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
   <label>Name<input name="name" required /></label><${Grant} />
   <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" value="365" /></label><//>`;
 
-const AddKey = ({ me, done }) => html`<${Action} label="New access key …" title="Create access key for Docker, Podman or Kubernetes" done=${done}
+const AddKey = ({ me, done }) => html`<${Action} label="New access key …" submitLabel="Create"
+  title="Create access key for Docker, Podman or Kubernetes" done=${done}
   command=${it => `roadstead key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'key', grants: it.grant ? [{ grant: it.grant }] : [],
     expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
@@ -58,13 +61,14 @@ const AddKey = ({ me, done }) => html`<${Action} label="New access key …" titl
   <label>Limit permissions (optional)<input name="grant" placeholder="team/*:pull" /></label>
   <label>Expiration in days (leave empty to match your account)<input name="days" type="number" min="1" max="3650" /></label><//>`;
 
-const AddUser = ({ done }) => html`<${Action} label="New user …" title="Create user" done=${done}
+const AddUser = ({ done }) => html`<${Action} label="New user …" submitLabel="Create" title="Create user" done=${done}
   command=${it => `roadstead user add ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}`}
   run=${it => call('PUT', `/accounts/${named(it.name)}`, { kind: 'user', password: it.password, grants: [{ grant: it.grant }] }).then(() => null)}>
   <label>Name<input name="name" required autocomplete="off" /></label><${Grant} />
   <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><//>`;
 
 const END = { user: 'remove', ci: 'remove', token: 'revoke', key: 'revoke' };
+const mayManage = ({ kind, owner }, me) => me.administers.includes('*') || (kind === 'key' ? owner === me.name : kind === 'token' && me.administers.length > 0);
 const Change = ({ account: { name, kind }, me, done }) => html`<div class="buttons left">
   ${(kind === 'token' || kind === 'key') && html`<${Action} label="Rotate secret …" title="Rotate the secret for ${name}" done=${done}
     command="roadstead ${kind} rotate ${name}" run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
@@ -96,14 +100,15 @@ export default function AccessPage({ me: session, reloadMe, isAdmin }) {
   if (!me.kind) return html`<h1>Access</h1><p>Authentication is disabled: anyone who can reach this registry has full access. To enable
     authentication, start the nodes without <code>--no-auth</code>.</p>`;
   const refresh = () => (accounts.again(), groups.again(), reloadMe());
-  const grants = (row, kind) => html`<${Grants} grantee=${{ kind, name: row.name }} grants=${row.grants} me=${me} done=${refresh} />`;
+  const grants = (row, kind) => row.owner && !row.grants.length ? `same as ${row.owner}`
+    : html`<${Grants} grantee=${{ kind, name: row.name, owner: row.owner }} grants=${row.grants} me=${me} done=${refresh} />`;
   const isLocalUser = me.kind === 'user' && accounts.data?.accounts.some(row => row.name === me.name && !row.provider);
   const columns = [
-    ['Account', row => row.name], ['Type', row => row.owner ? `access key (${row.owner})` : row.provider ? `user (${row.provider})` : row.kind],
+    ['Account', row => row.name], ['Type', typeOf],
     ['Permissions', row => grants(row, row.kind)], ['Groups', row => row.groups.join(', ') || '–'],
     ['Last used', row => html`<${Time} at=${row.used_at_ms} />`],
     ['Expires', row => row.expires_at_ms ? html`<${Time} at=${row.expires_at_ms} />` : 'never'],
-    ...(me.administers.length || me.kind === 'user' ? [['Actions', row => html`<${Change} account=${row} me=${me} done=${accounts.again} />`]] : []),
+    ...(accounts.data?.accounts.some(row => mayManage(row, me)) ? [['Actions', row => mayManage(row, me) && html`<${Change} account=${row} me=${me} done=${accounts.again} />`]] : []),
   ];
   return html`<div class="title"><h1>Access</h1><div class="buttons">${isLocalUser && html`<${ChangePassword} name=${me.name} />`}
       ${me.administers.length > 0 && html`<${AddGrant} me=${me} done=${refresh} />`}${me.kind === 'user' && html`<${AddKey} me=${me} done=${accounts.again} />`}

@@ -21,10 +21,19 @@ const PAGES = {
 };
 const MOST_EVENTS = 200;
 
+/** Decodes part of a URL, and leaves it unchanged if it is malformed. */
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
+}
+
 function useRoute() {
   const read = () => {
     const [, name = 'regions', ...rest] = location.hash.replace(/^#/, '').split('/');
-    return { name: PAGES[name] ? name : 'regions', rest: decodeURIComponent(rest.join('/')) };
+    return { name: PAGES[name] ? name : 'regions', rest: decode(rest.join('/')) };
   };
   const [route, setRoute] = useState(read);
   useEffect(() => {
@@ -102,12 +111,15 @@ function Login({ enter, notice }) {
     <${SignIn} />
     <label>Username<input name="name" autocomplete="username" required autofocus /></label>
     <label>Password<input name="password" type="password" autocomplete="current-password" required /></label>
-    <${Failure} problem=${state.problem && { message: state.problem.message, next: 'Check your username and password, and try again.' }} />
+    <${Failure} problem=${state.problem?.status === 401
+      ? { message: state.problem.message, next: 'Check your username and password, and try again.' } : state.problem} />
     <button class="main" disabled=${state.isBusy}>${state.isBusy ? 'Logging in …' : 'Log in'}</button>
     <p class="quiet">Use your docker login credentials. On a new cluster, log in as <code>admin</code> with the
       password from the <code>admin-password</code> file in the first node's data directory.</p>
   </form></main>`;
 }
+
+const mayOpen = ([, , role], me) => !role || me.administers.includes('*') || role === 'auditor' && me.may_read_audit;
 
 function Page({ route, context }) {
   const [loaded, setLoaded] = useState({});
@@ -126,7 +138,8 @@ function Page({ route, context }) {
   const { view: View, problem } = loaded[route.name] ?? {};
   return html`<main ref=${main} id="main" tabindex="-1" data-page=${[route.name, route.rest].filter(Boolean).join('/')}>
     <${Failure} problem=${problem} />
-    ${View ? html`<${View} key=${route.rest} rest=${route.rest} ...${context} />`
+    ${!mayOpen(PAGES[route.name], context.me) ? html`<h1>${title}</h1><p>This page requires the <code>*:admin</code> permission.</p>`
+      : View ? html`<${View} key=${route.rest} rest=${route.rest} ...${context} />`
       : !problem && html`<${Loading} of="page" />`}</main>`;
 }
 
@@ -135,7 +148,7 @@ function Console({ me, reloadMe }) {
   const live = useLive('/status', 2000);
   const events = useEvents(live.data);
   const isAdmin = me.administers.includes('*');
-  const shown = Object.entries(PAGES).filter(([, [title, , who]]) => title && (isAdmin || !who || who === 'auditor' && me.may_read_audit));
+  const shown = Object.entries(PAGES).filter(([, page]) => page[0] && mayOpen(page, me));
   const current = route.name === 'image' ? 'images' : route.name;
   const logout = async () => {
     await call('DELETE', '/session').catch(() => {});

@@ -8,7 +8,7 @@ import { list, shellWord } from './words.js';
 /**
  * @import { Fields } from './ui.js'
  * @typedef {{ pattern: string, rights: string[], expires_at_ms?: number | null }} Grant
- * @typedef {{ kind: string, name: string }} Grantee An account, or a group with the kind `group`.
+ * @typedef {{ kind: string, name: string, owner?: string | null }} Grantee An account, or a group with the kind `group`.
  * @typedef {{ grantee: Grantee, pattern: string }} AdminGrant
  * @typedef {{ administers: string[], names: string[], adminGrants: AdminGrant[] }} Me
  */
@@ -121,7 +121,8 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
   const own = ownAdminPatterns(me, grantee, pattern);
   const secondsLeft = () => Math.max(Math.ceil(((expiresAt ?? 0) - Date.now()) / 1000), 0);
   const days = expiresAt ? String(Math.ceil(secondsLeft() / DAY_SECONDS)) : '';
-  return html`${action({
+  const mayEdit = !grantee.owner || me.administers.includes('*') || me.names.includes(grantee.owner);
+  return html`${mayEdit && action({
     label: 'Edit …',
     submitLabel: 'Save',
     title: `Edit the permissions of ${grantee.name} on ${pattern}`,
@@ -156,8 +157,8 @@ export function MemberActions({ group: { name, members, grants }, me, done }) {
   if (!grants.every(grant => me.administers.some(own => covers(own, grant.pattern)))) return null;
   /** @param {string} method @param {string} verb */
   const change = (method, verb) => ({
-    command: (/** @type {Fields} */ { user }) => `roadstead group ${verb} ${shellWord(name)} ${shellWord(user || 'USER')}`,
-    run: (/** @type {Fields} */ { user }) => call(method, `/groups/${encodeURIComponent(name)}/members/${encodeURIComponent(user)}`).then(() => null),
+    command: (/** @type {Fields} */ { user }) => `roadstead group ${verb} ${shellWord(name)} ${shellWord(user?.trim() || 'USER')}`,
+    run: (/** @type {Fields} */ { user }) => call(method, `/groups/${encodeURIComponent(name)}/members/${encodeURIComponent(user.trim())}`).then(() => null),
     done,
   });
   return html`${action({

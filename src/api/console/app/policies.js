@@ -49,7 +49,7 @@ export default function PoliciesPage({ isAdmin, me, rest }) {
     <${Answer} of=${live} what="policies">${told => html`
       <p>Defaults: <code>${words(told.defaults)}</code></p>
       ${told.policies.length ? html`<${Table} of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
-        : html`<p class="quiet">No policies yet.</p>`}`}<//>
+        : html`<p class="quiet">${isAdmin ? 'No policies yet.' : 'No policies are set on prefixes that you administer.'}</p>`}`}<//>
     <${Retention} prefix=${rest} me=${me} done=${live.again} />
     <${Holds} /><${Command} text="roadstead policy show">CLI equivalent:<//>`;
 }
