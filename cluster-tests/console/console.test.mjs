@@ -26,6 +26,7 @@ const DIALOGS = {
   password: ['access', 'Change password …'],
   promote: ['images/shop/web', 'Promote …'],
   delete: ['images/shop/web', 'Delete …', dialog => dialog.getByText('This deletes').waitFor()],
+  'delete-image': ['image/shop/web:v1.4.0', 'Delete image …', dialog => dialog.getByText('This deletes').waitFor()],
 };
 const PICTURES = process.env.ROADSTEAD_PICTURES;
 

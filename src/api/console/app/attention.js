@@ -2,6 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
+import { withCode } from './ui.js';
 import { counted } from './words.js';
 
 /**
@@ -37,9 +38,11 @@ export function useAttention(status, isAdmin) {
   const transfers = /** @type {Live<{ transfers: Transfer[] }>} */ (useLive('/transfers', POLL_INTERVAL_MS));
   /** @param {string} page @param {string} text */
   const link = (page, text) => isAdmin ? html`<a href="#/${page}">${text}</a>` : text;
-  const problems = unhealthy.map(name => {
+  // A failing webhook also fails the webhooks job, and the webhook's own entry has more detail.
+  const hasFailingWebhook = webhooks.data?.webhooks.some(webhook => webhook.trouble);
+  const problems = unhealthy.filter(name => name !== 'webhooks' || !hasFailingWebhook).map(name => {
     const job = jobs.data?.jobs.find(job => job.name === name);
-    return job?.state === 'failing' ? html`Job ${name} is failing: ${job.last_error?.message}` : html`Job ${name} is ${job?.state === 'stalled' ? 'stalled' : 'unhealthy'}.`;
+    return job?.state === 'failing' ? html`Job ${name} is failing: ${withCode(job.last_error?.message)}` : html`Job ${name} is ${job?.state === 'stalled' ? 'stalled' : 'unhealthy'}.`;
   });
   for (const { name, trouble } of webhooks.data?.webhooks ?? []) {
     if (trouble) problems.push(html`${link('webhooks', `Webhook ${name}`)} is failing after ${counted(trouble.tries, 'attempt')}: ${trouble.answer}`);

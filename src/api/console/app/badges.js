@@ -1,7 +1,7 @@
 // Shows an image's badges and last pull, in tag lists and on the image page.
 
 import { html } from './vendor/preact-htm.js';
-import { Time } from './ui.js';
+import { Time, withCode } from './ui.js';
 
 /**
  * @typedef {object} BadgeFacts
@@ -46,7 +46,7 @@ export function Badges({ of }) {
  */
 export const ImageFacts = ({ badges, pulledAt }) => html`<dl class="facts wide badges">
   ${badges && describe(badges).map(({ label, tone, explanation }) => html`
-    <div><dt><span class="badge ${tone}">${label}</span></dt><dd>${explanation}</dd></div>`)}
+    <div><dt><span class="badge ${tone}">${label}</span></dt><dd>${withCode(explanation)}</dd></div>`)}
   <div><dt>Last pull</dt><dd><${LastPull} at=${pulledAt} /></dd></div></dl>`;
 
 /**

@@ -8,8 +8,8 @@ import { bytes, short } from './words.js';
 
 const WAYS = { push: 'pushed', delete: 'deleted', restore: 'restored', rollback: 'rolled back', expire: 'expired' };
 
-const Back = ({ name, now, row, number, done }) => html`<${Action} label="Roll back …" title="Roll back ${name}" done=${done}
-  command="roadstead tag rollback ${name} --to ${number}"
+const Back = ({ name, now, row, done }) => html`<${Action} label="Roll back …" title="Roll back ${name}" done=${done}
+  command="roadstead tag rollback ${name} --to ${row.digest}"
   run=${() => call('POST', '/restore', { name, to: row.digest, from: now.digest }).then(() => null)}>
   <p>The tag <strong>${name}</strong> will point to <code>${short(row.digest)}</code> in all regions.</p><//>`;
 
@@ -30,7 +30,7 @@ export function History({ name, canRollBack, done }) {
       ['Image', row => row.digest ? html`<code>${short(row.digest)}</code>${row.is_there ? '' : ' (deleted)'}` : '–'],
       ['Actions', row => row.number > 0 && row.is_there && row.digest !== now.digest && html`
         <button type="button" onClick=${() => setOther(row.digest)}>Compare</button>${' '}
-        ${canRollBack && html`<${Back} name=${name} now=${now} row=${row} number=${row.number} done=${changed} />`}`],
+        ${canRollBack && html`<${Back} name=${name} now=${now} row=${row} done=${changed} />`}`],
     ];
     return html`<${Table} of="History of ${name}" columns=${columns} rows=${rows} id=${row => row.number} />
       ${other && now.digest && html`<${Difference} repository=${told.repository} before=${other} now=${now.digest} />`}

@@ -8,7 +8,7 @@ import { Delete, useDeletion } from './deletion.js';
 import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
 import { Promote, mayPromote } from './promote.js';
-import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
+import { Action, Answer, Bar, Command, State, Table, Time, withCode } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
 
 const PULLS = {
@@ -114,7 +114,7 @@ function Findings({ name }) {
     <p><code>${short(image.digest)}</code> ${image.scanner ? html`${words(image)} (scanned by ${image.scanner} <${Time} at=${image.scanned_at_ms} />)` : image.is_container_image === false ? 'needs no scan' : 'not scanned'};
       ${image.signers.length ? ' signed by a key listed in a policy' : ' not signed by any key listed in a policy'}</p>
     ${image.scans?.filter(scan => scan.failure).map(scan => html`<p class="warning response">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
-    ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${image.objection}</p>`}
+    ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${withCode(image.objection)}</p>`}
     ${image.findings.length > 0 && html`<${Table} of="Vulnerabilities in ${short(image.digest)}" columns=${columns} rows=${image.findings} id=${row => `${row.id} ${row.package}`} />`}`)}
     <${Command} text="roadstead image findings ${name}">CLI equivalent:<//></section>`;
 }

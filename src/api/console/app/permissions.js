@@ -112,7 +112,8 @@ export function AddGrant({ me, done }) {
       <label>Repositories<input name="pattern" required placeholder="team/*" autocomplete="off"
         defaultValue=${me.administers.includes('*') ? '' : me.administers[0]} /></label>
       ${rightsFields(['pull'], '')}
-      <p class="quiet">The grant replaces an existing grant for the same pattern.</p>`),
+      <p class="quiet"><code>team/*</code> matches a whole prefix, and <code>team</code> only one repository.
+        ${' '}The grant replaces an existing grant for the same pattern.</p>`),
   });
 }
 

@@ -4,7 +4,7 @@ import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import KEYS from './policy-keys.js';
 import { RETENTION_KEYS, Retention } from './retention.js';
-import { Action, Answer, Command, Table } from './ui.js';
+import { Action, Answer, Command, Table, withCode } from './ui.js';
 import { shellWord } from './words.js';
 
 // Retention rules have their own editor, which previews their deletions.
@@ -28,7 +28,7 @@ function Holds() {
 const Change = ({ done, prefix }) => html`<${Action} label="Set policy …" title="Set policy" done=${done}
   command=${it => `roadstead policy set ${shellWord(it.prefix || 'PREFIX')} ${shellWord(`${it.key}=${it.value || 'VALUE'}`)}`}
   run=${it => call('PUT', `/policies/${named(it.prefix)}`, { [it.key]: it.value }).then(told => told.warnings.length
-    ? html`${told.warnings.map(warning => html`<p class="warning">${warning}</p>`)}` : null)}>${({ key = 'ack' }) => html`
+    ? html`${told.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}` : null)}>${({ key = 'ack' }) => html`
   <label>Repository prefix (* for all)<input name="prefix" required value=${prefix} /></label>
   <label>Key<select name="key">${plainKeys(KEYS).map(key => html`<option>${key}</option>`)}</select></label>
   <p class="quiet">${KEYS[key][1]}</p>

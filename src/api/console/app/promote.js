@@ -2,7 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
-import { Action } from './ui.js';
+import { Action, withCode } from './ui.js';
 import { counted, shellWord, short } from './words.js';
 
 /**
@@ -45,9 +45,10 @@ async function copy(request, isOpen) {
 function result({ repository, tag, digest, previous, attachments, changed, warnings }) {
   const name = tag ? `${repository}:${tag}` : `${repository}@${digest}`;
   const link = html`<a class="step" href="#/image/${name}">${name}</a>`;
-  return html`<p>${changed ? html`Copied to ${link} with ${counted(attachments, 'attached artifact')}.` : html`${link} is already up to date.`}</p>
+  const attached = attachments ? ` with ${counted(attachments, 'attached artifact')}` : '';
+  return html`<p>${changed ? html`Copied to ${link}${attached}.` : html`${link} is already up to date.`}</p>
     ${previous && previous !== digest && html`<p>The tag previously pointed to <code>${short(previous)}</code>.</p>`}
-    ${warnings.map(warning => html`<p class="warning response">${warning}</p>`)}`;
+    ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}`;
 }
 
 /**
@@ -63,6 +64,7 @@ export function Promote({ repository, digest, tag, done }) {
   return html`<${Action} label="Promote …" title="Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}"
     command=${command} run=${run} done=${done}>
     <p>The image is copied with its platforms, signatures and SBOMs. If the destination tag exists, it moves to this image.</p>
-    <label>Destination repository<input name="repository" required placeholder="prod/app" autocapitalize="off" spellcheck=${false} /></label>
+    <label>Destination repository<input name="repository" required placeholder="prod/app" pattern="[^:@]+"
+      title="Enter a repository name without a host, tag or digest." autocapitalize="off" spellcheck=${false} /></label>
     <label>Destination tag<input name="tag" required=${Boolean(tag)} defaultValue=${tag} autocapitalize="off" spellcheck=${false} /></label><//>`;
 }

@@ -4,7 +4,7 @@ import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { useAttention } from './attention.js';
 import { WorldMap, displayState, hasFailingBucket, hasStalledDisk, relaysBetween, said } from './map.js';
-import { Action, Bar, Command, Failure, Loading, State, Table, Time } from './ui.js';
+import { Action, Bar, Command, Failure, Loading, State, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number } from './words.js';
 
 /// Bytes a second between each two regions, by what was counted between two answers.
@@ -35,9 +35,9 @@ function Health({ status, isAdmin }) {
   return html`<section class="health ${status.healthy && !problems.length ? 'well' : 'ill'}" aria-label="Health">
     <h1>${title}</h1>
     <p>${counted(regions.length, 'region')}${status.leader ? `, leader: ${status.leader}` : ', no leader'}. ${survives}.</p>
-    ${status.reasons.length > 0 && html`<ul>${status.reasons.map(reason => html`<li>${reason}</li>`)}</ul>`}
+    ${status.reasons.length > 0 && html`<ul>${status.reasons.map(reason => html`<li>${withCode(reason)}</li>`)}</ul>`}
     ${problems.length > 0 && html`<ul class="response">${problems.map(problem => html`<li>${problem}</li>`)}</ul>`}
-    ${status.warnings.map(warning => html`<p class="warning">${warning}</p>`)}
+    ${status.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}
     ${repair && html`<p>Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)},
       ${' '}${repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.</p>`}
   </section>`;
@@ -117,7 +117,7 @@ const Survives = ({ change }) => html`<dl class="facts">
   ${[['Voters', 'voters'], ['Quorum', 'quorum'], ['Failure tolerance', 'failure_tolerance'],
     ['Data regions', 'data_regions']].map(([what, key]) => html`<div><dt>${what}</dt>
     <dd>${change[key].before} → ${change[key].after}</dd></div>`)}</dl>
-  ${change.warnings.map(warning => html`<p class="warning">${warning}</p>`)}`;
+  ${change.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}`;
 
 function bucketFacts(storage) {
   if (!storage) return [];
@@ -170,7 +170,7 @@ function Changes({ region, status, done }) {
           run=${() => call('POST', `${at}/drain`, { grace_seconds: 600 }).then(() => null)}>
           <p>Replicas in this region stop counting toward replication targets and are recreated in other regions.
             The region accepts pushes for another 10 minutes. Use Resume to undo the drain.</p><//>`}
-    <${Action} label="Maintenance …" title="Put ${name} into maintenance" done=${done}
+    <${Action} label="Maintenance …" submitLabel="Start maintenance" title="Put ${name} into maintenance" done=${done}
       command=${({ hours }) => `roadstead maintenance start ${name} --for ${hours || 4}h`}
       run=${({ hours }) => call('PUT', '/maintenance', { region: name, seconds: hours * 3600 }).then(() => null)}>
       <p>The region gives up leadership, and load balancers route clients to other regions.

@@ -2,7 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
-import { Action, Answer, Failure, Table, Time } from './ui.js';
+import { Action, Answer, Failure, Table, Time, withCode } from './ui.js';
 import { counted, number, shellWord } from './words.js';
 
 /**
@@ -19,10 +19,10 @@ import { counted, number, shellWord } from './words.js';
 /** @type {Rule[]} */
 const RULES = [
   { key: 'keep', title: 'Tags', label: 'Tags to keep', off: 'all',
-    help: 'A tag is deleted unless a rule keeps it. For example, v*,*:newest=10,*:pulled=90d keeps releases, the 10 newest images and '
+    help: 'A tag is deleted unless a rule keeps it. For example, `v*,*:newest=10,*:pulled=90d` keeps releases, the 10 newest images and '
       + 'tags that were used in the last 90 days.' },
   { key: 'untagged', title: 'Untagged images', label: 'Delete untagged images after', off: 'keep',
-    help: 'Enter days, such as 30d. An untagged image expires even if clients still pull it by digest.' },
+    help: 'Enter days, such as `30d`. An untagged image expires even if clients still pull it by digest.' },
 ];
 export const RETENTION_KEYS = RULES.map(rule => rule.key);
 const MAX_LISTED_DELETIONS = 500;
@@ -42,7 +42,7 @@ function Preview({ prefix, rule, change: { effective, warnings, deletions } }) {
   const columns = [['Image', item => item.reference, 'wrap'], ['Due', item => item.due_at_ms ? Time({ at: item.due_at_ms }) : 'next run']];
   return html`<p><strong>${summary}</strong></p>
     ${from && from !== prefix && html`<p>${prefix} would inherit <code>${rule.key}=${value}</code> from ${from}.</p>`}
-    ${warnings.map(warning => html`<p class="warning response">${warning}</p>`)}
+    ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}
     ${deletions?.needs_confirmation && html`<p class="warning">This is too many tags for an automatic run. After saving, approve the
       deletion with <code>roadstead retention run ${shellWord(prefix)}</code>.</p>`}
     ${items.length > 0 && Table({ of: 'Planned deletions', columns, rows: items.slice(0, MAX_LISTED_DELETIONS) })}
@@ -67,7 +67,7 @@ function Edit({ policy: { prefix, set }, rule, done }) {
   const form = fields => {
     const current = preview.value === valueOf(fields) ? preview : undefined;
     return html`<label>${rule.label}<input name="value" defaultValue=${set[key] ?? ''} autocomplete="off" spellcheck=${false} /></label>
-      <p class="quiet">${rule.help} Enter <code>${rule.off}</code> to turn the rule off, or leave the field empty to inherit it.
+      <p class="quiet">${withCode(rule.help)} Enter <code>${rule.off}</code> to turn the rule off, or leave the field empty to inherit it.
         A changed rule first runs after one hour.</p>
       <button type="button" onClick=${() => load(valueOf(fields))}>Preview</button>
       ${Failure({ problem: current?.problem })}
@@ -77,7 +77,7 @@ function Edit({ policy: { prefix, set }, rule, done }) {
   return html`<${Action} ...${/** @satisfies {Parameters<typeof Action>[0]} */ ({
     label: 'Edit …',
     submitLabel: 'Save',
-    title: `Edit retention of ${rule.title.toLowerCase()} for ${prefix}`,
+    title: `Edit retention of ${rule.title.toLowerCase()} for ${prefix === '*' ? 'all repositories' : prefix}`,
     opened: () => setPreview({}),
     ready: fields => preview.value === valueOf(fields) && Boolean(preview.change),
     command: fields => valueOf(fields) ? `roadstead policy set ${shellWord(prefix)} ${shellWord(`${key}=${valueOf(fields)}`)}`

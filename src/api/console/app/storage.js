@@ -37,7 +37,7 @@ function Collection() {
     ${plan.data && html`<div role="status"><${Table} of="Dry run results" columns=${columns} rows=${plan.data.regions} /></div>`}
     <${Answer} of=${runs} what="garbage collection status">${told => html`<${Table} of="Garbage collection runs" rows=${told.regions} columns=${[
       ['Region', row => row.name], ['Progress', row => row.error ?? (row.looked_at ? html`<${Bar} part=${row.percent} of=${100} what="Garbage collection progress for ${row.name}" /> ${row.percent} %` : 'not run since startup')],
-      ['Scanned', row => number(row.looked_at), 'number'], ['Deleted', row => `${number(row.blobs)} (${bytes(row.bytes)})`, 'number']]} />`}<//>
+      ['Scanned', row => row.error ? '–' : number(row.looked_at), 'number'], ['Deleted', row => row.error ? '–' : `${number(row.blobs)} (${bytes(row.bytes)})`, 'number']]} />`}<//>
     <${Command} text="roadstead gc plan">CLI equivalent:<//>`;
 }
 
@@ -47,10 +47,10 @@ function Scrub() {
     ['Region', row => row.name],
     ['Status', row => row.error ?? (row.running ? html`<${Bar} part=${row.running.percent} of=${100} what="Integrity check progress for ${row.name}" />
       ${' '}${row.running.percent} %` : row.next_in_seconds == null ? '–' : `next run in ${duration(row.next_in_seconds)}`)],
-    ['Last completed', row => html`<${Time} at=${row.last?.ended_ms} />`],
+    ['Last completed', row => row.error ? '–' : html`<${Time} at=${row.last?.ended_ms} />`],
     ['Corrupt or missing', row => row.last ? number(row.last.corrupt + row.last.missing) : '–', 'number'],
-    ['Awaiting repair', row => number(row.waiting), 'number'],
-    ['Lost', row => number(row.lost), 'number'],
+    ['Awaiting repair', row => row.error ? '–' : number(row.waiting), 'number'],
+    ['Lost', row => row.error ? '–' : number(row.lost), 'number'],
   ];
   return html`<h2>Integrity check (scrub)</h2><p>Each region periodically verifies its blobs and repairs corrupt or missing replicas.</p>
     <${Answer} of=${live} what="integrity check status">${told => html`

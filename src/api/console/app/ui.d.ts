@@ -8,6 +8,7 @@ export type Fields = Record<string, string>;
 export type Column<Row> = [heading: string, cell: (row: Row) => unknown, className?: string];
 
 export function Time(props: { at?: number | null }): View;
+export function withCode(text?: string | null): (View | string)[];
 export function Failure(props: { problem?: Problem }): View | undefined;
 export function Loading(props: { of: string }): View;
 export function Answer<T>(props: { of: Live<T>; what: string; children: (data: T) => unknown }): View;

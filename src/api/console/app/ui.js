@@ -7,8 +7,12 @@ export const Time = ({ at }) => at
   ? html`<time datetime=${new Date(at).toISOString()} title=${new Date(at).toLocaleString()}>${ago(at)}</time>`
   : html`<span>never</span>`;
 
+/** Renders the backquoted parts of a server message as code. */
+export const withCode = text => String(text ?? '').split(/`([^`]+)`/).map((part, index) => index % 2 ? html`<code>${part}</code>` : part);
+
 export const Failure = ({ problem }) => problem && html`
-  <div class="problem" role="alert"><strong>${problem.message}</strong> ${problem.next}</div>`;
+  <div class="problem" role="alert"><strong>${withCode(problem.message)}</strong>${' '}
+    ${problem.next && html`<div class="next">${withCode(problem.next)}</div>`}</div>`;
 
 export const Loading = ({ of }) => html`<p class="quiet" role="status">Loading ${of} …</p>`;
 

@@ -21,8 +21,8 @@ function Growth({ prefix }) {
       return html`<figure><svg class="growth" viewBox="0 -4 ${WIDE} ${HIGH + 8}" role="img"
           aria-label="Usage grew from ${bytes(first.bytes)} to ${bytes(last.bytes)}">
           <polygon points="0,${HIGH} ${line} ${WIDE},${HIGH}" /><polyline points=${line} /></svg>
-        <figcaption class="quiet">Currently stored data by push date: ${bytes(first.bytes)} <${Time} at=${first.at_ms} />,
-          ${' '}${bytes(last.bytes)} <${Time} at=${last.at_ms} /></figcaption></figure>`;
+        <figcaption class="quiet">Currently stored data by push date, from ${bytes(first.bytes)} (<${Time} at=${first.at_ms} />)
+          ${' '}to ${bytes(last.bytes)} (<${Time} at=${last.at_ms} />).</figcaption></figure>`;
     }}<//>`;
 }
 
