@@ -80,6 +80,21 @@ pub fn is_due(view: &View, criteria: &Criteria, task: &Task) -> io::Result<bool>
     })
 }
 
+/// Replaces a repository name with a placeholder, except within a longer word.
+fn hide_name(text: &str, repository: &str) -> String {
+    let is_in_word = |character: char| character.is_ascii_alphanumeric();
+    let (mut hidden, mut copied) = (String::new(), 0_usize);
+    for (start, _) in text.match_indices(repository) {
+        let end = start + repository.len();
+        if !text[..start].ends_with(is_in_word) && !text[end..].starts_with(is_in_word) {
+            hidden += &text[copied..start];
+            hidden += "REPOSITORY";
+            copied = end;
+        }
+    }
+    hidden + &text[copied..]
+}
+
 impl Scan {
     pub async fn run(&self) -> Outcome {
         let error = match self.attempt().await {
@@ -87,7 +102,10 @@ impl Scan {
             Err(error) => error.to_string(),
         };
         let message: String = error.chars().take(MAX_FAILURE_CHARS).collect();
-        if let Err(error) = self.store_failure(message.clone()).await {
+        // Every repository that has the digest shows the stored failure.
+        let shared = hide_name(&error, self.task.image.repository.as_str());
+        let shared = shared.chars().take(MAX_FAILURE_CHARS).collect();
+        if let Err(error) = self.store_failure(shared).await {
             tracing::warn!(%error, "failed to record a scan failure");
         }
         Outcome::Failed(message)
@@ -276,6 +294,17 @@ fn replaces(new: &pb::FindingsRecord, stored: &pb::FindingsRecord) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_failure_does_not_name_the_repository() {
+        assert_eq!(
+            hide_name(
+                "app@sha256:0: GET /v2/app/blobs: no application/json",
+                "app"
+            ),
+            "REPOSITORY@sha256:0: GET /v2/REPOSITORY/blobs: no application/json"
+        );
+    }
 
     #[test]
     fn only_worse_result_replaces_other_scanners() {
