@@ -49,6 +49,29 @@ async fn find_lists_affected_platforms_and_unscanned_images() {
         assert!(text.contains(expected), "{text}");
     }
 
+    let pinned = format!("acme/app:v1@{}", index.digest);
+    for (args, expected) in [
+        (&[&pinned, "--cve", "CVE-2026-7"][..], "affected: ssl 1.0"),
+        (&["CVE-2026-7"], "use `--cve`"),
+        (&["--cve", "2026-7"], "only a complete ID"),
+        (&["registry.example.com/acme/app"], "host name"),
+        (&[&layer[7..19]], "start it with sha256:"),
+        (&[layer], "use `--layer`"),
+        (
+            &["--cve", "CVE-1", "--prefix", "acne"],
+            "covered no container",
+        ),
+    ] {
+        let text = output_text(&find(args));
+        assert!(text.contains(expected), "{args:?}: {text}");
+    }
+
+    let sbom = good.referrer("sbom");
+    let pushed = client.push("other/app", "sbom", &sbom).await;
+    assert_eq!(pushed.unwrap(), 201);
+    let found = expect_success(&find(&["app:sbom", "-o", "json"]));
+    assert_eq!(found["images"][0]["subject"], good.digest.to_string());
+
     let deletion = json!({"name": "other/app:v2"});
     expect_ok(call(&client, Method::POST, "/api/v1/deletions", &deletion).await);
     let found = expect_success(&find(&["--layer", layer, "-o", "json"]));

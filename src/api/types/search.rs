@@ -16,6 +16,7 @@ pub struct SearchResults {
     pub last: Option<String>,
     /// In a search by vulnerability: the time of the oldest scan that excluded an image from this
     /// page, in milliseconds since the Unix epoch. That scan cannot report later vulnerabilities.
+    /// Images in recycle bins do not count.
     pub oldest_scan_at_ms: Option<u64>,
     /// The time since this region last had contact with the leader; null if it is up to date.
     pub staleness_ms: Option<u64>,
@@ -28,6 +29,8 @@ pub struct FoundImage {
     pub digest: String,
     /// Whether the manifest is in the repository's recycle bin, where it has no tags or indexes.
     pub in_recycle_bin: bool,
+    /// The digest of the manifest that this one is attached to, if it is a referrer such as an SBOM.
+    pub subject: Option<String>,
     /// The tags that point directly to the manifest.
     pub tags: Vec<String>,
     /// The indexes that list the manifest, directly or through other indexes.

@@ -42,6 +42,31 @@ impl FindArgs {
         }
         format!("/api/v1/search?{}", query.finish())
     }
+
+    /// Returns a likely mistake in the arguments of a search without a definite match.
+    fn hint(&self) -> Option<&'static str> {
+        let is_complete = |id: &str| {
+            id.contains('-')
+                && id.starts_with(|first: char| first.is_ascii_alphabetic())
+                && id.ends_with(|last: char| last.is_ascii_alphanumeric())
+        };
+        if !self.cve.as_deref().is_none_or(is_complete) {
+            return Some("`--cve` matches only a complete ID, such as CVE-2021-44228");
+        }
+        let name = self.name.as_deref()?.to_ascii_lowercase();
+        let host = name.split_once('/').map_or("", |(host, _)| host);
+        if name.starts_with("cve-") || name.starts_with("ghsa-") {
+            Some("to search for a vulnerability, use `--cve`")
+        } else if host.contains(['.', ':']) {
+            Some("omit the registry's host name")
+        } else if name.len() >= 7 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            Some("to search for a digest, start it with sha256:")
+        } else if name.starts_with("sha256:") && self.layer.is_none() && self.cve.is_none() {
+            Some("to search for a layer, use `--layer`")
+        } else {
+            None
+        }
+    }
 }
 
 pub async fn run(client: &Client, args: &FindArgs, format: Format) -> Result<(), Failure> {
@@ -54,16 +79,16 @@ pub async fn run(client: &Client, args: &FindArgs, format: Format) -> Result<(),
         let times = [results.oldest_scan_at_ms, page.oldest_scan_at_ms];
         results.oldest_scan_at_ms = times.into_iter().flatten().min();
     }
-    format.show(&results, |results| render(results, args.cve.is_some()))
+    format.show(&results, |results| render(results, args))
 }
 
-fn render(results: &SearchResults, has_status: bool) -> String {
+fn render(results: &SearchResults, args: &FindArgs) -> String {
     let mut columns = output::Columns::of(&results.images)
         .column("IMAGE", |image| {
             format!("{}@{}", image.repository, image.digest)
         })
         .column("TAGS", format_tags);
-    if has_status {
+    if args.cve.is_some() {
         columns = columns.optional("STATUS", format_status);
     }
     let mut text = if results.images.is_empty() {
@@ -81,12 +106,17 @@ fn render(results: &SearchResults, has_status: bool) -> String {
              to see an image's scan results: roadstead image findings IMAGE\n"
         );
     }
+    if let Some(hint) = args.hint().filter(|_| unknown == results.images.len()) {
+        text += &format!("hint: {hint}\n");
+    }
     if let Some(at_ms) = results.oldest_scan_at_ms {
         text += &format!(
             "\nthe oldest scan that excluded an image ran at {} UTC; it could not detect \
              vulnerabilities that were published later\n",
             output::time(at_ms)
         );
+    } else if args.cve.is_some() && results.images.is_empty() {
+        text += "warning: the search covered no container images; check the other arguments\n";
     }
     text + &output::staleness_warning(results.staleness_ms)
 }
@@ -101,9 +131,13 @@ fn format_tags(image: &FoundImage) -> String {
     if image.has_more_references {
         tags.push("and more".to_owned());
     }
-    match (tags.is_empty(), image.indexes.is_empty()) {
-        (true, true) => "(untagged)".to_owned(),
-        (true, false) => "(untagged index)".to_owned(),
+    if tags.is_empty() {
+        let indexes = image.indexes.iter();
+        tags.extend(indexes.map(|index| format!("(untagged index {})", index.digest)));
+    }
+    match (tags.is_empty(), &image.subject) {
+        (true, None) => "(untagged)".to_owned(),
+        (true, Some(_)) => "(attachment)".to_owned(),
         (false, _) => tags.join(", "),
     }
 }

@@ -36,6 +36,13 @@ impl FromStr for ImageName {
         let invalid = |error: &dyn fmt::Display| ImageNameInvalid(error.to_string());
         let (repository, reference) = match text.split_once('@') {
             Some((repository, digest)) => {
+                if repository
+                    .rsplit('/')
+                    .next()
+                    .is_some_and(|last| last.contains(':'))
+                {
+                    return Err(invalid(&"specify either a tag or a digest, not both"));
+                }
                 let digest = digest.parse().map_err(|error| invalid(&error))?;
                 (repository, Reference::Digest(digest))
             }

@@ -31,8 +31,8 @@ const MIN_BATCH_SIZE: usize = 256;
 pub(crate) struct SearchQuery {
     pub repositories: Pattern,
     /// Lowercase text that occurs in the repository name, or in `REPOSITORY:TAG` for a tag of the
-    /// manifest or of an index that lists it. The start of the manifest's digest matches too,
-    /// optionally after `@` and the end of the repository name.
+    /// manifest or of an index that lists it. The start of their digests matches too, optionally
+    /// after `@` and the end of the repository name. A tag before the `@` is ignored.
     pub name: Option<String>,
     /// A blob that the manifest lists, whether or not the repository has it.
     pub layer: Option<Digest>,
@@ -91,7 +91,8 @@ pub(crate) struct SearchPage {
     pub matches: Vec<(ManifestLocation, Option<Exposure>)>,
     /// The cursor for the next page, or `None` if the search is complete.
     pub last: Option<ManifestLocation>,
-    /// The time of the oldest scan that excluded an image, in Unix milliseconds.
+    /// The time of the oldest scan that excluded an image, in Unix milliseconds. Ignores recycle
+    /// bins, whose images are not rescanned.
     pub oldest_scan_at_ms: Option<u64>,
 }
 
@@ -222,14 +223,19 @@ impl Search<'_> {
 
     fn filter_by_name(&self, batch: &mut Vec<Candidate>, text: &str) -> io::Result<()> {
         let (repository, start) = text.split_once('@').unwrap_or(("", text));
+        let without_tag = repository.rsplit_once(':');
+        let without_tag = without_tag.filter(|(_, tag)| !tag.contains('/'));
+        let repository = without_tag.map_or(repository, |(name, _)| name);
         let may_be_digest = start.starts_with("sha256:") || start.starts_with("sha512:");
+        let matches_digest = |name: &str, encoded_digest: &[u8]| {
+            may_be_digest
+                && name.ends_with(repository)
+                && keys::take_digest(encoded_digest)
+                    .is_some_and(|(digest, _)| digest.to_string().starts_with(start))
+        };
         let is_named = |candidate: &Candidate| {
             let name = candidate.source.repository.as_str();
-            name.contains(text)
-                || may_be_digest
-                    && name.ends_with(repository)
-                    && keys::take_digest(candidate.encoded_digest())
-                        .is_some_and(|(digest, _)| digest.to_string().starts_with(start))
+            name.contains(text) || matches_digest(name, candidate.encoded_digest())
         };
         if batch.iter().all(is_named) {
             return Ok(());
@@ -245,18 +251,21 @@ impl Search<'_> {
             }
         })?;
         let mut children: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
-        if !pending.is_empty() {
+        if may_be_digest || !pending.is_empty() {
             self.scan_related(batch, keys::PARENT_INDEXES, |name, child, index| {
+                if matches_digest(name, index) {
+                    pending.push(keys::path(name, child));
+                }
                 let siblings = children.entry(keys::path(name, index)).or_default();
                 siblings.push(keys::path(name, child));
             })?;
         }
-        let mut tagged = HashSet::new();
+        let mut selected = HashSet::new();
         while let Some(path) = pending.pop() {
             pending.extend(children.remove(&path).unwrap_or_default());
-            tagged.insert(path);
+            selected.insert(path);
         }
-        batch.retain(|candidate| tagged.contains(&candidate.path[..]) || is_named(candidate));
+        batch.retain(|candidate| selected.contains(&candidate.path[..]) || is_named(candidate));
         Ok(())
     }
 
@@ -356,8 +365,10 @@ impl View {
             }
             for candidate in batch {
                 if let Some(Exposure::Clear(at_ms)) = candidate.exposure {
-                    let oldest = page.oldest_scan_at_ms.get_or_insert(at_ms);
-                    *oldest = at_ms.min(*oldest);
+                    if !candidate.source.is_recycle_bin {
+                        let oldest = page.oldest_scan_at_ms.get_or_insert(at_ms);
+                        *oldest = at_ms.min(*oldest);
+                    }
                 } else if page.matches.len() == query.limit {
                     page.last = page.matches.last().map(|(last, _)| last.clone());
                     return Ok(page);

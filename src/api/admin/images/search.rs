@@ -143,10 +143,13 @@ fn status(exposure: Exposure) -> Option<VulnerabilityStatus> {
 /// Describes a manifest with its tags, the indexes above it, and their tags.
 fn describe(view: &View, location: &ManifestLocation) -> io::Result<FoundImage> {
     let repository = &location.repository;
+    let record = view.manifest_record(&location.digest)?;
+    let subject = record.map(|record| record.subject);
     let mut image = FoundImage {
         repository: repository.to_string(),
         digest: location.digest.to_string(),
         in_recycle_bin: location.in_recycle_bin,
+        subject: subject.filter(|subject| !subject.is_empty()),
         tags: Vec::new(),
         indexes: Vec::new(),
         has_more_references: false,

@@ -138,6 +138,13 @@ fn name_search_follows_tags_through_nested_indexes() {
     let release = ["shop/web 100", "shop/web 110", "shop/web 111"];
     assert_eq!(by_name("web:v1", None), release);
     assert_eq!(by_name("v1.0", Some(1)), ["shop/web 100"]);
+    let pinned = digest(111).to_string();
+    assert_eq!(by_name(&pinned, None), release);
+    assert_eq!(
+        by_name(&format!("web:v0@{pinned}"), Some(1)),
+        ["shop/web 100"]
+    );
+    assert!(by_name(&format!("other@{pinned}"), None).is_empty());
     let start = &digest(101).to_string()[..19];
     assert_eq!(by_name(start, None), ["shop/web 101"]);
     let shared = digest(100);
@@ -202,6 +209,20 @@ fn vulnerability_search_reports_every_image_that_is_not_known_to_be_clear() {
     for line in ["a 100 Affected", "a 101 NotScanned", "a 103 Affected"] {
         assert!(found.iter().any(|other| other == line), "{found:?}");
     }
+}
+
+#[test]
+fn oldest_scan_time_ignores_the_recycle_bin() {
+    let mut replica = Replica::new();
+    add_scanner(&mut replica, "trivy", "*");
+    for m in [100, 101] {
+        replica.propose_ok(put(push("a", m, &[], &[1])));
+        scan(&mut replica, m, "trivy", Some(vec![]));
+    }
+    replica.propose_ok(delete_manifest("a", 100));
+    let admin = Principal::new(Who::Local);
+    let found = pages(&replica, &admin, by_vulnerability("CVE-1"));
+    assert_eq!(found[0].oldest_scan_at_ms, Some(101));
 }
 
 #[test]
