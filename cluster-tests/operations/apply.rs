@@ -108,6 +108,14 @@ async fn dump_recreates_the_configuration_and_apply_converges() {
         ("registry: \"", "registry: \"a:never-printed@", "line 17"),
         ("ROBOT_SECRET", "SECRET", "line 10: robots.builder.secret"),
         ("ROBOT_SECRET", "NOT_SET", "line 10: robots.builder.secret"),
+        ("ROBOT_SECRET", ROBOT_SECRET, "variable is missing"),
+        ("\"v*\"", "\"True\"", "line 15: policies.team.immutable"),
+        ("ci: {", "ci: {ca: ca.pem, ", "line 19: webhooks.ci.ca"),
+        (
+            "trivy: {url: \"http://",
+            "trivy: {url: \"http://a:never-printed@",
+            "adapter URL",
+        ),
         ("users:\n", "users:\n  admin: {}\n", "last administrator"),
     ] {
         let text = apply(&first, &everything.replace(good, bad), &["--yes"], &[], 2);
@@ -162,6 +170,18 @@ async fn dump_recreates_the_configuration_and_apply_converges() {
     assert!(apply(&first, &other_path, &["--dry-run"], &env, 0).contains("update webhooks.chat"));
     let moved = "webhooks:\n  ci: {url: 'https://other.invalid'}\n";
     assert!(apply(&first, moved, &["--dry-run"], &[], 2).contains("another server"));
+
+    // An overwriting export is neither widened nor resumed by accident.
+    let rule = |keys: &str| {
+        format!(
+            "replication:\n  dr: {{direction: export, remote: '{remote}', overwrite: true{keys}}}\n"
+        )
+    };
+    assert!(apply(&first, &rule(", only: ['']"), &["--yes"], &[], 2).contains("empty patterns"));
+    apply(&first, &rule(", paused: true"), &["--yes"], &[], 0);
+    assert_eq!(apply(&first, &rule(""), &[], &[], 0), "no changes\n");
+    let plan = apply(&first, &rule(", paused: false"), &["--dry-run"], &[], 0);
+    assert!(plan.contains("update replication.dr"), "{plan}");
 
     // The preview follows a rule into a prefix that stops overriding it.
     push_small_image(&first, "old/app").await;

@@ -42,10 +42,10 @@ async fn rule_fails_over_and_obeys_policies() {
     let url = mock.url();
     let empty_list = ["--repositories", "/dev/null"];
     let add = ["replication", "add", "in", "import", url.as_str()];
-    for command in [&add[..], &["replication", "set", "in"]] {
-        let refused = roadstead(&cluster, &[command, &empty_list[..]].concat());
-        assert!(output_text(&refused).contains("no repository names"));
-    }
+    let refused = roadstead(&cluster, &[&add[..], &empty_list[..]].concat());
+    assert!(output_text(&refused).contains("no repository names"));
+    let refused = roadstead(&cluster, &[&add[..], &["--only="]].concat());
+    assert!(output_text(&refused).contains("pattern is empty"));
 
     // The bandwidth limit keeps the first run from ending.
     let (client, region) = (cluster.client(0), cluster.name(2).to_owned());
@@ -58,6 +58,9 @@ async fn rule_fails_over_and_obeys_policies() {
     assert_eq!(response.status(), 200);
     assert!(!response.text().await.unwrap().contains(PASSWORD));
     wait_for(&cluster, "in", |status| status["region"] == region).await;
+    let set = ["replication", "set", "in"];
+    let refused = roadstead(&cluster, &[&set[..], &empty_list[..]].concat());
+    assert!(output_text(&refused).contains("no repository names"));
     cluster.kill(2);
     let has_moved = |status: &Value| status["region"].is_string() && status["region"] != region;
     wait_for(&cluster, "in", has_moved).await;

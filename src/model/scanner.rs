@@ -55,10 +55,12 @@ impl Scanner {
     pub fn from_record(name: &str, settings: ScannerRecord) -> Result<Scanner, ScannerInvalid> {
         let invalid = |reason: String| Err(ScannerInvalid(reason));
         check_name(name).map_err(ScannerInvalid)?;
-        for url in [&settings.url, &settings.registry] {
+        for (role, url) in [("adapter", &settings.url), ("registry", &settings.registry)] {
             if !is_http_url(url) || url.contains(['?', '#']) {
+                // The URL is not quoted, because it may contain a secret.
                 return invalid(format!(
-                    "{url:?} is not a valid URL; use a form such as https://HOST"
+                    "the {role} URL is not valid; use a form such as https://HOST, without \
+                     credentials or a query"
                 ));
             }
         }

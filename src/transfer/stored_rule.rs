@@ -45,6 +45,9 @@ pub fn parse_remote(text: &str) -> Result<(String, String), String> {
         Ok((address, _)) if is_host && !host.starts_with('.') => {
             Ok((address, path.trim_matches('/').to_owned()))
         }
+        _ if host.contains('@') => {
+            Err("the remote must not contain credentials; set the user and password".to_owned())
+        }
         _ => Err(
             "the remote must be a registry, such as old.example.com or http://HOST:PORT/PATH; \
              a rule cannot use directories, archives, buckets or sync lists"
@@ -83,7 +86,8 @@ impl<'a> StoredRule<'a> {
             return Err("the user and the password must be set together".to_owned());
         }
         if !settings.cron.is_empty() {
-            parse_cron(&settings.cron).map_err(|error| format!("invalid schedule: {error}"))?;
+            parse_cron(&settings.cron)
+                .map_err(|error| format!("invalid cron schedule: {error}"))?;
         }
         let (rule, aliases) = base_rule(settings)?;
         let selector = ImageSelector {
@@ -96,6 +100,9 @@ impl<'a> StoredRule<'a> {
             },
             flatten: settings.flatten as usize,
         };
+        if selector.only.is_empty() && !settings.only.is_empty() {
+            return Err("`only` has only empty patterns; omit it to copy every image".to_owned());
+        }
         let login = (!settings.user.is_empty()).then(|| Login::Password {
             user: settings.user.clone(),
             password: settings.password.clone().into(),

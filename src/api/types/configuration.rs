@@ -235,8 +235,8 @@ sparse_structs! {
         cron: String,
         /// The preferred region for runs. If that region is down, another region runs the rule.
         region: String,
-        /// Suspend the schedule.
-        paused: bool,
+        /// Suspend the schedule. A paused export with `overwrite` resumes only if this is set to false.
+        paused: Option<bool>,
         user: String,
         password: Option<SecretRef>,
         /// A CA certificate to trust, in PEM format.
@@ -329,6 +329,15 @@ impl SecretRef {
     pub fn source(&self) -> Option<String> {
         let env = self.env.as_ref().map(|name| format!("env:{name}"));
         env.or_else(|| self.file.as_ref().map(|path| format!("file:{path}")))
+    }
+
+    /// Names the source in an error. An unconventional variable name may be the secret itself.
+    pub fn label(&self) -> String {
+        let is_conventional = |name: &String| !name.contains(char::is_lowercase);
+        let source = self
+            .source()
+            .filter(|_| self.env.iter().all(is_conventional));
+        source.unwrap_or_else(|| "the environment variable".to_owned())
     }
 
     fn from_value(value: Value) -> Option<SecretRef> {

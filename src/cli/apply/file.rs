@@ -140,8 +140,8 @@ impl File {
                     continue;
                 }
                 Ok(_) if secret.optional => continue,
-                Ok(_) => format!("{source} is missing or empty; supply the secret"),
-                Err(error) => format!("failed to read {source}: {error}"),
+                Ok(_) => format!("{} is missing or empty; supply the secret", secret.label()),
+                Err(error) => format!("failed to read {}: {error}", secret.label()),
             };
             let path = path.into_iter().map(str::to_owned).collect();
             problems.push(ConfigurationProblem { path, message });

@@ -199,6 +199,13 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ));
             }
             let mut request = settings.request(Some(remote))?;
+            // An unset shell variable must not select every image.
+            if request.only.iter().flatten().any(String::is_empty) {
+                return Err(Failure::refused(
+                    "an `--only` pattern is empty",
+                    "omit `--only` to copy every image",
+                ));
+            }
             request.direction = Some(match direction.as_str() {
                 "export" => ReplicationDirection::Export,
                 _ => ReplicationDirection::Import,
@@ -243,11 +250,15 @@ fn describe(rule: &ReplicationRule) -> String {
 }
 
 fn schedule(rule: &ReplicationRule) -> String {
-    match (rule.every_seconds, &rule.cron) {
-        _ if rule.paused => "paused".to_owned(),
+    let schedule = match (rule.every_seconds, &rule.cron) {
         (Some(seconds), _) => format!("every {}", output::approximate_duration(seconds)),
         (None, Some(cron)) => cron.clone(),
         (None, None) => "on request".to_owned(),
+    };
+    if rule.paused {
+        format!("paused ({schedule})")
+    } else {
+        schedule
     }
 }
 
@@ -291,6 +302,12 @@ fn render_rule(rule: &ReplicationRule) -> String {
         output::bytes(report.bytes),
         report.different
     );
+    let has_succeeded = status.last_success_ms == Some(status.at_ms);
+    let none_selected = "none selected; check the filters and credentials";
+    let images = match report.images {
+        0 => has_succeeded.then(|| none_selected.to_owned()),
+        _ => Some(images),
+    };
     let fields = [
         ("rule", Some(rule.name.clone())),
         ("transfer", Some(describe(rule))),
@@ -311,7 +328,7 @@ fn render_rule(rule: &ReplicationRule) -> String {
         ("state", Some(state(rule))),
         ("next run", retry_ms.map(output::time)),
         ("last success", status.last_success_ms.map(output::time)),
-        ("images", (report.images > 0).then_some(images)),
+        ("images", images),
     ];
     let mut text = String::new();
     for (label, value) in fields {

@@ -130,12 +130,13 @@ fn overdue(transfer: &Transfer) -> String {
 pub(super) fn rule_state(rule: &Transfer, now_ms: u64) -> String {
     match (&rule.region, &rule.report.error, rule.next_run_ms) {
         _ if rule.is_overdue => overdue(rule),
+        (Some(region), ..) if rule.has_failed => format!("running in {region}; last run failed"),
         (Some(region), ..) => format!("running in {region}"),
         (None, _, Some(due_ms)) if due_ms <= now_ms => "waiting to start".to_owned(),
         (None, Some(error), _) => format!("failed: {error}"),
         _ if rule.has_failed => "last run failed".to_owned(),
         (None, None, Some(at_ms)) => format!("next run at {}", output::time(at_ms)),
-        (None, None, None) => "idle".to_owned(),
+        (None, None, None) => "not scheduled".to_owned(),
     }
 }
 

@@ -141,6 +141,11 @@ impl CallerAuthority {
     }
 }
 
+fn secret_in_use() -> Refusal {
+    invalid("this secret is known already; make a new one")
+        .shown_as("the secret is already in use; generate a new one")
+}
+
 impl Apply<'_> {
     pub(super) fn account(&self, name: &str) -> io::Result<Option<pb::AccountRecord>> {
         self.tx.message(&keys::account(name))
@@ -245,7 +250,7 @@ impl Apply<'_> {
         for secret in &record.secrets {
             let key = keys::secret(&secret.hash);
             if self.tx.has(&key)? {
-                return Ok(Err(invalid("this secret is known already; make a new one")));
+                return Ok(Err(secret_in_use()));
             }
             self.tx.put(key, put.name.as_bytes().to_vec());
         }
@@ -313,7 +318,7 @@ impl Apply<'_> {
         };
         let key = keys::secret(&rotate.hash);
         if rotate.hash.len() != 32 || self.tx.has(&key)? {
-            return Ok(Err(invalid("this secret is known already; make a new one")));
+            return Ok(Err(secret_in_use()));
         }
         if !matches!(record.kind(), pb::AccountKind::Token | pb::AccountKind::Key) {
             return Ok(Err(invalid("only tokens and access keys are rotated")

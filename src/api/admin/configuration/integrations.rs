@@ -5,7 +5,7 @@ use std::io;
 use crate::api::admin::configuration::accounts::remove_account;
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
-    format_duration, format_size, or_default, parse_duration, parse_size,
+    format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
 };
 use crate::api::admin::scanner_account::{self, Provisioning};
 use crate::api::types::{FieldChange, ScannerSpec, UpstreamPin, UpstreamSpec, WebhookSpec};
@@ -250,7 +250,7 @@ impl Kind for WebhookSpec {
             registry: or_default(self.registry.as_ref(), &old.registry),
             secret: object.secret("secret", self.secret.as_ref(), &old.secret, is_moved)?,
             authorization: object.secret("authorization", header, &old.authorization, is_moved)?,
-            ca: self.ca.clone(),
+            ca: parse_ca(&self.ca, &old.ca)?,
             ..pb::WebhookRecord::default()
         };
         let new = Webhook::from_record(object.name, record).map_err(|error| invalid("", error))?;
@@ -311,7 +311,7 @@ impl Kind for ScannerSpec {
         let record = pb::ScannerRecord {
             url: self.url.clone(),
             authorization: object.secret("authorization", header, &old.authorization, is_moved)?,
-            ca: self.ca.clone(),
+            ca: parse_ca(&self.ca, &old.ca)?,
             prefix: or_default(self.prefix.as_ref(), ALL),
             registry: or_default(self.registry.as_ref(), default_registry),
             registry_fixed: self.registry.is_some(),

@@ -128,7 +128,10 @@ impl Object<'_> {
             Some(value) if !value.is_empty() => Ok(Some(value.clone())),
             _ if reference.optional && is_stored => Ok(None),
             _ => {
-                let message = format!("{source} is missing or empty; supply the secret");
+                let message = format!(
+                    "{} is missing or empty; supply the secret",
+                    reference.label()
+                );
                 Err(invalid(field, message))
             }
         }

@@ -79,6 +79,9 @@ impl Kind for PolicySpec {
                 Value::Bool(flag) => flag.to_string(),
                 // A fraction is rejected, because the tag pattern 1.10 would become 1.1.
                 Value::Number(number) if number.is_u64() => number.to_string(),
+                Value::Array(_) => {
+                    return Err(invalid(name, "write a list as one string, such as \"a,b\""));
+                }
                 _ => {
                     return Err(invalid(
                         name,
@@ -87,8 +90,10 @@ impl Kind for PolicySpec {
                 }
             };
             // Older YAML reads these words as booleans, but here they would be tag patterns.
+            let words = ["yes", "no", "on", "off", "true", "false"];
             if key == Key::Immutable
-                && ["yes", "no", "on", "off"].contains(&text.to_ascii_lowercase().as_str())
+                && words.contains(&text.to_ascii_lowercase().as_str())
+                && text.parse::<bool>().is_err()
                 && old.and_then(|old| old.get(key)).as_ref() != Some(&text)
             {
                 let message = format!("{text:?} would match only that tag; write true or false");

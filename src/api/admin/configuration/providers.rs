@@ -7,7 +7,9 @@ use crate::api::admin::accounts::providers::{
     DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, LDAP_NAME_CLAIM, default_settings, ldap_issuer,
 };
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
-use crate::api::admin::configuration::values::{format_duration, or_default, parse_duration};
+use crate::api::admin::configuration::values::{
+    format_duration, or_default, parse_ca, parse_duration,
+};
 use crate::api::types::{LdapSpec, ProviderSpec};
 use crate::model::access::Provider;
 use crate::model::proto::state::v1 as pb;
@@ -155,7 +157,7 @@ impl Kind for ProviderSpec {
                 None => defaults.stay_ms,
                 stay => parse_duration("stay", stay)?,
             },
-            ca: self.ca.clone(),
+            ca: parse_ca(&self.ca, &old.ca)?,
             title: self.title.clone(),
             groups_url: self.groups_url.clone(),
             ldap,

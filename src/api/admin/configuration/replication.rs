@@ -61,7 +61,7 @@ impl Kind for ReplicationSpec {
             every: format_duration(record.every_seconds.saturating_mul(1000)),
             cron: record.cron,
             region: record.region,
-            paused: record.paused,
+            paused: record.paused.then_some(true),
             user: record.user,
             password: placeholders.reference("PASSWORD", !record.password.is_empty()),
             ca: record.ca,
@@ -96,8 +96,11 @@ impl Kind for ReplicationSpec {
         } else {
             old.password.as_str()
         };
+        // A restore pauses such a rule, and an unattended `apply` must not undo that.
+        let is_export = direction == ReplicationDirection::Export;
+        let stays_paused = old.paused && is_export && self.overwrite;
         let settings = pb::ReplicationSettings {
-            is_export: direction == ReplicationDirection::Export,
+            is_export,
             address,
             path,
             prefix: self.prefix.trim_matches('/').to_owned(),
@@ -113,7 +116,7 @@ impl Kind for ReplicationSpec {
             every_seconds: parse_duration("every", self.every.as_deref())?.div_ceil(1000),
             cron: self.cron.clone(),
             region: self.region.clone(),
-            paused: self.paused,
+            paused: self.paused.unwrap_or(stays_paused),
             user: self.user.clone(),
             password: object.secret("password", self.password.as_ref(), stored, is_moved)?,
             ca: self.ca.clone(),

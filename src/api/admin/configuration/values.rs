@@ -103,6 +103,17 @@ pub fn format_grants(records: &[pb::GrantRecord]) -> Vec<String> {
     sorted(texts.collect())
 }
 
+/// Rejects a new value that is not a certificate, such as the path of one.
+pub fn parse_ca(text: &str, old: &str) -> Result<String, Error> {
+    if text.is_empty() || text == old || text.contains("-----BEGIN CERTIFICATE-----") {
+        return Ok(text.to_owned());
+    }
+    Err(invalid(
+        "ca",
+        "the CA must be one or more certificates in PEM format",
+    ))
+}
+
 /// Returns the canonical form of a list whose order does not matter.
 pub fn sorted(mut texts: Vec<String>) -> Vec<String> {
     texts.sort();
