@@ -34,10 +34,11 @@ dist:
 long NAME:
     .ci/long {{NAME}}
 
-# A picture of each page of the console, in docs/console/
+# Take a screenshot of each console page, and update those in docs/console/
 pictures:
     cargo build --locked --bins
-    ROADSTEAD_PICTURES=docs/console node --test --test-name-pattern='every page' cluster-tests/console/console.test.mjs
+    ROADSTEAD_PICTURES=target/screenshots node --test --test-name-pattern='every page' cluster-tests/console/console.test.mjs
+    for file in docs/console/*.png; do cp "target/screenshots/$(basename "$file")" "$file"; done
 
 # Run the benchmarks, or only the named ones: `just bench pull push`
 bench *NAMES:
