@@ -1,6 +1,5 @@
 //! `roadstead replication`: manages the imports and exports that the cluster runs on a schedule.
 
-use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::time::Duration;
 
@@ -112,7 +111,7 @@ pub struct Settings {
     /// Read repository names from this file, one per line, instead of from the source's catalog. The file
     /// is read once, and the names are stored in the rule
     #[arg(long, value_name = "FILE")]
-    repositories: Option<OsString>,
+    repositories: Option<String>,
     /// Limit bandwidth, in bytes per second, for example 50MB
     #[arg(long, value_parser = units::size, value_name = "SIZE")]
     rate: Option<u64>,
@@ -133,7 +132,7 @@ fn parse_interval(text: &str) -> Result<u64, String> {
 }
 
 /// Returns the names in the `--repositories` file. An empty path clears the list.
-fn read_repositories(path: &OsStr) -> Result<Vec<String>, Failure> {
+fn read_repositories(path: &str) -> Result<Vec<String>, Failure> {
     if path.is_empty() {
         return Ok(Vec::new());
     }
