@@ -87,6 +87,26 @@ pub fn bytes(count: u64) -> String {
     format!("{amount:.digits$} {}", units[unit])
 }
 
+/// The units of [`exact_size`] and their sizes in bytes, largest first.
+const EXACT_SIZE_UNITS: [(&str, u64); 9] = [
+    ("TiB", 1 << 40),
+    ("TB", 1_000_000_000_000),
+    ("GiB", 1 << 30),
+    ("GB", 1_000_000_000),
+    ("MiB", 1 << 20),
+    ("MB", 1_000_000),
+    ("KiB", 1 << 10),
+    ("KB", 1000),
+    ("B", 1),
+];
+
+/// Formats a size exactly, in the largest unit that divides it. Returns `None` for 0.
+pub(crate) fn exact_size(bytes: u64) -> Option<String> {
+    let mut units = EXACT_SIZE_UNITS.iter();
+    let (name, unit) = units.find(|(_, unit)| bytes.is_multiple_of(*unit))?;
+    (bytes > 0).then(|| format!("{}{name}", bytes / unit))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

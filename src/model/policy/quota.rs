@@ -4,26 +4,10 @@ use crate::model::policy::key::{Invalid, Key};
 use crate::model::units;
 
 const NONE: &str = "none";
-/// The units in which a quota can be displayed, with their sizes in bytes.
-const UNITS: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("KB", 1000),
-    ("B", 1),
-];
 
 /// Formats a storage quota exactly, in the unit that gives the smallest whole number.
 pub fn format_bytes(bytes: u64) -> String {
-    let exact = UNITS.iter().filter(|(_, unit)| bytes.is_multiple_of(*unit));
-    match exact.min_by_key(|(_, unit)| bytes / unit) {
-        Some((name, unit)) if bytes > 0 => format!("{}{name}", bytes / unit),
-        _ => NONE.to_owned(),
-    }
+    units::exact_size(bytes).unwrap_or_else(|| NONE.to_owned())
 }
 
 /// Parses a storage quota such as `500GB` or `none`.

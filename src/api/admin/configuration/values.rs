@@ -18,31 +18,15 @@ const DURATION_UNITS: [(&str, u64); 5] = [
     ("s", 1000),
     ("ms", 1),
 ];
-const SIZE_UNITS: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("KB", 1000),
-    ("B", 1),
-];
-
-fn format_exact(amount: u64, units: &[(&str, u64)]) -> Option<String> {
-    let (name, unit) = units
-        .iter()
-        .find(|(_, unit)| amount.is_multiple_of(*unit))?;
-    (amount > 0).then(|| format!("{}{name}", amount / unit))
-}
 
 pub fn format_duration(ms: u64) -> Option<String> {
-    format_exact(ms, &DURATION_UNITS)
+    let mut units = DURATION_UNITS.iter();
+    let (name, unit) = units.find(|(_, unit)| ms.is_multiple_of(*unit))?;
+    (ms > 0).then(|| format!("{}{name}", ms / unit))
 }
 
 pub fn format_size(bytes: u64) -> Option<String> {
-    format_exact(bytes, &SIZE_UNITS)
+    units::exact_size(bytes)
 }
 
 pub fn format_time(at_ms: u64) -> Option<String> {
