@@ -44,8 +44,13 @@ async fn rule_fails_over_and_obeys_policies() {
     let add = ["replication", "add", "in", "import", url.as_str()];
     let refused = roadstead(&cluster, &[&add[..], &empty_list[..]].concat());
     assert!(output_text(&refused).contains("no repository names"));
-    let refused = roadstead(&cluster, &[&add[..], &["--only="]].concat());
-    assert!(output_text(&refused).contains("pattern is empty"));
+    for filter in ["--only=", "--except=", "--label=", "--platform="] {
+        let refused = roadstead(&cluster, &[&add[..], &[filter]].concat());
+        assert!(
+            output_text(&refused).contains("pattern is empty"),
+            "{filter}"
+        );
+    }
 
     // The bandwidth limit keeps the first run from ending.
     let (client, region) = (cluster.client(0), cluster.name(2).to_owned());

@@ -100,8 +100,15 @@ impl<'a> StoredRule<'a> {
             },
             flatten: settings.flatten as usize,
         };
-        if selector.only.is_empty() && !settings.only.is_empty() {
-            return Err("`only` has only empty patterns; omit it to copy every image".to_owned());
+        for (setting, texts, rules) in [
+            ("only", &settings.only, &selector.only),
+            ("except", &settings.except, &selector.except),
+        ] {
+            if rules.is_empty() && !texts.is_empty() {
+                return Err(format!(
+                    "`{setting}` contains only empty patterns; set one, or omit it"
+                ));
+            }
         }
         let login = (!settings.user.is_empty()).then(|| Login::Password {
             user: settings.user.clone(),
@@ -194,6 +201,30 @@ mod tests {
         for text in invalid.split(' ').chain([""]) {
             let error = parse_remote(text).unwrap_err();
             assert!(!error.contains("secret"), "{text}");
+        }
+    }
+
+    #[test]
+    fn rejects_empty_filters() {
+        let valid = ReplicationSettings {
+            address: "http://127.0.0.1:1".to_owned(),
+            ..ReplicationSettings::default()
+        };
+        for filter in 0..5 {
+            let mut settings = valid.clone();
+            let lists = [
+                &mut settings.only,
+                &mut settings.except,
+                &mut settings.labels,
+                &mut settings.platforms,
+                &mut settings.repositories,
+            ];
+            lists.into_iter().nth(filter).unwrap().push(String::new());
+            let error = StoredRule::new(&settings).err().unwrap_or_default();
+            assert!(
+                error.contains("empty patterns") || error.contains(r#""""#),
+                "{filter}: {error}"
+            );
         }
     }
 

@@ -198,11 +198,22 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ));
             }
             let mut request = settings.request(Some(remote))?;
-            // An unset shell variable must not select every image.
-            if request.only.iter().flatten().any(String::is_empty) {
+            // An unset shell variable must not select more images.
+            let filters = [
+                &request.only,
+                &request.except,
+                &request.labels,
+                &request.platforms,
+            ];
+            if filters
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(String::is_empty)
+            {
                 return Err(Failure::refused(
-                    "an `--only` pattern is empty",
-                    "omit `--only` to copy every image",
+                    "an `--only`, `--except`, `--label` or `--platform` pattern is empty",
+                    "give the option a value, or omit it",
                 ));
             }
             request.direction = Some(match direction.as_str() {
