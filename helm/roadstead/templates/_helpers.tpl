@@ -185,7 +185,7 @@ volumes:
 {{/* Validation that values.schema.json cannot express. Each message says how to fix the problem. */}}
 {{- define "roadstead.check" -}}
 {{- $c := .Values.cluster -}}
-{{- if not .Values.image.repository }}{{ fail "image.repository is not set, and no image is published. Build one with `just image`, push it with `skopeo copy oci-archive:target/image/roadstead.tar docker://YOUR-REGISTRY/roadstead:0.1.0`, then pass --set image.repository=YOUR-REGISTRY/roadstead" }}{{ end }}
+{{- if not .Values.image.repository }}{{ fail "image.repository is not set, and no image is published. Build one with `just image`, push it with `skopeo copy oci-archive:target/image/roadstead.tar docker://YOUR-REGISTRY/roadstead:0.4.0`, then pass --set image.repository=YOUR-REGISTRY/roadstead" }}{{ end }}
 {{- if not $c.region }}{{ fail "cluster.region is not set. Name the region that this release runs, for example with --set cluster.region=eu-west" }}{{ end }}
 {{- if not (or $c.bootstrap $c.join) }}{{ fail "neither cluster.bootstrap nor cluster.join is set. Set cluster.bootstrap=true to create a cluster, or cluster.join={HOST:PORT} to join an existing one" }}{{ end }}
 {{- if and $c.bootstrap (ne $c.role "voter") }}{{ fail "cluster.role must be voter when cluster.bootstrap is set, because the first node has to vote and store blobs" }}{{ end }}
