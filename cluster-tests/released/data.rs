@@ -16,6 +16,7 @@ use crate::harness::client::{Client, Image, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, output_text, roadstead, run_async};
 use crate::harness::images::run_checked;
+use crate::harness::ports::FIXTURE_PORTS;
 use crate::lifecycle::policies::set;
 use crate::operations::queries::run_json;
 use crate::released::{recording_dir, releases};
@@ -23,10 +24,13 @@ use crate::released::{recording_dir, releases};
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const REPOSITORY: &str = "team/app";
 
-/// Occupies the address of the fixtures' upstream and webhook, so that their requests reach no
-/// other program.
-pub(super) static SILENT_PEER: LazyLock<TcpListener> =
-    LazyLock::new(|| TcpListener::bind("127.0.0.1:30200").expect("port 30200 is free"));
+/// Occupies the addresses that the fixtures refer to, so that their requests reach no other program.
+pub(super) static SILENT_PEERS: LazyLock<[TcpListener; 3]> = LazyLock::new(|| {
+    FIXTURE_PORTS.map(|port| {
+        let listener = TcpListener::bind(("127.0.0.1", port));
+        listener.unwrap_or_else(|error| panic!("port {port} must be free: {error}"))
+    })
+});
 
 /// Creates a reproducible archive of `dir/name`. It is sparse, because a data directory contains
 /// preallocated files.
@@ -94,7 +98,7 @@ pub(super) async fn empty_cluster() -> Cluster {
 
 /// Starts the region, and checks that it serves the release's images and accepts new writes.
 async fn start_and_verify(cluster: &mut Cluster, tags: &BTreeMap<String, String>) {
-    LazyLock::force(&SILENT_PEER);
+    LazyLock::force(&SILENT_PEERS);
     cluster.run(0);
     cluster.wait_ready(READY_TIMEOUT).await;
     let client = cluster.client(0);
@@ -173,7 +177,7 @@ async fn restores_backup_of_each_release() {
             );
             report += &output_text(&output);
         }
-        // The backup of 4d9796c contains the manifest of this cached image, but not its blobs.
+        // The backups of 0.2.0 and 0.3.0 have the manifest of this cached image, but not its blobs.
         let mut tags = digests(&release);
         let incomplete = tags.remove("hub/library/web:1");
         assert!(

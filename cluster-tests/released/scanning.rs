@@ -17,13 +17,13 @@ use crate::harness::commands::{output_text, roadstead};
 use crate::harness::scanner::Adapter;
 use crate::harness::signer::Signer;
 use crate::harness::wait::eventually;
-use crate::released::data::{SILENT_PEER, empty_cluster, unpack};
+use crate::released::data::{SILENT_PEERS, empty_cluster, unpack};
 use crate::released::fixtures_dir;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn start_at_version_12() -> Cluster {
-    LazyLock::force(&SILENT_PEER);
+    LazyLock::force(&SILENT_PEERS);
     let mut cluster = empty_cluster().await;
     unpack(&fixtures_dir().join("4d9796c/data.tar.gz"), cluster.dir());
     cluster.set_env(FAST_PROBES[0].0, FAST_PROBES[0].1);
