@@ -9,6 +9,7 @@
 use std::io;
 use std::net::IpAddr;
 
+use futures_util::FutureExt;
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::auth::credentials::Credentials;
@@ -41,10 +42,12 @@ impl Login {
             // BuildKit and the CLI send the refresh token that `docker login` stored as a password
             // with an empty name.
             Credentials::Basic { name, password } if name.is_empty() => {
-                self.authenticate_refresh_token(password).await
+                self.authenticate_refresh_token(password).boxed().await
             }
             Credentials::Basic { name, password } => {
-                self.authenticate_password(name, password, client).await
+                self.authenticate_password(name, password, client)
+                    .boxed()
+                    .await
             }
         }
     }

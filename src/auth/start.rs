@@ -1,7 +1,6 @@
 //! Constructs the [`Login`] service and starts its background tasks.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::forwarded::ReverseProxies;
@@ -16,6 +15,7 @@ use crate::auth::token_cache::TokenCache;
 use crate::consensus::Metadata;
 use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
+use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
 /// The dependencies and settings of [`Login::start`].
@@ -63,7 +63,7 @@ impl Login {
             tasks: tasks.clone(),
         };
         let login = Login {
-            inner: Arc::new(inner),
+            inner: share(inner),
         };
         if has_accounts {
             tasks.spawn_until_stop(login.clone().bootstrap(data_dir));

@@ -1,7 +1,6 @@
 //! The [`Login`] service and the state that its authentication methods share.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::auth::error::Denied;
@@ -19,12 +18,13 @@ use crate::state::View;
 use crate::state::query::accounts::Account;
 use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
+use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 
 /// Authenticates clients and issues tokens. Clones share the same state.
 #[derive(Clone)]
 pub struct Login {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Shared<Inner>,
 }
 
 pub(super) struct Inner {

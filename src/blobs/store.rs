@@ -40,6 +40,8 @@ use crate::blobs::{blob, checksums, files, lookup, quarantine};
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::util::durability;
+use crate::util::shared::Shared;
+use crate::util::shared::share;
 use crate::util::tasks::blocking;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::{Stalled, Volume};
@@ -60,7 +62,7 @@ const MAX_PENDING_REPORTS: usize = 1024;
 /// A node's blob storage. Clones share their state.
 #[derive(Clone)]
 pub struct BlobStore {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Shared<Inner>,
 }
 
 /// A report of a blob that was quarantined, or whose object is missing from the bucket.
@@ -191,7 +193,7 @@ impl BlobStore {
             bad_copies,
         };
         let store = BlobStore {
-            inner: Arc::new(inner),
+            inner: share(inner),
         };
         store.register_upload_eviction();
         Ok((store, reports))

@@ -34,13 +34,14 @@ use crate::net::peers::{Identity, Peers};
 use crate::state::machine::deletion_plan::DeletionPlan;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
+use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, ScannerMetrics};
 use crate::util::volume::Volume;
 
 /// A handle to this node's replica of the Raft-replicated state. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
-    pub(super) inner: Arc<Components>,
+    pub(super) inner: Shared<Components>,
 }
 
 /// The components behind [`Metadata`]. Each one uses only those that are listed before it.

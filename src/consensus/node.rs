@@ -25,6 +25,7 @@ use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::Volume;
@@ -46,7 +47,7 @@ pub struct KnownLeader {
 
 /// This node's Raft instance, with the storage, network and clock that it runs on.
 pub(crate) struct RaftNode {
-    pub raft: Raft,
+    pub raft: Shared<Raft>,
     pub kv: Kv,
     /// The volume that holds `kv`, the log and the snapshots.
     pub volume: Volume,

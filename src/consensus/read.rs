@@ -18,6 +18,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -213,6 +214,12 @@ impl ReadPath {
         budget: Budget,
         f: impl Fn(&View) -> io::Result<T>,
     ) -> Result<Read<T>, Error> {
+        // Boxed and not generic, so that the loop is compiled once.
+        self.wait_for_confirmation(kind, budget).boxed().await?;
+        Ok(self.read_local(&f)?)
+    }
+
+    async fn wait_for_confirmation(&self, kind: &'static str, budget: Budget) -> Result<(), Error> {
         let mut leader = self.node.leader_changes();
         let mut failures = 0;
         let mut held_request = None;
@@ -226,8 +233,7 @@ impl ReadPath {
             }
             let timeout = budget.remaining().min(CONFIRM_TIMEOUT);
             if self.node.leader().is_some() && self.confirm_once(kind, timeout).await {
-                drop(held_request);
-                return Ok(self.read_local(&f)?);
+                return Ok(());
             }
             if budget.is_spent() {
                 let reason = "timed out waiting for the leader to confirm this read".to_owned();
@@ -265,7 +271,7 @@ impl ReadPath {
 
     /// Makes one short attempt to confirm a read, unless the leader has just failed to respond.
     pub async fn confirm_for_read(&self) -> bool {
-        self.should_ask_leader() && self.confirm_once("read", self.read_timeout()).await
+        self.should_ask_leader() && self.confirm_once("read", self.read_timeout()).boxed().await
     }
 
     /// Returns the timeout for confirming a read, based on the round-trip time to the leader.

@@ -43,6 +43,7 @@ use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::disk_io::may_block;
+use crate::util::shared::share;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
 use crate::util::test_overrides;
@@ -114,7 +115,7 @@ impl Metadata {
         let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
         let volume = kv.directory().map_or_else(Volume::default, monitor);
         let node = Arc::new(RaftNode {
-            raft,
+            raft: share(raft),
             kv,
             volume,
             state,
@@ -162,7 +163,7 @@ impl Metadata {
             tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender));
         }
 
-        let inner = Arc::new(Components {
+        let inner = share(Components {
             admission: Arc::new(Admission {
                 node: node.clone(),
                 leader: leader.clone(),

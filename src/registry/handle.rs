@@ -30,12 +30,13 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::state::View;
 use crate::util::audit::Audit;
+use crate::util::shared::Shared;
 use crate::util::volume::Volume;
 
 /// The registry of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Shared<Inner>,
 }
 
 /// The components, which `Registry::start` builds.

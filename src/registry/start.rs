@@ -39,6 +39,8 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::util::audit::Audit;
 use crate::util::rate_limit::RateLimit;
+use crate::util::shared::Shared;
+use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 
@@ -156,7 +158,7 @@ impl Registry {
         });
         let storage =
             StorageBackend::new(&node, &local, &inventory, &scrub_state, parts.bucket_access);
-        let inner = Arc::new(Inner {
+        let inner = share(Inner {
             pull_tracker: PullTracker::new(&node),
             node,
             local_blobs: local,
@@ -223,7 +225,7 @@ impl Registry {
 
 /// Periodically drops expired transfers, upload sessions and pins, which protect a file from
 /// deletion.
-async fn remove_expired(inner: Arc<Inner>) {
+async fn remove_expired(inner: Shared<Inner>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         inner.replicator.sweep();

@@ -11,6 +11,7 @@ pub mod last_used;
 pub mod log_writer;
 pub mod rate_limit;
 pub mod request_id;
+pub(crate) mod shared;
 pub mod tasks;
 pub mod telemetry;
 pub(crate) mod terminal;

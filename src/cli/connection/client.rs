@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use secrecy::ExposeSecret;
 use serde::Serialize;
@@ -220,7 +221,17 @@ impl Client {
     /// first 503.
     ///
     /// The request must be safe to repeat, because a server that timed out may have executed it.
-    async fn send_with_failover(
+    fn send_with_failover<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        body: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<BufferedResponse, Failure>> {
+        // Boxed, so that reqwest's future is not part of every command's.
+        Box::pin(self.try_servers(method, path, body))
+    }
+
+    async fn try_servers(
         &self,
         method: Method,
         path: &str,

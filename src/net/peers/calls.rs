@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{FutureExt, Stream};
 use http::{HeaderName, HeaderValue};
 use tonic::metadata::{KeyAndValueRef, MetadataMap};
 
@@ -44,7 +44,8 @@ macro_rules! calls {
                 .max_decoding_message_size(MAX_MESSAGE_SIZE)
                 .max_encoding_message_size(MAX_MESSAGE_SIZE);
             let request = self.request(Some(to), request);
-            self.await_response(to, timeout, client.$name(request)).await
+            // Boxed, so that tonic's future is not part of every caller's.
+            self.await_response(to, timeout, client.$name(request)).boxed().await
         }
     )*};
 }

@@ -15,12 +15,13 @@ use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::{Link, Links};
 use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::route::Route;
+use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 
 /// The client for all calls to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Shared<Inner>,
 }
 
 pub(super) struct Inner {

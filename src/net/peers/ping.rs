@@ -26,6 +26,7 @@ use crate::net::peers::link::Links;
 use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::relay::MAX_TUNNELS;
 use crate::net::peers::route::Channel;
+use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl Peers {
             new_address_confirmed: AtomicBool::default(),
         };
         let peers = Peers {
-            inner: Arc::new(inner),
+            inner: share(inner),
         };
         // Keep these connections open. A new leader contacts every node immediately, and
         // connecting first would cost three round trips.

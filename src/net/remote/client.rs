@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
 use rand::RngExt;
 use reqwest::{Response, StatusCode, Url, header};
@@ -173,7 +174,7 @@ impl Remote {
         let reads_repository = request.is_reading()
             && request.kind() == RequestKind::Manifest
             && !request.repository.is_empty();
-        let (name, reason) = match self.exchange(&request).await {
+        let (name, reason) = match self.exchange(&request).boxed().await {
             Err(RemoteError::Denied(name, reason)) => (name, reason),
             result => {
                 match &result {
@@ -189,7 +190,7 @@ impl Remote {
         let reason = if reads_repository {
             // A hidden repository and an expired login get the same status. Only the latter also
             // fails on `/v2/`.
-            match self.exchange(&RemoteRequest::get("", "")).await {
+            match self.exchange(&RemoteRequest::get("", "")).boxed().await {
                 Ok(_) | Err(RemoteError::NotThere(_) | RemoteError::Refused(..)) => {
                     self.breaker.set_last_error(None);
                     return Err(RemoteError::Denied(name, reason));

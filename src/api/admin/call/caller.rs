@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
+use futures_util::FutureExt;
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
@@ -54,6 +55,13 @@ impl FromRequestParts<Api> for Caller {
     type Rejection = ApiError;
 
     async fn from_request_parts(request: &mut Parts, api: &Api) -> Result<Caller, ApiError> {
+        // Boxed, so that the authentication code is not part of every handler's future.
+        Caller::authenticate(request, api).boxed().await
+    }
+}
+
+impl Caller {
+    async fn authenticate(request: &Parts, api: &Api) -> Result<Caller, ApiError> {
         // No handler has run yet, so the client can safely send the request to another region.
         if !request.method.is_safe() && api.metadata.metadata_volume().is_stalled() {
             return Err(node_stalled());
@@ -287,7 +295,7 @@ impl Caller {
         command: Command,
     ) -> Result<u64, ApiError> {
         let event = |outcome| self.event(action, target.to_string(), outcome);
-        let write = self.api.metadata.commit(command, Budget::default());
+        let write = self.api.metadata.commit(command, Budget::default()).boxed();
         let write = self.audit_if_canceled(action, target.to_string(), write);
         match write.await {
             Ok(index) => {

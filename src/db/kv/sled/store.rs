@@ -16,6 +16,7 @@ use crate::db::kv::sled::preallocate::Preallocator;
 use crate::db::kv::sled::read_gate::ReadGate;
 use crate::db::kv::sled::tree::{FirstCorruption, Tree, from_sled};
 use crate::util::durability;
+use crate::util::shared::{Shared, share};
 use crate::util::tasks::blocking;
 
 const DB_FILE: &str = "db";
@@ -26,7 +27,7 @@ const FLUSH_OVERDUE_AFTER: Duration = Duration::from_millis(100);
 /// An open sled database.
 #[derive(Clone)]
 pub struct Store {
-    db: sled::Db,
+    db: Shared<sled::Db>,
     dir: PathBuf,
     preallocator: Arc<Preallocator>,
     reads: Arc<ReadGate>,
@@ -108,7 +109,7 @@ impl Store {
         };
         let preallocator = Arc::new(Preallocator::open(dir).map_err(io_error)?);
         Ok(Store {
-            db,
+            db: share(db),
             dir: dir.to_owned(),
             preallocator,
             reads: Arc::default(),
@@ -183,7 +184,7 @@ impl Store {
 
     pub fn tree(&self, name: &str) -> io::Result<Tree> {
         Ok(Tree {
-            tree: self.db.open_tree(name).map_err(from_sled)?,
+            tree: share(self.db.open_tree(name).map_err(from_sled)?),
             preallocator: self.preallocator.clone(),
             reads: self.reads.clone(),
             corruption: self.corruption.clone(),

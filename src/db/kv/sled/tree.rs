@@ -15,6 +15,7 @@ use crate::db::kv::sled::format::{
 use crate::db::kv::sled::preallocate::Preallocator;
 use crate::db::kv::sled::read_gate::ReadGate;
 use crate::model::proto::state::v1 as pb;
+use crate::util::shared::Shared;
 
 /// The first corruption error that sled reported, shared by all trees of a database.
 pub type FirstCorruption = Arc<OnceLock<String>>;
@@ -22,7 +23,7 @@ pub type FirstCorruption = Arc<OnceLock<String>>;
 /// An ordered map in the sled database.
 #[derive(Clone)]
 pub struct Tree {
-    pub(super) tree: sled::Tree,
+    pub(super) tree: Shared<sled::Tree>,
     pub(super) preallocator: Arc<Preallocator>,
     pub(super) reads: Arc<ReadGate>,
     pub(super) corruption: FirstCorruption,
