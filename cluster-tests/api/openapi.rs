@@ -47,12 +47,12 @@ impl ApiSpec {
         let mut schema = response["content"]["application/json"]["schema"].clone();
         schema["components"] = self.document["components"].clone();
         deny_unknown_fields(&mut schema["components"]["schemas"]);
-        let validator = jsonschema::validator_for(&schema).unwrap();
-        let errors: Vec<String> = validator
-            .iter_errors(response_body)
-            .map(|e| e.to_string())
-            .collect();
-        assert!(errors.is_empty(), "{context}: {errors:?}");
+        let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
+        compiler.add_resource("response.json", schema).unwrap();
+        let schema = compiler.compile("response.json", &mut schemas).unwrap();
+        if let Err(error) = schemas.validate(response_body, schema) {
+            panic!("{context}: {error:#}");
+        }
     }
 
     /// Returns `path` with each parameter replaced by its documented example.

@@ -41,7 +41,7 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         json!({"mediaType": self.media_type, "digest": self.digest, "size": self.size})
     }
 }

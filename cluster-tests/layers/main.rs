@@ -195,8 +195,9 @@ fn every_protobuf_message_is_fuzzed() {
 fn required_crates_are_direct_dependencies() {
     let manifest =
         fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml")).unwrap();
-    let manifest: toml::Table = manifest.parse().unwrap();
-    let dependencies = manifest["dependencies"].as_table().unwrap();
+    let manifest = toml::de::DeTable::parse(&manifest).unwrap().into_inner();
+    let table = |name: &str| manifest[name].get_ref().as_table().unwrap();
+    let dependencies = table("dependencies");
     for name in [
         "tokio",
         "tonic",
@@ -215,15 +216,10 @@ fn required_crates_are_direct_dependencies() {
             "{name} is not a direct dependency"
         );
     }
-    assert!(
-        manifest["build-dependencies"]
-            .as_table()
-            .unwrap()
-            .contains_key("protox")
-    );
-    let version = |name: &str| match &dependencies[name] {
-        toml::Value::String(version) => version.clone(),
-        table => table["version"].as_str().unwrap().to_owned(),
+    assert!(table("build-dependencies").contains_key("protox"));
+    let version = |name: &str| {
+        let version = dependencies[name].get_ref().get("version").unwrap();
+        version.get_ref().as_str().unwrap()
     };
     assert_eq!(version("openraft"), "=0.10.0-alpha.37");
     assert_eq!(version("sled"), "=0.34.7");

@@ -286,7 +286,7 @@ fn config_check_reports_line_and_suggests_key() {
 
 #[test]
 fn prints_version_and_completions() {
-    assert!(stdout(&roadstead(&["version"])).contains("0.1.0"));
+    assert!(stdout(&roadstead(&["version"])).contains(env!("CARGO_PKG_VERSION")));
     for shell in ["bash", "zsh", "fish"] {
         assert!(
             stdout(&roadstead(&["completions", shell])).contains("roadstead"),

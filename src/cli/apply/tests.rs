@@ -21,15 +21,17 @@ fn documented_example_has_every_section_and_matches_the_schema() {
     let configuration = json!(File::parse(example()).unwrap().configuration);
     assert_eq!(configuration.as_object().unwrap().len(), 9);
     let schema = json!(schemars::schema_for!(Configuration));
-    let validator = jsonschema::validator_for(&schema).unwrap();
-    assert!(validator.is_valid(&configuration));
+    let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
+    compiler.add_resource("apply.json", schema).unwrap();
+    let schema = compiler.compile("apply.json", &mut schemas).unwrap();
+    schemas.validate(&configuration, schema).unwrap();
     for invalid in [
         json!({"user": {}}),
         json!({"users": {"ann": {"password": "literal"}}}),
         json!({"policies": {"team": {"kep": "v*"}}}),
         json!({"webhooks": {"ci": {}}}),
     ] {
-        assert!(!validator.is_valid(&invalid), "{invalid}");
+        assert!(schemas.validate(&invalid, schema).is_err(), "{invalid}");
     }
 }
 
