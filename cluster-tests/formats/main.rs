@@ -8,8 +8,6 @@
 // Tests fail by panicking.
 #![allow(clippy::unwrap_used)]
 
-mod released_api;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 

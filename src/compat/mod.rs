@@ -2,7 +2,7 @@
 //!
 //! Everything here is hidden from the documentation. The rest of the crate only re-exports
 //! `modules` and `aliases` and calls `log_filter`; it never uses an old name.
-//! `cluster-tests/formats/released_api.rs` fails to compile if a released name disappears.
+//! `.ci/api` fails if a released path disappears or changes.
 
 // Re-exporting a deprecated item counts as using it.
 #[allow(deprecated)]
