@@ -2,7 +2,8 @@
 //!
 //! Everything here is hidden from the documentation. The rest of the crate only re-exports
 //! `modules` and `aliases` and calls `log_filter`; it never uses an old name.
-//! `.ci/api` fails if a released path disappears or changes.
+//! `.ci/api` fails if a released path disappears or changes. Re-exports list their names,
+//! because a glob would publish every future item under an old path too.
 
 // Re-exporting a deprecated item counts as using it.
 #[allow(deprecated)]
