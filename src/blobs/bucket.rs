@@ -46,6 +46,7 @@ use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::util::clock::Clock;
 use crate::util::tasks::{Tasks, blocking};
+use crate::util::tuning::Tuning;
 
 /// Larger blobs use a multipart upload, with parts of at least this size.
 pub(super) const MIN_PART_BYTES: u64 = 16 << 20;
@@ -119,7 +120,11 @@ impl Bucket {
             fs::read_dir(&multipart_dir)?.map(|entry| entry.map(|entry| entry.path()));
         Ok(Bucket {
             stale_uploads: stale_uploads.collect::<io::Result<_>>()?,
-            fence: Fence::new(Clock::System, Permit::Unfenced),
+            fence: Fence::new(
+                Clock::System,
+                Permit::Unfenced,
+                Tuning::default().bucket_lease,
+            ),
             name,
             objects,
             signer: None,
@@ -132,8 +137,8 @@ impl Bucket {
     }
 
     /// Makes every delete require a lease. A node calls this on each bucket that it opens.
-    pub(crate) fn fenced(mut self, clock: Clock) -> Bucket {
-        self.fence = Fence::new(clock, Permit::Waiting);
+    pub(crate) fn fenced(mut self, clock: Clock, tuning: &Tuning) -> Bucket {
+        self.fence = Fence::new(clock, Permit::Waiting, tuning.bucket_lease);
         self
     }
 

@@ -11,6 +11,7 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 use std::{fs, io};
 
 use crate::blobs::bucket::Bucket;
@@ -22,6 +23,7 @@ use crate::model::proto::state::v1::{BucketClaim, BucketRecord};
 use crate::model::topology::{NodeId, RegionName};
 use crate::util::durability;
 use crate::util::tasks::blocking;
+use crate::util::tuning::Tuning;
 
 /// A node's role in its region's bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,7 @@ pub(crate) struct Startup {
     pub member: Option<RegionState>,
     /// The lineage and region that the node belongs to or is about to join.
     pub joining: Option<(String, RegionName)>,
+    pub tuning: Arc<Tuning>,
 }
 
 /// The file that holds the marker this node is about to replace, from the approval of an adoption

@@ -15,11 +15,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1::BucketClaim;
 use crate::model::topology::NodeId;
 use crate::util::clock::Clock;
-use crate::util::test_overrides;
 
-const LEASE_DURATION: Duration = Duration::from_secs(30);
-/// The environment variable with which tests override [`LEASE_DURATION`], in milliseconds.
-const TEST_LEASE_VAR: &str = "ROADSTEAD_TEST__BUCKET_LEASE";
 /// Beyond this limit, only the daily inventory finds the effects of a delete with an unknown
 /// outcome.
 const MAX_UNCERTAIN_DELETES: usize = 1024;
@@ -27,11 +23,6 @@ const MAX_UNCERTAIN_DELETES: usize = 1024;
 /// nothing.
 const LEASE_ADVICE: &str = "if this lasts more than a minute, check in `roadstead status` that the \
     cluster has a leader and that the bucket accepts writes, which a full quota prevents";
-
-/// Returns how long a node watches a marker before it claims the prefix.
-pub(crate) fn lease() -> Duration {
-    test_overrides::milliseconds(TEST_LEASE_VAR).unwrap_or(LEASE_DURATION)
-}
 
 /// Whether this process may delete objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,10 +80,10 @@ pub(super) struct Fence {
 }
 
 impl Fence {
-    pub fn new(clock: Clock, permit: Permit) -> Fence {
+    pub fn new(clock: Clock, permit: Permit, lease: Duration) -> Fence {
         Fence {
             clock,
-            lease: lease(),
+            lease,
             claim_id: rand::random_range(1..=u64::MAX),
             renewal: tokio::sync::Mutex::default(),
             state: Mutex::new(FenceState {
@@ -166,7 +157,7 @@ mod tests {
 
     #[test]
     fn delete_without_lease_explains_cause() {
-        let fence = Fence::new(Clock::System, Permit::Waiting);
+        let fence = Fence::new(Clock::System, Permit::Waiting, Duration::from_secs(30));
         let error = fence.delete_deadline().unwrap_err().to_string();
         assert!(error.contains("the bucket accepts writes"), "{error}");
     }

@@ -85,7 +85,6 @@ pub use connect::{Connected, connect};
 pub(crate) use credentials::aws_credentials;
 pub use error::{OpenError, ReadError};
 pub(crate) use failure::Failure;
-pub(crate) use fence::lease;
 pub use files::{SHARD_COUNT, StoredBlob, list_shard, relative_path};
 pub use location::MigrationDirection;
 pub(crate) use locks::DigestLocks;

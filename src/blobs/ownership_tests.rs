@@ -37,6 +37,7 @@ use crate::model::topology::NodeId;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::tuning::Tuning;
 
 const LEASE: Duration = Duration::from_secs(30);
 
@@ -78,7 +79,7 @@ async fn exists(objects: &Store, digest: &Digest) -> bool {
 }
 
 fn bucket(objects: &Store, dir: &Path) -> Bucket {
-    memory_bucket(objects.clone(), dir).fenced(Clock::simulated())
+    memory_bucket(objects.clone(), dir).fenced(Clock::simulated(), &Tuning::default())
 }
 
 struct Node {
@@ -98,7 +99,7 @@ impl Node {
         let startup = Startup {
             adopt,
             member: Some(state.clone()),
-            joining: None,
+            ..Startup::default()
         };
         let claim = if state.is_active {
             Claim::Keeps(state.store)

@@ -7,12 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::model::oci::Digest;
-use crate::util::test_overrides;
-
-/// How long a receipt is valid, in log time.
-const RECEIPT_TTL_MS: u64 = 15 * 60 * 1000;
-/// The environment variable with which tests override the receipt lifetime, in seconds.
-const TEST_RECEIPT_TTL_VAR: &str = "ROADSTEAD_TEST__RECEIPT_TTL";
+use crate::util::tuning::Tuning;
 
 /// The log time until which each blob is pinned. Clones share their state.
 #[derive(Clone)]
@@ -23,15 +18,16 @@ pub struct Pins {
 
 impl Default for Pins {
     fn default() -> Self {
-        Pins {
-            ttl_ms: test_overrides::value(TEST_RECEIPT_TTL_VAR)
-                .map_or(RECEIPT_TTL_MS, |seconds: u64| seconds * 1000),
-            until: Arc::default(),
-        }
+        Pins::new(Tuning::default().receipt_ttl_ms)
     }
 }
 
 impl Pins {
+    pub(super) fn new(ttl_ms: u64) -> Pins {
+        let until = Arc::default();
+        Pins { ttl_ms, until }
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, u64>> {
         self.until.lock().expect("no panic while held")
     }

@@ -185,7 +185,7 @@ impl BlobStore {
             buffer_permits: Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS)),
             staging: Staging::new(root.join("staging"), &volume),
             volume,
-            pins: Pins::default(),
+            pins: Pins::new(startup.tuning.receipt_ttl_ms),
             suspects: Suspects::new(),
             locks: DigestLocks::default(),
             rename_locks: DigestLocks::default(),

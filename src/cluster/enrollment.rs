@@ -27,7 +27,7 @@ use crate::net::certs::{
     Authority, FileError, JoinToken, Material, NodeBinding, PeerTls, Store, SubjectNames,
 };
 use crate::net::peers::envelope::Invitation;
-use crate::net::peers::{Identity, PeerError, Peers};
+use crate::net::peers::{PeerError, Peers};
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 use crate::util::tasks::Tasks;
@@ -142,8 +142,7 @@ pub async fn handle_enroll_request(
         .region
         .parse()
         .map_err(|error| SignError::Refused(format!("{error}")))?;
-    let signer = metadata.identity();
-    let certificate = sign(signer, &authority, node, region, &request.request)?;
+    let certificate = sign(metadata, &authority, node, region, &request.request)?;
     tracing::info!(%node, region = request.region, "issued a certificate for a joining node");
     Ok(pb::EnrollResponse {
         certificate: certificate.into(),
@@ -184,13 +183,13 @@ fn authority(metadata: &Metadata) -> Result<Authority, SignError> {
 
 /// Signs a certificate signing request for `node`, and returns the DER-encoded certificate.
 fn sign(
-    signer: &Identity,
+    metadata: &Metadata,
     authority: &Authority,
     node: NodeId,
     region: RegionName,
     request: &[u8],
 ) -> Result<Vec<u8>, SignError> {
-    let Some(cluster) = signer.cluster() else {
+    let Some(cluster) = metadata.identity().cluster() else {
         return Err(SignError::Unavailable(
             "this node has not joined a cluster yet".to_owned(),
         ));
@@ -204,7 +203,7 @@ fn sign(
             node,
         }),
     };
-    let certificate = authority.sign(request, &names, certs::lifetime());
+    let certificate = authority.sign(request, &names, metadata.tuning().cert_lifetime);
     let certificate = certificate
         .map_err(|error| SignError::Refused(format!("failed to sign the certificate: {error}")))?;
     Ok(certificate.to_vec())
@@ -221,7 +220,7 @@ pub fn renew(metadata: &Metadata, store: &Store, tls: &PeerTls) -> Result<(), Re
         ))
     })?;
     let region = identity.region().clone();
-    let certificate = sign(identity, &authority, identity.node(), region, &request)?;
+    let certificate = sign(metadata, &authority, identity.node(), region, &request)?;
     store.save_certificate(&certificate)?;
     tls.set(Material::load(&store.files())?);
     tracing::info!("renewed this node's certificate");
@@ -240,7 +239,8 @@ pub enum RenewError {
 /// Starts a task that renews the certificate when less than a third of its lifetime remains.
 pub fn start_renewal(metadata: &Metadata, store: Store, tls: PeerTls, tasks: &Tasks) {
     let (metadata, owner) = (metadata.clone(), tasks.clone());
-    let interval = RENEWAL_CHECK_INTERVAL.min(certs::lifetime() / MIN_CHECKS_PER_LIFETIME);
+    let lifetime = metadata.tuning().cert_lifetime;
+    let interval = RENEWAL_CHECK_INTERVAL.min(lifetime / MIN_CHECKS_PER_LIFETIME);
     tasks.spawn(async move {
         loop {
             tokio::select! {

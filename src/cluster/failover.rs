@@ -17,12 +17,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::Role;
 use crate::net::peers::Peers;
 use crate::state::query::NodeInfo;
-use crate::util::test_overrides;
 
-/// How long a node must be unreachable or stalled before failover. Longer than a normal restart.
-const FAILOVER_DELAY: Duration = Duration::from_secs(10);
-/// Overrides the failover delay in tests, in milliseconds.
-const TEST_FAILOVER_DELAY: &str = "ROADSTEAD_TEST__TAKE_OVER_AFTER";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -32,7 +27,7 @@ pub(super) fn start(metadata: &Metadata, peers: &Peers, jobs: &Jobs) {
     jobs.spawn(move || StandbyFailover {
         metadata: metadata.clone(),
         peers: peers.clone(),
-        delay: test_overrides::milliseconds(TEST_FAILOVER_DELAY).unwrap_or(FAILOVER_DELAY),
+        delay: metadata.tuning().failover_delay,
         leader_since: Instant::now(),
         stalls: Stalls::default(),
     });

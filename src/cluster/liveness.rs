@@ -18,12 +18,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
 use crate::state::query::NodeInfo;
-use crate::util::test_overrides;
-
-/// How long a node must be unreachable or stalled before it is marked as gone.
-const DOWN_AFTER: Duration = Duration::from_secs(30 * 60);
-/// Overrides [`DOWN_AFTER`] in tests, in milliseconds.
-const TEST_DOWN_AFTER: &str = "ROADSTEAD_TEST__DOWN_AFTER";
 
 /// Returns whether the leader should mark a node as gone.
 ///
@@ -42,7 +36,7 @@ fn is_gone(
 /// Starts the `liveness` job.
 pub(super) fn start(metadata: &Metadata, peers: &Peers, jobs: &Jobs) {
     let (metadata, peers) = (metadata.clone(), peers.clone());
-    let down_after = test_overrides::milliseconds(TEST_DOWN_AFTER).unwrap_or(DOWN_AFTER);
+    let down_after = metadata.tuning().down_after;
     jobs.spawn(move || Liveness::new(&metadata, &peers, down_after));
 }
 
@@ -130,7 +124,11 @@ mod tests {
     #[tokio::test]
     async fn a_refused_mark_is_an_error_and_is_not_recorded() {
         let node = SingleNode::start().await;
-        let mut job = Liveness::new(&node.metadata, &node.peers, DOWN_AFTER);
+        let mut job = Liveness::new(
+            &node.metadata,
+            &node.peers,
+            node.metadata.tuning().down_after,
+        );
         let removed = NodeInfo::new(NodeId(7), "r7".parse().unwrap(), "", Role::Voter);
         let result = job.mark_gone(&removed, "unreachable").await;
         assert!(matches!(result, Err(WriteError::Refused(..))), "{result:?}");

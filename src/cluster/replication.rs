@@ -19,7 +19,6 @@ use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::View;
 use crate::util::tasks::Tasks;
-use crate::util::test_overrides;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between checks for blobs that arrived after their manifests.
@@ -46,7 +45,7 @@ pub fn start(
     if let Some(registry) = registry {
         tasks.spawn_until_stop(link_late_blobs(registry.clone()));
     }
-    if !test_overrides::is_repair_enabled() {
+    if !metadata.tuning().is_repair_enabled {
         return;
     }
     let repair = repair.clone();

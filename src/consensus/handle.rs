@@ -36,6 +36,7 @@ use crate::state::query::view::View;
 use crate::util::budget::Budget;
 use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, ScannerMetrics};
+use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
 
 /// A handle to this node's replica of the Raft-replicated state. Cheap to clone.
@@ -127,6 +128,11 @@ impl Metadata {
     /// Returns the manifests that were most recently pushed, cached or restored.
     pub(crate) fn recent_manifests(&self) -> &RecentManifests {
         self.inner.node.state.recent_manifests()
+    }
+
+    /// Returns this node's timers and limits.
+    pub(crate) fn tuning(&self) -> &Arc<Tuning> {
+        &self.inner.node.tuning
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -28,6 +29,7 @@ use crate::util::durability::WriteKind;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -58,6 +60,7 @@ pub(crate) struct RaftNode {
     pub peers: Peers,
     /// The monotonic clock that times read leases. It includes time spent suspended.
     pub clock: Clock,
+    pub tuning: Arc<Tuning>,
     pub metrics: Metrics,
     pub tasks: Tasks,
     /// Stops Raft and its loops. Canceled by `shutdown`, or when all of the node's tasks stop.

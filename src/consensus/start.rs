@@ -46,18 +46,14 @@ use crate::util::disk_io::may_block;
 use crate::util::shared::share;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
-use crate::util::test_overrides;
+use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
 
-/// How often the leader appends a `Tick` entry, which advances the replicated clock (log time).
-const TICK_INTERVAL: Duration = Duration::from_secs(10);
 const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check for removal or store damage. Both are rare and not urgent.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The changes that stay in memory while the log is replayed, so that a start need not wait for sled.
 const REPLAY_BUFFER_BYTES: usize = 160 << 20;
-/// Overrides the tick interval in tests, in milliseconds.
-const TICK_INTERVAL_OVERRIDE: &str = "ROADSTEAD_TEST__TICK";
 
 /// The dependencies and settings that [`Metadata::start`] needs.
 pub struct Parts {
@@ -78,6 +74,14 @@ impl Metadata {
     /// Opens the log and the state machine, and starts Raft and its background loops. Does not wait
     /// for a leader. A new node stays idle until it bootstraps or joins a cluster.
     pub async fn start(parts: Parts) -> Result<Metadata, StartError> {
+        Metadata::start_with(parts, Arc::default()).await
+    }
+
+    /// Like [`Self::start`], but with the given timers and limits instead of the defaults.
+    pub(crate) async fn start_with(
+        parts: Parts,
+        tuning: Arc<Tuning>,
+    ) -> Result<Metadata, StartError> {
         let Parts {
             kv,
             snapshots,
@@ -124,6 +128,7 @@ impl Metadata {
             identity,
             peers,
             clock,
+            tuning,
             metrics,
             stop: tasks.stop_token().child_token(),
             tasks,
@@ -149,8 +154,8 @@ impl Metadata {
         let tasks = &node.tasks;
         tasks.spawn(watch_raft(node.clone(), reads.clone()));
         tasks.spawn(leader.clone().track_followers());
-        tasks.spawn(proposer.clone().advance_log_time(tick_interval()));
-        tasks.spawn(compare_states(node.clone(), 3 * tick_interval()));
+        tasks.spawn(proposer.clone().advance_log_time(node.tuning.tick_interval));
+        tasks.spawn(compare_states(node.clone(), 3 * node.tuning.tick_interval));
         tasks.spawn(reads.clone().send_read_index_requests(read_requests));
         tasks.spawn(reads.clone().renew_lease());
         tasks.spawn(announce_start(node.clone(), writes.clone()));
@@ -290,13 +295,6 @@ fn check_version(view: &View) -> Result<(), StartError> {
         }),
         _ => Ok(()),
     }
-}
-
-fn tick_interval() -> Duration {
-    let interval = test_overrides::milliseconds(TICK_INTERVAL_OVERRIDE);
-    interval
-        .filter(|interval| !interval.is_zero())
-        .unwrap_or(TICK_INTERVAL)
 }
 
 /// Builds the openraft configuration.

@@ -11,7 +11,6 @@ use crate::consensus::Metadata;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::registry::gc::{grace_ms, pass_interval};
 use crate::util::tasks::Tasks;
 
 /// The delay between pages of blob records, so that the job does not starve client requests.
@@ -31,12 +30,13 @@ impl Job for BlobRecords {
     const MAX_RUN_TIME: Duration = LONG_RUN_TIME;
 
     fn interval(&self) -> Duration {
-        pass_interval()
+        self.0.tuning().gc_interval()
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
+        let grace_ms = self.0.tuning().gc_grace_ms;
         let mut after = None;
-        while let Some(next) = delete_expired_page(&self.0, grace_ms(), after.as_ref()).await? {
+        while let Some(next) = delete_expired_page(&self.0, grace_ms, after.as_ref()).await? {
             after = Some(next);
             tokio::time::sleep(PAGE_DELAY).await;
         }

@@ -18,6 +18,7 @@ use crate::net::peers::{ClusterIdentity, Identity, Peers};
 use crate::node::config::{Config, JoinMode, JoinTokenSource};
 use crate::node::error::NodeError;
 use crate::util::tasks::Tasks;
+use crate::util::tuning::Tuning;
 
 /// The source of a node's peer certificate.
 pub enum Certificates {
@@ -74,6 +75,19 @@ impl Certificates {
         join_mode: &JoinMode,
         tasks: &Tasks,
     ) -> Result<Prepared, NodeError> {
+        self.prepare_with(identity, kv, join_mode, tasks, &Tuning::default())
+            .await
+    }
+
+    /// Like [`Self::prepare`], but with the certificate lifetime of `tuning`.
+    pub(super) async fn prepare_with(
+        self,
+        identity: &Identity,
+        kv: &Kv,
+        join_mode: &JoinMode,
+        tasks: &Tasks,
+        tuning: &Tuning,
+    ) -> Result<Prepared, NodeError> {
         let (store, token) = match self {
             Certificates::Plain => return Ok(Prepared::default()),
             Certificates::Configured(files) => {
@@ -99,7 +113,7 @@ impl Certificates {
                     node: identity.node(),
                 }),
             };
-            store.bootstrap_ca(&cluster.cluster_id, &names, certs::lifetime())?;
+            store.bootstrap_ca(&cluster.cluster_id, &names, tuning.cert_lifetime)?;
             identity::record_founded_cluster(kv, identity, &cluster.cluster_id, &cluster.lineage)
                 .await
                 .map_err(NodeError::State)?;

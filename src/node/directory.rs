@@ -67,7 +67,7 @@ pub(super) async fn open_blobs(
             };
             let opened = Bucket::open(address, root.join("unfinished"), tasks);
             // Deletes require a lease, so that a replaced node cannot delete its successor's blobs.
-            let opened = opened.map(|bucket| bucket.fenced(Clock::System));
+            let opened = opened.map(|bucket| bucket.fenced(Clock::System, metadata.tuning()));
             Some(opened.map_err(|error| OpenError::Bucket {
                 name: address.to_string(),
                 why: error.to_string(),
@@ -88,6 +88,7 @@ pub(super) async fn open_blobs(
         adopt: config.adopt_blobs,
         member: own_region,
         joining: lineage.map(|lineage| (lineage, identity.region().clone())),
+        tuning: metadata.tuning().clone(),
     };
     let opened =
         BlobStore::open_for_node(&root, node, metrics.clone(), bucket, bucket_role, &startup);

@@ -41,6 +41,7 @@ use crate::util::audit::Audit;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
 
 /// The time allowed for background tasks to stop, and for peer transfers to finish.
@@ -74,6 +75,7 @@ struct Servers {
 impl Node {
     /// Starts all components and listeners. The node may not be a cluster member yet.
     pub async fn start(config: Config, tasks: Tasks) -> Result<Node, NodeError> {
+        let tuning = Arc::new(Tuning::load());
         // Opening a store writes to its volume before the store's own monitor runs.
         let (health, startup) = (Health::default(), Tasks::new());
         let _stop_monitors = startup.stop_token().drop_guard();
@@ -129,7 +131,7 @@ impl Node {
             Some(files) => Some(ListenerTls::open(files.clone(), &tasks)?),
             None => None,
         };
-        let member = Member::start(member_config, parts).await;
+        let member = Member::start_with(member_config, parts, tuning).await;
         // If the store is corrupt, report that instead, because it tells the operator what to do.
         let member = member.map_err(|error| kv.corruption().map_or(error, NodeError::Store))?;
         drop(kv);
@@ -156,6 +158,10 @@ impl Node {
                 (None, None)
             };
             share_storage_health(&member, registry.as_ref());
+            let bucket = registry
+                .as_ref()
+                .and_then(|registry| registry.storage().own_status());
+            metadata.tuning().log_overrides(bucket.is_some());
             let api = Api {
                 metadata: metadata.clone(),
                 peers: peers.clone(),

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::api::peer;
 use crate::cluster::membership;
@@ -26,6 +27,7 @@ use crate::registry::Registry;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
+use crate::util::tuning::Tuning;
 
 /// The dependencies of a [`Member`].
 pub struct Parts {
@@ -74,6 +76,18 @@ impl Member {
     /// Starts the member, which may not be part of its cluster yet. A joining node waits here until
     /// a node of that cluster responds.
     pub async fn start(config: MemberConfig, parts: Parts) -> Result<Member, NodeError> {
+        let tuning = Tuning::load();
+        tuning.log_overrides(false);
+        Member::start_with(config, parts, Arc::new(tuning)).await
+    }
+
+    /// Like [`Self::start`], but with the given timers and limits instead of those that the
+    /// environment selects.
+    pub(super) async fn start_with(
+        config: MemberConfig,
+        parts: Parts,
+        tuning: Arc<Tuning>,
+    ) -> Result<Member, NodeError> {
         let Parts {
             kv,
             clock,
@@ -86,7 +100,7 @@ impl Member {
         } = parts;
         let identity =
             identity::load_or_create(&kv, config.region, config.role, config.peer_address).await?;
-        let prepared = certificates.prepare(&identity, &kv, &config.entrance, &tasks);
+        let prepared = certificates.prepare_with(&identity, &kv, &config.entrance, &tasks, &tuning);
         let mut prepared = prepared.await?;
         let tls = prepared.tls.clone();
         let peers = Peers::new(identity.clone(), connector, source, tls.clone(), &tasks)?;
@@ -97,7 +111,7 @@ impl Member {
             membership::discover_cluster(&kv, &identity, &peers, addresses, profile, &tasks)
                 .await?;
         }
-        let metadata = Metadata::start(consensus::Parts {
+        let parts = consensus::Parts {
             kv,
             snapshots,
             snapshot_rate: config.snapshot_rate,
@@ -107,8 +121,8 @@ impl Member {
             timing: config.profile.timing(),
             metrics,
             tasks: tasks.clone(),
-        })
-        .await?;
+        };
+        let metadata = Metadata::start_with(parts, tuning).await?;
         prepared.start_renewal(&metadata, &tasks)?;
         Ok(Member {
             join_mode: config.entrance,

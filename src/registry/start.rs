@@ -92,7 +92,13 @@ impl Registry {
         });
         let (tree, scrub_rate) = (node.metadata.local(), parts.scrub_bytes_per_second);
         let links = Links::new(&node)?;
-        let scrub_state = ScrubState::load(tree.clone(), node.metrics.clone(), scrub_rate)?;
+        let scrub_interval = node.metadata.tuning().scrub_interval;
+        let scrub_state = ScrubState::load(
+            tree.clone(),
+            node.metrics.clone(),
+            scrub_interval,
+            scrub_rate,
+        )?;
         let sessions = Sessions::load(node.id(), tree, node.blobs.staging().clone())?;
         let (repairs, queues) = RepairQueue::new();
         let (repairs, scrub_state) = (Arc::new(repairs), Arc::new(scrub_state));

@@ -4,10 +4,8 @@
 //! The monotonic clock keeps running while the machine is suspended, so a node that resumes never
 //! mistakes an expired lease for a valid one (A9). It is injected so that simulations can drive it.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-use crate::util::test_overrides;
 
 /// A source of monotonic time.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +36,13 @@ impl Clock {
     }
 }
 
-/// A test override that sets the wall clock ahead by this many seconds.
-static TEST_OFFSET_SECS: LazyLock<u64> =
-    LazyLock::new(|| test_overrides::value("ROADSTEAD_TEST__CLOCK_AHEAD").unwrap_or(0));
+/// The test override that is added to the wall clock.
+static WALL_OFFSET_MS: OnceLock<u64> = OnceLock::new();
+
+/// Sets the wall clock of the whole process ahead. Only the first call has an effect.
+pub(super) fn set_wall_offset(offset_ms: u64) {
+    let _ = WALL_OFFSET_MS.set(offset_ms);
+}
 
 /// Returns this machine's wall-clock time in milliseconds since the Unix epoch.
 ///
@@ -49,5 +51,5 @@ static TEST_OFFSET_SECS: LazyLock<u64> =
 pub fn wall_ms() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_ms = u64::try_from(since_epoch.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-    now_ms.saturating_add(*TEST_OFFSET_SECS * 1000)
+    now_ms.saturating_add(WALL_OFFSET_MS.get().copied().unwrap_or(0))
 }

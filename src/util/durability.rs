@@ -10,18 +10,20 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::util::{log_writer, test_overrides};
+use crate::util::log_writer;
 
 /// The most free space that manifest writes must leave, so that deletes and snapshots can still
 /// run and reclaim space. Blob writes must leave twice as much, so they are rejected first.
 const MAX_RESERVE_BYTES: u64 = 256 << 20;
 /// Limits the reserve of a small volume to its size divided by this number.
 const RESERVE_DIVISOR: u64 = 20;
-/// The environment variable with which tests override the reserve, in bytes.
-const TEST_RESERVE_ENV: &str = "ROADSTEAD_TEST__RESERVE";
+
+/// The test override that replaces the reserve.
+static RESERVE_OVERRIDE_BYTES: OnceLock<u64> = OnceLock::new();
 
 /// The kind of data to be written, which determines how much space must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,9 +97,14 @@ pub(crate) fn blob_reserve(total: u64) -> u64 {
     required_free_bytes(reserve(total), WriteKind::Blobs)
 }
 
+/// Replaces the reserve for the whole process. Only the first call has an effect.
+pub(super) fn set_reserve(bytes: u64) {
+    let _ = RESERVE_OVERRIDE_BYTES.set(bytes);
+}
+
 fn reserve(total: u64) -> u64 {
-    test_overrides::value(TEST_RESERVE_ENV)
-        .unwrap_or_else(|| MAX_RESERVE_BYTES.min(total / RESERVE_DIVISOR))
+    let default = MAX_RESERVE_BYTES.min(total / RESERVE_DIVISOR);
+    RESERVE_OVERRIDE_BYTES.get().copied().unwrap_or(default)
 }
 
 fn required_free_bytes(reserve: u64, kind: WriteKind) -> u64 {

@@ -15,7 +15,7 @@ pub(crate) mod shared;
 pub mod tasks;
 pub mod telemetry;
 pub(crate) mod terminal;
-pub(crate) mod test_overrides;
 pub mod traces;
+pub(crate) mod tuning;
 pub(crate) mod unix_socket;
 pub mod volume;

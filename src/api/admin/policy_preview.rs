@@ -8,7 +8,7 @@ use crate::api::admin::call::{Api, ApiError, milliseconds};
 use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::jobs::retention::days;
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Planner, needs_confirmation};
-use crate::jobs::retention::untagged::remaining_ms;
+use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::policy::{Key, Prefix, Settings, ancestors};
 use crate::state::{Cause, Deletion};
 
@@ -55,6 +55,7 @@ pub async fn deletions(
     let is_new = (expires_tags && before.keep != settings.keep)
         || (expires_untagged && before.untagged_days != settings.untagged_days);
     let (prefix, settings) = (prefix.clone(), settings.clone());
+    let day_ms = api.metadata.tuning().day_ms;
     let walk = api.walk(move |view| {
         let planner = Planner {
             view,
@@ -89,7 +90,7 @@ pub async fn deletions(
             preview.tags = Some(preview.items.len());
         }
         if expires_untagged {
-            let found = untagged(&planner, &prefix)?;
+            let found = untagged(&planner, &prefix, day_ms)?;
             preview.untagged = Some(found.len());
             preview.items.extend(found);
         }
@@ -102,7 +103,8 @@ pub async fn deletions(
             "retention cannot evaluate more than {MAX_PLAN_TAGS} tags; set keep on longer prefixes"
         ));
     }
-    let first_run_at_ms = is_new.then(|| now_ms + milliseconds(days::check_interval()));
+    let delay_ms = milliseconds(api.metadata.tuning().retention_interval);
+    let first_run_at_ms = is_new.then(|| now_ms + delay_ms);
     Ok(preview.map(|preview| DeletionPreview {
         first_run_at_ms,
         ..preview
@@ -115,17 +117,20 @@ async fn shorter_bin_warning(
     prefix: Prefix,
     settings: Settings,
 ) -> Result<String, ApiError> {
+    let tuning = api.metadata.tuning();
+    let (day_ms, delay_ms) = (tuning.day_ms, milliseconds(tuning.retention_interval));
     let walk = api.walk(move |view| {
         let proposal = (&prefix, &settings);
         let rule = view.policy_with(&prefix, proposal)?.bin_days;
-        let first_run_ms = view.log_time_ms()? + milliseconds(days::check_interval());
+        let first_run_ms = view.log_time_ms()? + delay_ms;
         let (mut after, mut count) = (None, 0_usize);
         loop {
             let mut page = view.binned(after.as_ref(), PAGE_SIZE)?;
             for item in &page {
                 let is_purged = ancestors(item.repository.as_str())
                     .any(|parent| parent == prefix.as_str())
-                    && days::remaining_ms(item.record.at_ms, rule.value, first_run_ms) == 0
+                    && days::remaining_ms_with(item.record.at_ms, rule.value, first_run_ms, day_ms)
+                        == 0
                     && view
                         .policy_with(&(&item.repository).into(), proposal)?
                         .bin_days
@@ -146,7 +151,7 @@ async fn shorter_bin_warning(
 }
 
 /// Returns the untagged images under `prefix` that its `untagged` rule would delete.
-fn untagged(planner: &Planner, prefix: &Prefix) -> io::Result<Vec<PlannedDeletion>> {
+fn untagged(planner: &Planner, prefix: &Prefix, day_ms: u64) -> io::Result<Vec<PlannedDeletion>> {
     let (view, rule) = (planner.view, planner.policy(prefix)?.untagged_days);
     let log_time_ms = view.log_time_ms()?;
     let mut found = Vec::new();
@@ -160,7 +165,8 @@ fn untagged(planner: &Planner, prefix: &Prefix) -> io::Result<Vec<PlannedDeletio
                 .check_delete(&repository, deletion, Cause::Policy)?
                 .is_ok()
             {
-                let left_ms = remaining_ms(&image, rule.value, log_time_ms).filter(|ms| *ms > 0);
+                let left_ms =
+                    remaining_ms_with(&image, rule.value, log_time_ms, day_ms).filter(|ms| *ms > 0);
                 found.push(PlannedDeletion {
                     reference: format!("{repository}@{}", image.digest),
                     due_at_ms: left_ms.map(|ms| planner.now_ms + ms),

@@ -30,13 +30,7 @@ use crate::registry::Registry;
 use crate::state::query::{Blob, NodeInfo, Placement};
 use crate::util::backoff::Backoff;
 use crate::util::tasks::blocking;
-use crate::util::test_overrides;
 
-/// A node that is silent for this long is out of contact. A blob with only one replica in contact
-/// gets an extra one.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Overrides the contact timeout in tests, in milliseconds.
-const TEST_CONTACT_TIMEOUT: &str = "ROADSTEAD_TEST__COPY_AFTER";
 /// The maximum number of candidates that one round examines.
 const MAX_CANDIDATES_PER_ROUND: usize = 1000;
 const PAGE_SIZE: usize = 500;
@@ -134,8 +128,7 @@ impl<'a> Planner<'a> {
             metadata,
             peers,
             registry,
-            contact_timeout: test_overrides::milliseconds(TEST_CONTACT_TIMEOUT)
-                .unwrap_or(CONTACT_TIMEOUT),
+            contact_timeout: metadata.tuning().contact_timeout,
             leader_since: Instant::now(),
             candidates: Candidates::default(),
             assignments: Assignments::default(),

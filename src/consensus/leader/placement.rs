@@ -27,14 +27,9 @@ use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::Peers;
 use crate::state::machine::node_info::NodeInfo;
 use crate::util::backoff::Backoff;
-use crate::util::test_overrides;
 
 /// Short, so that a draining leader steps down promptly and pushes are delayed only once.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the preferred region's voter must be healthy before leadership moves there.
-const PREFER_AFTER: Duration = Duration::from_secs(60);
-/// Overrides that delay in tests, in milliseconds.
-const PREFER_AFTER_OVERRIDE: &str = "ROADSTEAD_TEST__PREFER_AFTER";
 const TRANSFER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 /// The minimum time between transfers caused by a full disk. The other voters may be full too.
 const FULL_DISK_TRANSFER_INTERVAL: Duration = Duration::from_secs(300);
@@ -271,7 +266,7 @@ impl LeaderPlacement {
     /// Runs the placement loop until the node stops. `change_lock` is held during a membership
     /// change.
     pub async fn place_leadership(self: Arc<Self>, change_lock: Arc<tokio::sync::Mutex<()>>) {
-        let prefer_after = prefer_after();
+        let prefer_after = self.node.tuning.prefer_after;
         let mut planner = TransferPlanner::default();
         loop {
             if self
@@ -371,16 +366,11 @@ impl LeaderPlacement {
     }
 }
 
-fn prefer_after() -> Duration {
-    let delay = test_overrides::milliseconds(PREFER_AFTER_OVERRIDE);
-    delay
-        .filter(|delay| !delay.is_zero())
-        .unwrap_or(PREFER_AFTER)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PREFER_AFTER: Duration = Duration::from_secs(60);
 
     fn voter(node: u64) -> Candidate {
         Candidate {

@@ -19,14 +19,10 @@ use crate::consensus::snapshot::progress::RecentRate;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
-use crate::util::test_overrides;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a snapshot that failed or was postponed is triggered again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of new entries that triggers a snapshot. The log must also have grown by the size of
-/// the last snapshot, which keeps the cost per entry constant however large the state is.
-const SNAPSHOT_ENTRIES: u64 = 20_000;
 /// The log growth that triggers a snapshot regardless of the last snapshot's size. This limit and
 /// the next two bound the time that a restart after a crash spends replaying the log.
 const SNAPSHOT_BYTES: u64 = 48 << 20;
@@ -42,9 +38,6 @@ const MAX_RETENTION_BYTES: u64 = 4 << 30;
 
 /// A member counts as live if it has responded within this time.
 const LIVENESS_WINDOW: Duration = Duration::from_secs(30);
-
-/// Overrides [`SNAPSHOT_ENTRIES`] in tests.
-const SNAPSHOT_ENTRIES_OVERRIDE: &str = "ROADSTEAD_TEST__SNAPSHOT_ENTRIES";
 
 /// Decides when to take a snapshot. Performs no I/O.
 #[derive(Debug)]
@@ -155,7 +148,7 @@ impl Compactor {
 
     /// Compacts the Raft log and the local journal periodically, until the node stops.
     pub async fn compact_log(self: Arc<Self>) {
-        let mut policy = SnapshotPolicy::new(snapshot_entries());
+        let mut policy = SnapshotPolicy::new(self.node.tuning.snapshot_entries);
         let mut installed = self.node.state.installed();
         // The latest snapshot and the time at the last trigger.
         let mut triggered: Option<(Option<u64>, Instant)> = None;
@@ -229,13 +222,6 @@ impl Compactor {
     }
 }
 
-fn snapshot_entries() -> u64 {
-    let entries = test_overrides::value(SNAPSHOT_ENTRIES_OVERRIDE);
-    entries
-        .filter(|entries| *entries > 0)
-        .unwrap_or(SNAPSHOT_ENTRIES)
-}
-
 fn index(log_id: &Option<LogIdOf<TypeConfig>>) -> u64 {
     log_id.as_ref().map_or(0, |log_id| log_id.index)
 }
@@ -243,6 +229,8 @@ fn index(log_id: &Option<LogIdOf<TypeConfig>>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SNAPSHOT_ENTRIES: u64 = 20_000;
 
     fn policy() -> SnapshotPolicy {
         SnapshotPolicy::new(SNAPSHOT_ENTRIES)

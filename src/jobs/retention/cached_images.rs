@@ -20,11 +20,7 @@ use crate::state::Scope;
 use crate::state::query::CachedImage;
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::tasks::Tasks;
-use crate::util::test_overrides;
 
-const EVICTION_INTERVAL: Duration = Duration::from_secs(3600);
-/// Overrides the eviction interval in tests, in milliseconds.
-const TEST_EVICTION_INTERVAL: &str = "ROADSTEAD_TEST__EVICT_EVERY";
 /// The limit per upstream and run, so that evictions do not crowd pushes out of the Raft log.
 const MAX_EVICTIONS_PER_RUN: usize = 1000;
 /// The actor of evictions in the audit log.
@@ -52,7 +48,7 @@ impl Job for CacheEviction {
     const MAX_RUN_TIME: Duration = LONG_RUN_TIME;
 
     fn interval(&self) -> Duration {
-        test_overrides::milliseconds(TEST_EVICTION_INTERVAL).unwrap_or(EVICTION_INTERVAL)
+        self.metadata.tuning().image_eviction_interval
     }
 
     async fn run(&mut self) -> Result<(), JobError> {

@@ -1,28 +1,29 @@
-//! Converts policy periods from days to log time, and sets the interval of the retention jobs.
+//! Converts policy periods from days to log time.
 //!
-//! Log time is the cluster's replicated clock, in milliseconds. Tests can shorten the day.
+//! Log time is the cluster's replicated clock, in milliseconds. Tests can shorten the day, so a
+//! node passes the length from its `Tuning`. The public functions use the default length.
 
 use std::time::Duration;
 
-use crate::util::test_overrides;
+use crate::util::tuning::Tuning;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Overrides both the length of a day and the check interval in tests, in milliseconds.
-const TEST_DAY: &str = "ROADSTEAD_TEST__DAY";
-
-/// Returns the length of a policy day in milliseconds.
+/// Returns the default length of a policy day in milliseconds.
 pub fn day_ms() -> u64 {
-    test_overrides::value(TEST_DAY).unwrap_or(DAY_MS)
+    Tuning::default().day_ms
 }
 
-/// Returns the interval between checks for expired data.
+/// Returns the default interval between checks for expired data.
 pub fn check_interval() -> Duration {
-    test_overrides::value(TEST_DAY).map_or(CHECK_INTERVAL, Duration::from_millis)
+    Tuning::default().retention_interval
 }
 
 /// Returns the time left of a period of `days` that began at `since_ms`, or 0 if it has ended.
 pub fn remaining_ms(since_ms: u64, days: u32, now_ms: u64) -> u64 {
-    let until_ms = since_ms.saturating_add(u64::from(days) * day_ms());
+    remaining_ms_with(since_ms, days, now_ms, day_ms())
+}
+
+/// Like [`remaining_ms`], for days that last `day_ms`.
+pub(crate) fn remaining_ms_with(since_ms: u64, days: u32, now_ms: u64, day_ms: u64) -> u64 {
+    let until_ms = since_ms.saturating_add(day_ms.saturating_mul(days.into()));
     until_ms.saturating_sub(now_ms)
 }

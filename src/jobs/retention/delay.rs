@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::Metadata;
-use crate::jobs::retention::days;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{Settings, ancestors};
 use crate::state::View;
@@ -28,14 +27,16 @@ type Rules<T> = HashMap<String, (Option<T>, Instant)>;
 pub(super) struct RuleDelay<T> {
     select: fn(Settings) -> Option<T>,
     rules: Mutex<Rules<T>>,
+    delay: Duration,
     started_at: Instant,
 }
 
 impl<T: PartialEq + Send + 'static> RuleDelay<T> {
-    pub fn new(select: fn(Settings) -> Option<T>) -> Self {
+    pub fn new(delay: Duration, select: fn(Settings) -> Option<T>) -> Self {
         RuleDelay {
             select,
             rules: Mutex::default(),
+            delay,
             started_at: Instant::now(),
         }
     }
@@ -46,7 +47,7 @@ impl<T: PartialEq + Send + 'static> RuleDelay<T> {
         tasks: &Tasks,
         select: fn(Settings) -> Option<T>,
     ) -> Arc<Self> {
-        let delay = Arc::new(RuleDelay::new(select));
+        let delay = Arc::new(RuleDelay::new(metadata.tuning().retention_interval, select));
         let (tracker, metadata) = (delay.clone(), metadata.clone());
         tasks.spawn_until_stop(async move {
             let mut applied = metadata.applied();
@@ -72,7 +73,7 @@ impl<T: PartialEq + Send + 'static> RuleDelay<T> {
         let policies = view.policies()?.into_iter();
         let set = policies.filter_map(|(prefix, set)| Some((prefix, (self.select)(set)?)));
         let mut current: HashMap<String, T> = set.collect();
-        let (now, delay) = (Instant::now(), days::check_interval());
+        let (now, delay) = (Instant::now(), self.delay);
         let mut rules = self.rules();
         rules.retain(|prefix, (observed, ends_at)| {
             let rule = current.remove(prefix);
@@ -107,7 +108,7 @@ impl<T: PartialEq + Send + 'static> RuleDelay<T> {
     /// Returns whether a rule that was unset before this node started could still be in its delay.
     /// A job must check this if the policy's default value deletes data.
     pub fn may_have_missed_unset(&self) -> bool {
-        self.started_at.elapsed() < days::check_interval()
+        self.started_at.elapsed() < self.delay
     }
 
     /// Returns whether any delay has ended since `since`.

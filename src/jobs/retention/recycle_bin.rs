@@ -44,7 +44,7 @@ impl Job for RecycleBinExpiry {
     const MAX_RUN_TIME: Duration = LONG_RUN_TIME;
 
     fn interval(&self) -> Duration {
-        days::check_interval()
+        self.metadata.tuning().retention_interval
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
@@ -84,9 +84,10 @@ impl RecycleBinExpiry {
             return Ok(());
         }
         let days = view.policy(&repository.into())?.bin_days.value;
-        let now_ms = view.log_time_ms()?;
-        let is_expired =
-            |image: &&Binned| days::remaining_ms(image.record.at_ms, days, now_ms) == 0;
+        let (now_ms, day_ms) = (view.log_time_ms()?, self.metadata.tuning().day_ms);
+        let is_expired = |image: &&Binned| {
+            days::remaining_ms_with(image.record.at_ms, days, now_ms, day_ms) == 0
+        };
         let expired: Vec<&Binned> = images.iter().filter(is_expired).collect();
         purge_entries(&self.metadata, repository, &expired, days).await
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, advance};
 
+use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{due_tags, needs_confirmation};
 use crate::jobs::retention::plan_tests::{DAY_MS, State, digest, put, set_policy};
@@ -261,7 +262,10 @@ async fn delays_rule_after_every_change() {
         prefix: "team".to_owned(),
         keys: vec!["keep".to_owned()],
     });
-    let (mut state, delay) = (State::new(), RuleDelay::new(|set| set.keep));
+    let (mut state, delay) = (
+        State::new(),
+        RuleDelay::new(days::check_interval(), |set| set.keep),
+    );
     let view = state.view();
     let runs_in = |name: &str| delay.has_elapsed(&view, &name.parse().unwrap()).unwrap();
     assert!(runs_in("team/app"), "a default needs no delay");
@@ -283,7 +287,7 @@ async fn delays_rule_after_every_change() {
         advance(Duration::from_secs(1)).await;
         assert!(runs_in("team/app") && delay.any_ended_since(before));
     }
-    let restarted = RuleDelay::new(|set| set.keep);
+    let restarted = RuleDelay::new(days::check_interval(), |set| set.keep);
     restarted.observe(&view).unwrap();
     let other = "other".parse().unwrap();
     assert!(!restarted.has_elapsed(&view, &other).unwrap());
@@ -291,7 +295,7 @@ async fn delays_rule_after_every_change() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_does_not_shorten_delay() {
-    let restarted = RuleDelay::new(|set| set.bin_days);
+    let restarted = RuleDelay::new(days::check_interval(), |set| set.bin_days);
     advance(Duration::from_secs(3599)).await;
     assert!(restarted.may_have_missed_unset());
     advance(Duration::from_secs(1)).await;

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, MAX_RETRY_DELAY};
 use crate::consensus;
 use crate::consensus::{Metadata, WriteError};
-use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation, to_due_tag};
 use crate::model::oci::{Digest, RepositoryName};
@@ -241,12 +240,10 @@ struct FullPass {
 
 impl FullPass {
     /// Returns whether it is time for the next full pass.
-    fn is_next_due(&self) -> bool {
+    fn is_next_due(&self, interval: Duration) -> bool {
         let delay = match self.consecutive_failures {
-            0 => days::check_interval(),
-            failures => FULL_PASS_BACKOFF
-                .delay(failures)
-                .min(days::check_interval()),
+            0 => interval,
+            failures => FULL_PASS_BACKOFF.delay(failures).min(interval),
         };
         self.started_at.elapsed() >= delay
     }
@@ -267,12 +264,15 @@ impl Job for Retention {
     const MAX_RUN_TIME: Duration = LONG_RUN_TIME;
 
     fn interval(&self) -> Duration {
-        days::check_interval().min(URGENT_INTERVAL)
+        self.metadata
+            .tuning()
+            .retention_interval
+            .min(URGENT_INTERVAL)
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
         if let Some(last) = &self.last_full_pass
-            && !last.is_next_due()
+            && !last.is_next_due(self.metadata.tuning().retention_interval)
             && !self.delay.any_ended_since(last.started_at)
         {
             let pass = Pass::NearlyFull(self.metadata.view().nearly_full()?);

@@ -29,11 +29,21 @@ const ACTOR: &str = "roadstead";
 /// Returns the log time until the manifest expires: 0 if it is due, or `None` if `days` is 0 and it
 /// never expires. A `since_ms` of 0 means that the period has not started yet.
 pub fn remaining_ms(untagged: &Untagged, days: u32, now_ms: u64) -> Option<u64> {
+    remaining_ms_with(untagged, days, now_ms, days::day_ms())
+}
+
+/// Like [`remaining_ms`], for days that last `day_ms`.
+pub(crate) fn remaining_ms_with(
+    untagged: &Untagged,
+    days: u32,
+    now_ms: u64,
+    day_ms: u64,
+) -> Option<u64> {
     let since_ms = match untagged.since_ms {
         0 => now_ms,
         since_ms => since_ms,
     };
-    (days > 0).then(|| days::remaining_ms(since_ms, days, now_ms))
+    (days > 0).then(|| days::remaining_ms_with(since_ms, days, now_ms, day_ms))
 }
 
 /// Starts the `untagged-expiry` job.
@@ -61,7 +71,7 @@ impl Job for UntaggedExpiry {
     const MAX_RUN_TIME: Duration = LONG_RUN_TIME;
 
     fn interval(&self) -> Duration {
-        days::check_interval()
+        self.metadata.tuning().retention_interval
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
@@ -104,11 +114,11 @@ impl UntaggedExpiry {
     async fn delete_expired(&self, repository: &RepositoryName, days: u32) -> io::Result<()> {
         let (metadata, audit, tasks) = (&self.metadata, &self.audit, &self.tasks);
         let (view, name) = (metadata.view(), repository.clone());
-        let now_ms = view.log_time_ms()?;
+        let (now_ms, day_ms) = (view.log_time_ms()?, metadata.tuning().day_ms);
         let found = tasks.spawn_blocking(move || view.untagged(&name)).await;
         let found = found.map_err(io::Error::other)??;
         let is_due = |untagged: &&Untagged| {
-            untagged.since_ms == 0 || remaining_ms(untagged, days, now_ms) == Some(0)
+            untagged.since_ms == 0 || remaining_ms_with(untagged, days, now_ms, day_ms) == Some(0)
         };
         let due: Vec<&Untagged> = found.iter().filter(is_due).collect();
         for batch in due.chunks(MAX_UNTAGGED_PER_ENTRY) {

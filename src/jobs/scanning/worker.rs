@@ -23,15 +23,10 @@ use crate::jobs::scanning::sweep::{Criteria, Sweep};
 use crate::model::proto::peer::v1::ScannerStatus;
 use crate::util::backoff::Backoff;
 use crate::util::tasks::blocking;
-use crate::util::test_overrides;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between two pages of a sweep.
 const PAGE_INTERVAL: Duration = Duration::from_millis(1);
-/// How often the scanner's reachability and database version are checked.
-const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// Overrides the probe interval in tests, in milliseconds.
-const TEST_PROBE_INTERVAL: &str = "ROADSTEAD_TEST__SCANNERS_EVERY";
 const FIRST_PROBE_DELAY: Duration = Duration::from_secs(2);
 const MAX_PROBE_DELAY: Duration = Duration::from_secs(10);
 /// The delay until a sweep collects the failed images that did not fit the queue.
@@ -184,7 +179,7 @@ impl Worker {
 
     fn finish_probe(&mut self, info: Result<ScannerInfo, String>) {
         let now = Instant::now();
-        let mut delay = test_overrides::milliseconds(TEST_PROBE_INTERVAL).unwrap_or(PROBE_INTERVAL);
+        let mut delay = self.context.metadata.tuning().scanner_probe_interval;
         match info {
             Ok(info) => {
                 if std::mem::take(&mut self.probe_failures) > 0 {

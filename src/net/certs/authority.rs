@@ -18,17 +18,13 @@ use time::OffsetDateTime;
 use crate::model::topology::RegionName;
 use crate::net::certs::host::DOMAIN;
 use crate::net::certs::leaf::NodeBinding;
-use crate::util::test_overrides;
+use crate::util::tuning::Tuning;
 
 const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Default lifetime of a node certificate issued by the cluster's CA.
-const DEFAULT_CERT_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Environment variable with which tests override the certificate lifetime, in seconds.
-const TEST_LIFETIME_VAR: &str = "ROADSTEAD_TEST__CERT_SECONDS";
 
-/// Returns the lifetime of newly issued node certificates.
+/// Returns the default lifetime of newly issued node certificates.
 pub fn lifetime() -> Duration {
-    test_overrides::value(TEST_LIFETIME_VAR).map_or(DEFAULT_CERT_LIFETIME, Duration::from_secs)
+    Tuning::default().cert_lifetime
 }
 
 /// A CA certificate and its private key.

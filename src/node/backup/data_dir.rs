@@ -15,6 +15,7 @@ use crate::net::certs::{Authority, NodeBinding, Store, SubjectNames};
 use crate::node::backup::error::Error;
 use crate::state::View;
 use crate::util::durability;
+use crate::util::tuning::Tuning;
 
 /// The sled cache size for offline operations.
 pub(super) const CACHE_MIB: u64 = 64;
@@ -90,7 +91,8 @@ pub(super) fn issue_peer_certificate(
             node,
         }),
     };
-    let signed = authority.sign(&request, &names, certs::lifetime());
+    // Restore and recovery run without a node, so they read the test overrides themselves.
+    let signed = authority.sign(&request, &names, Tuning::load().cert_lifetime);
     let signed = signed.map_err(|error| failed(&error))?;
     Ok(store.save(&[authority.certificate().to_vec()], &signed)?)
 }

@@ -23,7 +23,7 @@ use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
 use crate::registry::error::Error;
 use crate::registry::gc::decision::{FileFacts, Reason, reason_to_keep};
-use crate::registry::gc::passes::{Passes, grace_ms, pass_interval};
+use crate::registry::gc::passes::Passes;
 use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
@@ -79,7 +79,7 @@ impl GarbageCollector {
             fetcher: fetcher.clone(),
             replicator: replicator.clone(),
             audit,
-            grace_ms: grace_ms(),
+            grace_ms: node.metadata.tuning().gc_grace_ms,
             passes: Passes::default(),
         })
     }
@@ -92,7 +92,7 @@ impl GarbageCollector {
 
     /// Runs a pass whenever one is due or requested. Must start after this boot is announced.
     pub async fn run(self: Arc<Self>) {
-        let (passes, interval) = (&self.passes, pass_interval());
+        let (passes, interval) = (&self.passes, self.node.metadata.tuning().gc_interval());
         // Pins are not persistent, so keep every file until all receipts of earlier boots expire.
         loop {
             match self.node.view().log_time_ms() {

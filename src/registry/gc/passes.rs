@@ -12,27 +12,16 @@ use tokio::sync::watch;
 use crate::blobs::SHARD_COUNT;
 use crate::model::fault::Fault;
 use crate::model::proto::peer::v1 as peer;
-use crate::util::test_overrides;
+use crate::util::tuning::Tuning;
 
-/// How long a file is kept after its arrival and after it loses its last reference, in log time.
-const GRACE_MS: u64 = 24 * 60 * 60 * 1000;
-/// Overrides the grace period in tests, in seconds. The lifetime of links scales with it.
-const TEST_GRACE: &str = "ROADSTEAD_TEST__GC_GRACE";
-const MAX_PASS_INTERVAL: Duration = Duration::from_secs(600);
-const MIN_PASS_INTERVAL: Duration = Duration::from_millis(500);
-/// Overrides the pass interval in tests, in milliseconds.
-const TEST_PASS_INTERVAL: &str = "ROADSTEAD_TEST__GC_EVERY";
-
-/// Returns the grace period in milliseconds of log time. It is the same in all regions.
+/// Returns the default grace period in milliseconds of log time. It is the same in all regions.
 pub fn grace_ms() -> u64 {
-    test_overrides::value(TEST_GRACE).map_or(GRACE_MS, |seconds: u64| seconds * 1000)
+    Tuning::default().gc_grace_ms
 }
 
-/// Returns the time between two passes.
+/// Returns the default time between two passes.
 pub fn pass_interval() -> Duration {
-    let scaled = Duration::from_millis(grace_ms() / 24);
-    test_overrides::milliseconds(TEST_PASS_INTERVAL)
-        .unwrap_or(scaled.clamp(MIN_PASS_INTERVAL, MAX_PASS_INTERVAL))
+    Tuning::default().gc_interval()
 }
 
 /// The schedule and progress of passes, and the pin on all files that follows a restart.

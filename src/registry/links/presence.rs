@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use crate::consensus::Metadata;
 use crate::util::clock::Clock;
-use crate::util::test_overrides;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two polls means that the process or machine was suspended.
@@ -25,10 +24,6 @@ const SUSPEND_THRESHOLD: Duration = Duration::from_secs(5);
 /// Log time may stall for the grace period divided by this, which is one hour. That fits in the
 /// margin between a link's remaining lifetime and the 12 hours that a promise lasts.
 const STALL_GRACE_DIVISOR: u64 = 24;
-/// The lower bound of the stall limit, so that a short grace period in tests allows for ticks.
-const MIN_STALL_LIMIT: Duration = Duration::from_secs(60);
-/// Overrides `MIN_STALL_LIMIT` in tests, in milliseconds.
-const TEST_MIN_STALL_LIMIT: &str = "ROADSTEAD_TEST__UNSEEN_LEAST";
 /// Beyond this number of gaps, the two oldest are merged.
 const MAX_GAPS: usize = 100;
 
@@ -111,8 +106,7 @@ impl Presence {
             observed_at: now,
             ..Observed::default()
         };
-        let min_limit =
-            test_overrides::milliseconds(TEST_MIN_STALL_LIMIT).unwrap_or(MIN_STALL_LIMIT);
+        let min_limit = metadata.tuning().min_stall_limit;
         Ok(Presence {
             metadata,
             observed: Mutex::new(observed),

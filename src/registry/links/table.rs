@@ -19,7 +19,6 @@ use prost::Message;
 use crate::db::kv::Batch;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::LinkRecord;
-use crate::registry::gc::passes::grace_ms;
 use crate::registry::links::presence::Presence;
 use crate::registry::local::blobs::stored_key;
 use crate::registry::local::node::LocalNode;
@@ -82,10 +81,11 @@ pub(crate) struct Links {
 
 impl Links {
     pub fn new(node: &Arc<LocalNode>) -> io::Result<Arc<Self>> {
+        let grace_ms = node.metadata.tuning().gc_grace_ms;
         Ok(Arc::new(Self {
-            presence: Presence::new(node.metadata.clone(), grace_ms())?,
+            presence: Presence::new(node.metadata.clone(), grace_ms)?,
             node: node.clone(),
-            grace_ms: grace_ms(),
+            grace_ms,
         }))
     }
 

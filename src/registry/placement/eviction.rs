@@ -16,7 +16,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -33,13 +32,7 @@ use crate::registry::local::replicas::HeldCursor;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::pull::prefetch::Prefetcher;
 use crate::state::query::{Blob, Holder, NodeInfo};
-use crate::util::test_overrides;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Overrides `CHECK_INTERVAL` in tests, in milliseconds.
-const TEST_CHECK_INTERVAL: &str = "ROADSTEAD_TEST__EVICT_EVERY";
-/// Overrides the cache limit in tests, in bytes. The host's free disk space is then ignored.
-const TEST_LIMIT: &str = "ROADSTEAD_TEST__CACHE_BYTES";
 /// The number of checks to skip after one that could not evict anything.
 const BACKOFF_INTERVALS: u32 = 10;
 /// Eviction keeps one tenth of the volume free, up to `MAX_RESERVE_BYTES`.
@@ -123,9 +116,9 @@ pub(crate) struct Evictor {
 impl Evictor {
     /// Runs the eviction loop. `limit` is the maximum size of all cached copies in bytes.
     pub async fn evict_cached_copies(self: Arc<Self>, limit: Option<u64>) {
-        let test_limit = test_overrides::value(TEST_LIMIT);
+        let test_limit = self.node.metadata.tuning().cache_bytes;
         let limit = test_limit.or(limit);
-        let interval = test_overrides::milliseconds(TEST_CHECK_INTERVAL).unwrap_or(CHECK_INTERVAL);
+        let interval = self.node.metadata.tuning().blob_eviction_interval;
         let mut backoff_until = Instant::now();
         loop {
             tokio::time::sleep(interval).await;

@@ -34,14 +34,9 @@ use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::telemetry::InventoryDifference;
-use crate::util::test_overrides;
 
 const PAGE_SIZE: usize = 500;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between inventories. A jitter of 10% spreads them across regions.
-const INVENTORY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Overrides `INVENTORY_INTERVAL` in tests, in milliseconds.
-const TEST_INVENTORY_INTERVAL: &str = "ROADSTEAD_TEST__COMPARE_EVERY";
 /// The interval for a bucket while some blob has no replica, because an operator may restore its
 /// object.
 const INTERVAL_WITH_LOST_BLOBS: Duration = Duration::from_secs(3600);
@@ -57,12 +52,6 @@ const GONE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RECENT_QUARANTINE_MS: u64 = 60_000;
 /// How long a HEAD request or a mount waits for the bucket. The push of the manifest checks again.
 const EARLY_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-
-fn jittered_interval() -> Duration {
-    let interval =
-        test_overrides::milliseconds(TEST_INVENTORY_INTERVAL).unwrap_or(INVENTORY_INTERVAL);
-    interval.mul_f64(rand::random_range(0.9..1.1))
-}
 
 /// The result of comparing the files with the holder records. Either may have changed since.
 #[derive(Default)]
@@ -122,7 +111,9 @@ impl Inventory {
     /// Waits until an inventory is due, or until one is requested and `next_request` has passed.
     async fn next_inventory(&self, next_request: &mut Instant) {
         let blobs = &self.node.blobs;
-        let mut interval = jittered_interval();
+        // The jitter spreads the inventories of the regions over time.
+        let average = self.node.metadata.tuning().inventory_interval;
+        let mut interval = average.mul_f64(rand::random_range(0.9..1.1));
         if blobs.location().is_in_bucket() && self.node.is_active() {
             let placements = self.node.view().placements().unwrap_or_default();
             let mut rows = placements.iter();

@@ -17,7 +17,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::outcome::Result as Outcome;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
-use crate::registry::gc::passes::grace_ms;
 use crate::registry::links::lookup::LOOKUP_RETRY_INTERVAL;
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
@@ -162,9 +161,10 @@ impl ManifestWriter {
         let view = self.node.view();
         let (nodes, now_ms) = (view.nodes()?, view.log_time_ms()?);
         let allowed = view.regions(repository)?;
+        let grace_ms = self.node.metadata.tuning().gc_grace_ms;
         let had_failover = |region: &RegionName| {
             nodes.iter().any(|node| {
-                let is_recent = now_ms.saturating_sub(node.took_over_ms) < grace_ms();
+                let is_recent = now_ms.saturating_sub(node.took_over_ms) < grace_ms;
                 node.region == *region && node.took_over_ms > 0 && is_recent
             })
         };

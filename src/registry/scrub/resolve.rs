@@ -19,7 +19,6 @@ use crate::registry::error::Error;
 use crate::registry::scrub::findings::OpenFinding;
 use crate::registry::scrub::scrubber::Scrubber;
 use crate::registry::scrub::status::{FindingFacts, Status, finding_status};
-use crate::util::test_overrides;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between rounds is this multiple of the last round's duration, within the bounds.
@@ -40,7 +39,7 @@ impl Scrubber {
     /// Runs rounds until the node stops.
     pub async fn resolve_findings(self: Arc<Self>) {
         self.scrub_state.publish_findings();
-        let may_repair = test_overrides::is_repair_enabled();
+        let may_repair = self.node.metadata.tuning().is_repair_enabled;
         let (mut reported_at, mut repaired_at, mut lost_retried_at) = (None, None, None);
         let has_elapsed =
             |since: Option<Instant>, delay| since.is_none_or(|at| at.elapsed() > delay);

@@ -22,17 +22,12 @@ use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::scrub::progress::{PassRequest, percent};
 use crate::registry::scrub::state::ScrubState;
 use crate::util::clock::wall_ms;
-use crate::util::test_overrides;
 
 /// Limits the lost blobs that a report lists.
 const MAX_LISTED_BLOBS: usize = 20;
 const MAX_TAGS_PER_BLOB: usize = 5;
 /// Limits the state keys that are scanned to find the tags of one lost blob.
 const MAX_SCANNED_KEYS: usize = 2000;
-/// How long a quarantined file is kept.
-const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Overrides `RETENTION` in tests, in seconds.
-const TEST_RETENTION: &str = "ROADSTEAD_TEST__QUARANTINE_SECONDS";
 const MAX_CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 const MIN_CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -121,8 +116,7 @@ impl Scrubber {
 
     /// Periodically deletes the quarantined files that have expired and are no longer needed.
     pub async fn clean_quarantine(self: Arc<Self>) {
-        let retention =
-            test_overrides::value(TEST_RETENTION).map_or(RETENTION, Duration::from_secs);
+        let retention = self.node.metadata.tuning().quarantine_retention;
         loop {
             if let Err(error) = self.delete_expired(retention).await {
                 tracing::warn!(%error, "failed to clean up the quarantine");

@@ -18,15 +18,10 @@ use crate::registry::scrub::progress::Progress;
 use crate::registry::scrub::status::Status;
 use crate::util::clock::wall_ms;
 use crate::util::telemetry::{Found, Metrics, ScrubResolution};
-use crate::util::test_overrides;
-
-/// The average time between the starts of two passes. The jitter is 30%.
-const PASS_INTERVAL: Duration = Duration::from_secs(14 * 24 * 3600);
-/// Overrides `PASS_INTERVAL` in tests, in milliseconds.
-const TEST_PASS_INTERVAL: &str = "ROADSTEAD_TEST__SCRUB_EVERY";
 
 /// The scrubber's progress and findings. Shared with the inventory, which also records findings.
 pub(crate) struct ScrubState {
+    /// The average time between the starts of two passes. The jitter is 30%.
     pub interval: Duration,
     /// The default rate limit of a pass, or 0 for none.
     pub bytes_per_second: u64,
@@ -37,9 +32,14 @@ pub(crate) struct ScrubState {
 }
 
 impl ScrubState {
-    pub fn load(tree: Tree, metrics: Metrics, bytes_per_second: u64) -> io::Result<ScrubState> {
+    pub fn load(
+        tree: Tree,
+        metrics: Metrics,
+        interval: Duration,
+        bytes_per_second: u64,
+    ) -> io::Result<ScrubState> {
         Ok(ScrubState {
-            interval: test_overrides::milliseconds(TEST_PASS_INTERVAL).unwrap_or(PASS_INTERVAL),
+            interval,
             bytes_per_second,
             findings: Findings::load(&tree)?,
             progress: watch::Sender::new(Progress::load(&tree)?),

@@ -14,24 +14,19 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::blobs::{Access, lease};
+use crate::blobs::Access;
 use crate::model::proto::peer::v1::{NodeStatusRequest, StoreStatus};
 use crate::model::topology::NodeId;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::scrub::state::ScrubState;
-use crate::util::test_overrides;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the active node's last report is used, so that one lost response does not change the
 /// state.
 const REPORT_TTL: Duration = Duration::from_secs(10);
-/// Exceeds the longest delete request of an earlier release, which holds no lease on the bucket.
-const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
-/// Overrides `TAKEOVER_DELAY` in tests, in milliseconds.
-const TEST_TAKEOVER_DELAY: &str = "ROADSTEAD_TEST__SETTLE_AFTER_TAKE_OVER";
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Manages the disk or bucket that stores this region's blobs.
@@ -133,8 +128,8 @@ impl StorageBackend {
     /// The previous active node may not know about a failover, and can delete objects until its
     /// lease expires. The new one therefore waits a full lease before it stores blobs (A26).
     pub async fn follow_role(self: Arc<Self>) {
-        let delay = test_overrides::milliseconds(TEST_TAKEOVER_DELAY).unwrap_or(TAKEOVER_DELAY);
-        let delay = delay.max(lease());
+        let tuning = self.node.metadata.tuning();
+        let delay = tuning.takeover_delay.max(tuning.bucket_lease);
         loop {
             match self.should_be_active() {
                 Ok(true) if !self.node.is_active() => {

@@ -64,9 +64,8 @@ impl StorageBackend {
         let bucket = opened.map_err(|error| io::Error::other(format!("{address}: {error}")))?;
         let own = nodes.iter().find(|node| node.id == self.node.id());
         let store = own.map_or(self.node.id(), |own| own.store);
-        blobs
-            .begin_migration_to_bucket(bucket.fenced(Clock::System), store)
-            .await
+        let bucket = bucket.fenced(Clock::System, self.node.metadata.tuning());
+        blobs.begin_migration_to_bucket(bucket, store).await
     }
 
     fn check_is_only_node(&self, nodes: &[NodeInfo]) -> io::Result<()> {

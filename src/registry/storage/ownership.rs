@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::blobs::{Decision, Ownership, RegionState, lease};
+use crate::blobs::{Decision, Ownership, RegionState};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -59,6 +59,10 @@ fn unavailable(error: io::Error) -> Error {
 }
 
 impl StorageBackend {
+    fn lease(&self) -> Duration {
+        self.node.metadata.tuning().bucket_lease
+    }
+
     /// Claims the bucket prefix and renews the lease, three times per lease.
     pub async fn maintain_ownership(self: Arc<Self>) {
         let mut was_failing = false;
@@ -71,7 +75,7 @@ impl StorageBackend {
                 tracing::warn!(%error, "failed to renew ownership of the bucket prefix; will retry");
             }
             was_failing = result.is_err();
-            tokio::time::sleep(lease() / if was_failing { 10 } else { 3 }).await;
+            tokio::time::sleep(self.lease() / if was_failing { 10 } else { 3 }).await;
         }
     }
 
@@ -131,12 +135,12 @@ impl StorageBackend {
         let Some(ownership) = self.node.blobs.ownership().filter(|_| can_renew) else {
             return;
         };
-        let deadline = Instant::now() + lease();
+        let deadline = Instant::now() + self.lease();
         let error = loop {
             let may_wait = ownership.has_uploaded() && Instant::now() < deadline;
             let round = self.ownership_round(&ownership, false);
             match tokio::time::timeout(SHUTDOWN_ROUND_TIMEOUT, round).await {
-                Ok(Ok(Decision::Wait)) if may_wait => tokio::time::sleep(lease() / 30).await,
+                Ok(Ok(Decision::Wait)) if may_wait => tokio::time::sleep(self.lease() / 30).await,
                 Ok(Ok(_)) => return,
                 Ok(Err(error)) => break error.to_string(),
                 Err(error) => break error.to_string(),
@@ -162,7 +166,7 @@ impl StorageBackend {
                 "cannot reclaim the prefix of region {region}: its marker changed within the last \
                  {seconds} s, or another region of this cluster owns it; stop the other node, wait \
                  {seconds} s and try again",
-                seconds = lease().as_secs()
+                seconds = self.lease().as_secs()
             ))),
             Decision::Claim => {
                 // The other cluster may have deleted objects.
@@ -178,7 +182,7 @@ impl StorageBackend {
     pub async fn clean_up_bucket(self: Arc<Self>) {
         let mut abort_at = Instant::now();
         loop {
-            tokio::time::sleep(lease() / 3).await;
+            tokio::time::sleep(self.lease() / 3).await;
             let Some(ownership) = self.node.blobs.ownership() else {
                 continue;
             };

@@ -25,13 +25,9 @@ use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::registry::upstream::store::{MAX_CONCURRENT_FETCHES, child_manifests};
 use crate::registry::upstream::updates::Progress;
 use crate::util::budget::REQUEST_BUDGET;
-use crate::util::test_overrides;
 
 /// The maximum number of manifests in one image, including those of nested indexes.
 const MAX_MANIFESTS: usize = 4096;
-const SCAN_INTERVAL: Duration = Duration::from_secs(3);
-/// Overrides `SCAN_INTERVAL` in tests, in milliseconds.
-const TEST_SCAN_INTERVAL: &str = "ROADSTEAD_TEST__COMPLETION_INTERVAL";
 const MAX_RUNNING_JOBS: usize = 4;
 const JOB_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Other regions leave a manifest to the region that claimed it for this long.
@@ -200,7 +196,7 @@ impl UpstreamCache {
 
     /// Finds and runs completion jobs until the node stops.
     pub async fn complete_cached_images(self: Arc<Self>) {
-        let interval = test_overrides::milliseconds(TEST_SCAN_INTERVAL).unwrap_or(SCAN_INTERVAL);
+        let interval = self.node.metadata.tuning().completion_interval;
         let mut scans = tokio::time::interval(interval);
         scans.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut schedule, mut cursor) = (Schedule::default(), None);

@@ -10,11 +10,7 @@ use crate::model::oci::{Reference, children_of};
 use crate::model::upstream::Pinned;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
-use crate::util::test_overrides;
 
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Overrides `REFRESH_INTERVAL` in tests, in milliseconds.
-const TEST_REFRESH_INTERVAL: &str = "ROADSTEAD_TEST__PINS_EVERY";
 /// The time limit for one image. The next round continues an unfinished one.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -22,8 +18,7 @@ impl UpstreamCache {
     /// Refreshes all pinned images periodically. One region claims and fetches each image, which is
     /// then replicated to the others.
     pub async fn refresh_pins(self: Arc<Self>) {
-        let interval =
-            test_overrides::milliseconds(TEST_REFRESH_INTERVAL).unwrap_or(REFRESH_INTERVAL);
+        let interval = self.node.metadata.tuning().pin_refresh_interval;
         loop {
             tokio::time::sleep(interval).await;
             let upstreams = self.node.view().upstreams().unwrap_or_default();

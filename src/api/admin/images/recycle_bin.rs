@@ -83,6 +83,7 @@ async fn list(
     let limit = page.limit.unwrap_or(MAX_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
     let mut after = page.last.as_deref().map(parse_cursor).transpose()?;
     let (principal, wall_ms) = (caller.principal.clone(), caller.now_ms());
+    let day_ms = api.metadata.tuning().day_ms;
     let walked = api.walk(move |view| {
         let log_time_ms = view.log_time_ms()?;
         let mut manifests = Vec::new();
@@ -115,8 +116,12 @@ async fn list(
                         tags: tags.remove(&entry.digest).unwrap_or_default(),
                         deleted_by: entry.record.actor.clone(),
                         deleted_seconds_ago: log_time_ms.saturating_sub(entry.record.at_ms) / 1000,
-                        seconds_left: days::remaining_ms(entry.record.at_ms, days, log_time_ms)
-                            / 1000,
+                        seconds_left: days::remaining_ms_with(
+                            entry.record.at_ms,
+                            days,
+                            log_time_ms,
+                            day_ms,
+                        ) / 1000,
                         bytes: entry.record.bytes,
                         allowed,
                     });

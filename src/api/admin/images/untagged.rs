@@ -9,7 +9,7 @@ use crate::api::admin::call::{
     find_confirmed, invalid_image, require_pull,
 };
 use crate::api::types::{UntaggedManifest, UntaggedManifests};
-use crate::jobs::retention::untagged::remaining_ms;
+use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::View;
 
@@ -47,6 +47,7 @@ async fn list(
         Ok((days, view.log_time_ms()?, view.untagged(&repository)?))
     });
     let (days, now_ms, found) = walked.await?;
+    let day_ms = api.metadata.tuning().day_ms;
     let limit = page.limit(MAX_PAGE_SIZE);
     let rest = found
         .iter()
@@ -56,7 +57,7 @@ async fn list(
         .map(|manifest| UntaggedManifest {
             digest: manifest.digest.to_string(),
             pushed_at_ms: manifest.pushed_at_ms,
-            seconds_left: remaining_ms(manifest, days, now_ms).map(|left| left / 1000),
+            seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms).map(|left| left / 1000),
         })
         .collect();
     let last = manifests.last().filter(|_| manifests.len() == limit);

@@ -20,7 +20,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{RegionName, Role};
 use crate::net::certs::JoinToken;
 use crate::state::query::NodeInfo;
-use crate::util::test_overrides;
 
 const JOIN_TOKEN_PATH: &str = "/api/v1/regions/{name}/join-token";
 
@@ -46,8 +45,6 @@ const DEFAULT_LIFETIME_HOURS: u64 = 24;
 const MAX_LIFETIME_HOURS: u64 = 24 * 14;
 /// Ten years. A standby that loses its disk rejoins with the same token.
 const MAX_STANDBY_LIFETIME_HOURS: u64 = 24 * 3653;
-/// The environment variable with which tests override a token's lifetime, in seconds.
-const LIFETIME_OVERRIDE_VAR: &str = "ROADSTEAD_TEST__JOIN_TOKEN_SECONDS";
 
 /// Creates a join token, or only previews the effect of the join if `dry_run` is set.
 async fn create(
@@ -210,13 +207,14 @@ async fn create_token(
         return Err(ApiError::new(status, "NO_CA", NO_JOIN_TOKENS, &hint));
     };
     let now_ms = caller.now_ms();
+    let lifetime_ms = api.metadata.tuning().join_token_lifetime_ms;
     let secret: [u8; 32] = rand::random();
     let token = JoinToken {
         id: hex::encode(rand::random::<[u8; 8]>()),
         secret: SecretBox::new(Box::new(secret)),
         region: region.clone(),
         role,
-        expires_at_ms: now_ms + lifetime_ms(hours),
+        expires_at_ms: now_ms + lifetime_ms.unwrap_or(hours * 3600 * 1000),
         ca,
         cluster_id: cluster.cluster_id,
         // The lineage changes when the cluster is recovered, and tells its histories apart.
@@ -235,8 +233,4 @@ async fn create_token(
     let create = Body::CreateJoinToken(create);
     caller.commit("region-add", region, detail, create).await?;
     Ok(token)
-}
-
-fn lifetime_ms(hours: u64) -> u64 {
-    test_overrides::value(LIFETIME_OVERRIDE_VAR).unwrap_or(hours * 3600) * 1000
 }

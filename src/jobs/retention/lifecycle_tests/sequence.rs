@@ -18,7 +18,6 @@ use crate::model::fault::Fault;
 use crate::model::proto::state::v1 as pb;
 use crate::state::Scope;
 use crate::state::query::RestoreScope;
-use crate::util::test_overrides;
 
 const STEPS: usize = 60;
 const START_MS: u64 = 1000 * DAY_MS;
@@ -375,8 +374,9 @@ impl Sequence {
 
 #[test]
 fn needed_images_stay_pullable_and_deleted_images_restorable() {
-    let first: u64 = test_overrides::value("ROADSTEAD_SEED").unwrap_or(0);
-    let count: u64 = test_overrides::value("ROADSTEAD_ROUNDS").unwrap_or(200);
+    let variable = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
+    let first = variable("ROADSTEAD_SEED").unwrap_or(0);
+    let count = variable("ROADSTEAD_ROUNDS").unwrap_or(200);
     let operations: Vec<Operation> = WEIGHTS
         .iter()
         .flat_map(|(operation, weight)| vec![*operation; *weight])
