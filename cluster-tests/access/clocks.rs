@@ -17,6 +17,7 @@ async fn clock_skew_is_reported_and_does_not_affect_tokens() {
     push_small_image(&cluster, "acme/app").await;
     cluster.stop(2);
     cluster.set_env("ROADSTEAD_TEST__CLOCK_AHEAD", "3600");
+    cluster.set_env("ROADSTEAD_TEST__TICK", "invalid");
     cluster.run(2);
     cluster.wait_ready(TIMEOUT).await;
     // Regions compare clocks once per second.
@@ -29,6 +30,37 @@ async fn clock_skew_is_reported_and_does_not_affect_tokens() {
             warnings.contains(&json!(warning)).then_some(())
         })
         .await;
+    }
+    // Only r3 obeys a test override. The bucket lease that the harness sets needs a bucket.
+    eventually("r1 reports the override of r3", TIMEOUT, || async {
+        let status = cluster.client(0).json("/api/v1/status").await?;
+        let warnings = status["warnings"].as_array()?.iter();
+        let mut warnings = warnings.filter_map(|warning| {
+            warning
+                .as_str()
+                .filter(|text| text.contains("ROADSTEAD_TEST__"))
+        });
+        let warning = warnings.next()?;
+        assert!(warning.starts_with("region r3 "), "{status}");
+        assert!(
+            warning.contains(": ROADSTEAD_TEST__CLOCK_AHEAD;"),
+            "{status}"
+        );
+        assert_eq!(warnings.next(), None);
+        (status["healthy"] == true).then_some(())
+    })
+    .await;
+    let log = std::fs::read_to_string(cluster.log_file(2)).unwrap();
+    for parts in [
+        [
+            "WARN",
+            "obeys test overrides",
+            "ROADSTEAD_TEST__CLOCK_AHEAD",
+        ],
+        ["WARN", "ignoring a test override", "ROADSTEAD_TEST__TICK"],
+    ] {
+        let is_match = |line: &str| parts.iter().all(|part| line.contains(part));
+        assert!(log.lines().any(is_match), "{parts:?} is missing in:\n{log}");
     }
     for from in 0..3 {
         let token = fetch_bearer_token(&cluster.client(from), "repository:acme/app:pull").await;

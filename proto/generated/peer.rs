@@ -299,6 +299,9 @@ pub struct NodeStatusResponse {
     /// absent if the node serves no blobs, and in earlier releases
     #[prost(message, optional, tag = "81")]
     pub savings: ::core::option::Option<Savings>,
+    /// The test variables that the node obeys; empty in earlier releases.
+    #[prost(string, repeated, tag = "82")]
+    pub test_overrides: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A node's own measurement of its storage and its links. Every ping response carries it.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -33,5 +33,6 @@ pub fn node_status(
     }
     status.repair = repair.progress();
     status.jobs = metadata.job_records().statuses();
+    status.test_overrides = metadata.tuning().overrides(status.object_storage.is_some());
     Ok(status)
 }

@@ -287,7 +287,22 @@ impl StatusInputs {
         let stores = object_storage::warnings(regions, &self.nodes, &self.statuses);
         let combined = combined.chain(stores).chain(unreachable).chain(upstreams);
         let combined = combined.chain(regions.iter().flat_map(volumes::warnings));
-        combined.chain(maintenance).chain(pause).collect()
+        let combined = combined.chain(maintenance).chain(pause);
+        combined.chain(self.test_override_warnings()).collect()
+    }
+
+    /// Warns about each node that obeys `ROADSTEAD_TEST__*` variables.
+    fn test_override_warnings(&self) -> impl Iterator<Item = String> {
+        self.nodes.iter().filter_map(|node| {
+            let variables = self.statuses.get(&node.id)?.test_overrides.join(", ");
+            (!variables.is_empty()).then(|| {
+                format!(
+                    "region {} (node {}) obeys test overrides, which are unsafe in production: \
+                     {variables}; unset the variables and restart the node",
+                    node.region, node.id
+                )
+            })
+        })
     }
 
     fn regions(&self) -> Vec<Region> {

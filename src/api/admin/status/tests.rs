@@ -493,3 +493,17 @@ fn broken_link_is_listed_with_relay_and_direction() {
     let expected = "the link from r3 to r1 is broken or has only recently recovered; traffic is relayed through r2";
     assert!(status.warnings[0].starts_with(expected), "{status:?}");
 }
+
+#[test]
+fn test_overrides_cause_only_a_warning() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    assert!(inputs.evaluate().warnings.is_empty());
+    let variables = ["ROADSTEAD_TEST__DAY", "ROADSTEAD_TEST__TICK"];
+    inputs.statuses.get_mut(&NodeId(3)).unwrap().test_overrides =
+        variables.map(str::to_owned).into();
+    let status = inputs.evaluate();
+    assert!(status.healthy && status.writable);
+    let expected = "region r3 (node 0000000000000003) obeys test overrides, which are unsafe in \
+        production: ROADSTEAD_TEST__DAY, ROADSTEAD_TEST__TICK; unset the variables and restart the node";
+    assert_eq!(status.warnings, [expected]);
+}
