@@ -28,6 +28,9 @@ const MAX_CACHE_ENTRIES: usize = 1000;
 /// Limits a PBKDF2 check to about a second.
 const MAX_PBKDF2_ROUNDS: u32 = 2_000_000;
 
+/// Checked for unknown users, so that they take as long as others. No password matches it.
+const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+
 /// Verifies passwords on the blocking thread pool and caches successful checks.
 pub struct Passwords {
     tasks: Tasks,
@@ -36,8 +39,6 @@ pub struct Passwords {
     key: hmac::Key,
     /// The time of each recent successful check, by cache key.
     cache: Mutex<HashMap<[u8; 32], Instant>>,
-    /// The hash of a random password, checked for unknown users so that they take equally long.
-    dummy_hash: String,
 }
 
 /// Hashes `password` with Argon2id and a random salt, and returns a PHC string.
@@ -136,7 +137,6 @@ impl Passwords {
             permits: Semaphore::new(MAX_CONCURRENT_CHECKS),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random),
             cache: Mutex::default(),
-            dummy_hash: hash(&hex::encode(random).into()).unwrap_or_default(),
         }
     }
 
@@ -163,7 +163,7 @@ impl Passwords {
     /// check then takes the usual time and returns `false`.
     pub async fn check(&self, stored: Option<&str>, password: &SecretString) -> io::Result<bool> {
         let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
-        let expected_hash = stored.unwrap_or(&self.dummy_hash).to_owned();
+        let expected_hash = stored.unwrap_or(DUMMY_HASH).to_owned();
         let (hash, candidate) = (expected_hash.clone(), password.clone());
         let checked = self
             .tasks
@@ -235,6 +235,17 @@ mod tests {
         ] {
             assert!(!is_imported_hash(bad), "{bad}");
         }
+    }
+
+    #[test]
+    fn dummy_hash_costs_as_much_as_a_real_one() {
+        let cost = |stored: &str| {
+            let parsed = PasswordHash::new(stored).unwrap();
+            let lengths = (parsed.salt.unwrap().len(), parsed.hash.unwrap().len());
+            (parsed.algorithm, parsed.version, parsed.params, lengths)
+        };
+        let real = hash(&"one".to_owned().into()).unwrap();
+        assert_eq!(cost(DUMMY_HASH), cost(&real));
     }
 
     #[tokio::test]
