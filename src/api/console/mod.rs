@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::io::Write;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::extract::Path;
@@ -40,7 +40,8 @@ const FILES: &[(&str, &[u8])] = &files! {
 /// A static file, prepared for serving with and without gzip.
 struct File {
     plain: Bytes,
-    gzipped: Bytes,
+    /// Compressed on the first request, so that startup does not wait for it.
+    gzipped: OnceLock<Bytes>,
     /// A checksum of the content, with which browsers revalidate their cache.
     etag: HeaderValue,
     content_type: HeaderValue,
@@ -48,8 +49,6 @@ struct File {
 
 impl File {
     fn new(name: &str, bytes: Bytes) -> io::Result<File> {
-        let mut gzipped = GzEncoder::new(Vec::new(), Compression::best());
-        gzipped.write_all(&bytes)?;
         let etag = format!("\"{:08x}\"", crc32fast::hash(&bytes));
         let content_type = match name.rsplit('.').next() {
             Some("html") => "text/html; charset=utf-8",
@@ -59,9 +58,19 @@ impl File {
         };
         Ok(File {
             plain: bytes,
-            gzipped: gzipped.finish()?.into(),
+            gzipped: OnceLock::new(),
             etag: HeaderValue::try_from(etag).map_err(io::Error::other)?,
             content_type: HeaderValue::from_static(content_type),
+        })
+    }
+
+    fn gzipped(&self) -> &Bytes {
+        self.gzipped.get_or_init(|| {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+            let gzipped = encoder
+                .write_all(&self.plain)
+                .and_then(|()| encoder.finish());
+            gzipped.expect("writing to memory cannot fail").into()
         })
     }
 
@@ -80,7 +89,7 @@ impl File {
             (false, false) => self.plain.clone().into_response(),
             (false, true) => {
                 let gzipped = (header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-                ([gzipped], self.gzipped.clone()).into_response()
+                ([gzipped], self.gzipped().clone()).into_response()
             }
         };
         let headers = response.headers_mut();
@@ -166,7 +175,7 @@ mod tests {
         let mut total = 0;
         for name in first_page_files() {
             let file = File::new(&name, Bytes::from_static(embedded(&name)));
-            total += file.unwrap().gzipped.len();
+            total += file.unwrap().gzipped().len();
         }
         println!("first view: {total} bytes compressed");
         assert!(total < 150_000, "{total}");
