@@ -42,7 +42,11 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (stop, work): (_, BoxedFuture<()>) = (self.stop_token(), Box::pin(work));
+        self.spawn_boxed_until_stop(Box::pin(work));
+    }
+
+    fn spawn_boxed_until_stop(&self, work: BoxedFuture<()>) {
+        let stop = self.stop_token();
         self.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
