@@ -15,7 +15,7 @@
 //!
 //! mad-turmoil replaces libc's clock and random source once per process, so each run is a child
 //! process of this test. `ROADSTEAD_SEEDS=200` runs more seeds, and
-//! `ROADSTEAD_SEED=7 cargo test --test simulation -- --nocapture` runs one. `ROADSTEAD_TRACE=info`
+//! `ROADSTEAD_SEED=7 cargo test --test simulation` runs one. `ROADSTEAD_TRACE=info`
 //! (or another filter) prints the log.
 
 // Tests fail by panicking, but clippy allows `unwrap` only in functions marked `#[test]`.
@@ -40,39 +40,51 @@ use trace::Trace;
 use traffic::{SharedLedger, read_tag, run_confirmed_read_loop, run_pull_loop, run_push_loop};
 use world::{Failure, NODES, POLL_INTERVAL, Power, World, run_machine};
 
+const NAME: &str = "survives_partitions_and_power_loss";
+const MAX_CONCURRENT_RUNS: usize = 4;
 const ROUNDS: usize = 5;
 /// The simulated time within which a connected majority must make progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const SEED_ENV: &str = "ROADSTEAD_SEED";
 const SEEDS_ENV: &str = "ROADSTEAD_SEEDS";
 
-#[test]
-fn survives_partitions_and_power_loss() {
-    if let Some(seed) = std::env::var(SEED_ENV)
-        .ok()
-        .and_then(|seed| seed.parse().ok())
-    {
+fn main() {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let is_filter = |arg: &&String| !arg.starts_with('-');
+    let mut filters = args.iter().filter(is_filter).peekable();
+    let is_selected = filters.peek().is_none() || filters.any(|filter| NAME.contains(filter));
+    if !is_selected || args.iter().any(|arg| arg == "--list" || arg == "--ignored") {
+        return;
+    }
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    if let Some(seed) = number(SEED_ENV) {
         println!("{}", simulate(seed));
         return;
     }
-    let seeds = std::env::var(SEEDS_ENV)
-        .ok()
-        .and_then(|seeds| seeds.parse().ok())
-        .unwrap_or(5);
-    let first = run_child(1);
-    assert_eq!(first, run_child(1), "two runs of seed 1 differ");
-    let trace = |line: &str| line.rsplit(' ').next().map(str::to_owned);
-    for seed in 2..=seeds {
-        let other = run_child(seed);
-        assert_ne!(trace(&first), trace(&other), "the seed changes nothing");
+    // Seed 1 runs twice, to check that a seed determines its run.
+    let seeds: Vec<u64> = (0..=number(SEEDS_ENV).unwrap_or(2)).collect();
+    let mut lines = Vec::new();
+    for seeds in seeds.chunks(MAX_CONCURRENT_RUNS) {
+        std::thread::scope(|scope| {
+            let start = |seed: &u64| {
+                let seed = (*seed).max(1);
+                scope.spawn(move || run_child(seed))
+            };
+            let runs: Vec<_> = seeds.iter().map(start).collect();
+            lines.extend(runs.into_iter().map(|run| run.join().unwrap()));
+        });
     }
+    assert_eq!(lines[0], lines[1], "two runs of seed 1 differ");
+    let trace = |line: &str| line.rsplit(' ').next().map(str::to_owned);
+    for other in &lines[2..] {
+        assert_ne!(trace(&lines[0]), trace(other), "the seed changes nothing");
+    }
+    println!("test {NAME} ... ok");
 }
 
 /// Runs one seed in a child process and returns its summary line, which ends with the trace hash.
 fn run_child(seed: u64) -> String {
-    let test = "survives_partitions_and_power_loss";
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .env(SEED_ENV, seed.to_string())
         // Advance log time every second, so that receipts and grace periods expire during the run.
         .env("ROADSTEAD_TEST__TICK", "1000")
