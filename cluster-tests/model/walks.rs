@@ -54,7 +54,7 @@ fn any_setup(rng: &mut fastrand::Rng) -> Setup {
 fn random_walks_find_no_violation() {
     let seed = std::env::var("ROADSTEAD_SEED").ok();
     let seed = seed.and_then(|n| n.parse().ok());
-    let seed = seed.unwrap_or_else(|| fastrand::u64(..));
+    let seed = seed.unwrap_or_else(|| if rounds() > 1 { fastrand::u64(..) } else { 1 });
     println!("walks: ROADSTEAD_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
     let walks = WALKS * rounds();

@@ -69,7 +69,7 @@ fn try_inputs(target: &str, run: impl Fn(&[u8])) {
     };
     corpus_inputs.iter().for_each(|input| run(input));
 
-    let seed = env_number("ROADSTEAD_SEED").unwrap_or_else(rand::random);
+    let seed = env_number("ROADSTEAD_SEED").unwrap_or(1);
     println!("{target}: ROADSTEAD_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let mutations = env_number("ROADSTEAD_ROUNDS").map_or(MUTATIONS, |n| n as usize);

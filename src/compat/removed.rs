@@ -67,7 +67,7 @@ impl Budget {
 
 #[doc(hidden)]
 impl Key {
-    /// The keys of release 4d9796c. Their number is part of the type, so it cannot grow.
+    /// The keys of release 0.2.0. Their number is part of the type, so it cannot grow.
     #[deprecated = "use `all`, which includes the newer keys"]
     pub const ALL: [Key; 19] = [
         Key::Ack,

@@ -104,8 +104,14 @@ mod tests {
 
     #[test]
     fn each_fault_is_caught_by_its_test() {
-        for (fault, test) in FAULT_TESTS {
-            fault.assert_caught_by(test);
-        }
+        std::thread::scope(|scope| {
+            for faults in FAULT_TESTS.chunks(FAULT_TESTS.len().div_ceil(4)) {
+                scope.spawn(move || {
+                    for (fault, test) in faults {
+                        fault.assert_caught_by(test);
+                    }
+                });
+            }
+        });
     }
 }

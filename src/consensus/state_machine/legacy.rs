@@ -1,4 +1,4 @@
-//! Converts the state of releases 5f1de2c and 4d9796c, which stored all of it in the tree
+//! Converts the state of releases 0.1.0 and 0.2.0, which stored all of it in the tree
 //! `state-N`.
 //!
 //! After a downgrade, those releases find that tree empty, and fill it from the newest snapshot and

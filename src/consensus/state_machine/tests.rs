@@ -545,7 +545,7 @@ fn run_earlier_release(store: &Path, count: u64) -> Kv {
     kv
 }
 
-/// The first upgrade finds no journal, as after release 5f1de2c. The second finds one.
+/// The first upgrade finds no journal, as after release 0.1.0. The second finds one.
 #[tokio::test(flavor = "multi_thread")]
 async fn state_survives_upgrade_downgrade_and_upgrade() {
     let dir = tempfile::tempdir().unwrap();

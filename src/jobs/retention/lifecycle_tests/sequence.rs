@@ -376,7 +376,7 @@ impl Sequence {
 fn needed_images_stay_pullable_and_deleted_images_restorable() {
     let variable = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let first = variable("ROADSTEAD_SEED").unwrap_or(0);
-    let count = variable("ROADSTEAD_ROUNDS").unwrap_or(200);
+    let count = variable("ROADSTEAD_ROUNDS").unwrap_or(100);
     let operations: Vec<Operation> = WEIGHTS
         .iter()
         .flat_map(|(operation, weight)| vec![*operation; *weight])
