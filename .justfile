@@ -30,9 +30,9 @@ image:
 dist:
     image/dist
 
-# The large counts of a check; the output goes to docs/evidence/NAME.txt, to be committed
-long NAME:
-    .ci/long {{NAME}}
+# The large counts of a check; the results go to docs/evidence/NAME.txt, to be committed
+long NAME *ARGS:
+    .ci/long {{NAME}} {{ARGS}}
 
 # Take a screenshot of each console page, and update those in docs/console/
 pictures:

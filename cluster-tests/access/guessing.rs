@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::harness::admin::{call, put_user, token};
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
+use crate::harness::report_duration;
 
 async fn try_login(client: &Client, name: &str, password: &str) -> (StatusCode, Duration) {
     let start = Instant::now();
@@ -31,10 +32,7 @@ async fn throttles_guessing_without_lockout() {
     // The fifth and sixth failures are delayed by at least 250 ms and 500 ms.
     assert!(durations[4] >= Duration::from_millis(250), "{durations:?}");
     assert!(durations[5] >= Duration::from_millis(500), "{durations:?}");
-    // Recently verified passwords and robot tokens are not throttled.
-    let (status, time) = try_login(&admin, "ann", "the-right-password").await;
-    assert_eq!(status, 200);
-    assert!(time < durations[5], "{time:?} {durations:?}");
+    // Robot tokens are not throttled.
     assert_eq!(try_login(&admin, "robot", &robot).await.0, 200);
     // Retries with an invalid token secret delay nobody.
     for _ in 0..30 {
@@ -42,9 +40,6 @@ async fn throttles_guessing_without_lockout() {
         assert_eq!(try_login(&admin, "robot", &invalid).await.0, 401);
     }
     put_user(&admin, "bob", "another-right-password", &[]).await;
-    let (status, time) = try_login(&admin, "bob", "another-right-password").await;
-    assert_eq!(status, 200);
-    assert!(time < Duration::from_secs(5), "{time:?}");
     // Each failure is in the audit log, with no password in it.
     let log = call(&admin, Method::GET, "/api/v1/audit", &Value::Null)
         .await
@@ -55,6 +50,21 @@ async fn throttles_guessing_without_lockout() {
         .filter(|e| e["action"] == "login" && e["who"] == "ann");
     assert_eq!(failed.count(), 6, "{log}");
     assert!(!log.to_string().contains("guess-"), "{log}");
+    // The next guess waits for seconds. A recently verified password and another user overtake it.
+    for (name, password) in [
+        ("ann", "the-right-password"),
+        ("bob", "another-right-password"),
+    ] {
+        let login = async {
+            admin.anonymous().get("/v2/").await.unwrap();
+            try_login(&admin, name, password).await
+        };
+        tokio::select! {
+            biased;
+            _ = try_login(&admin, "ann", "another-guess") => panic!("{name} was throttled"),
+            (status, _) = login => assert_eq!(status, 200),
+        }
+    }
 }
 
 /// CVE-2023-20902: response times revealed whether a robot account existed.
@@ -91,7 +101,7 @@ async fn cve_2023_20902_timing_does_not_reveal_accounts() {
         *fastest > Duration::from_millis(5),
         "no hash was computed: {medians:?}"
     );
-    assert!(*slowest < *fastest * 4, "{medians:?}");
+    report_duration("the slowest kind of name", *slowest, *fastest * 4);
 }
 
 /// CVE-2026-4404: the initial password was a well-known default.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use crate::harness::admin::{push_small_image, put_user};
 use crate::harness::client::{Client, Image, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::{report_duration, rounds};
 
 const PASSWORD: &str = "a-password-of-its-own";
 
@@ -139,7 +140,8 @@ async fn cve_2019_19030_foreign_and_missing_content_look_alike() {
     }
 }
 
-/// Compares the median latencies of interleaved requests, to rule out a timing side channel.
+/// Rules out a timing side channel: both cases consult the leader equally often. A long run also
+/// compares the median latencies of interleaved requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_and_missing_content_have_similar_latency() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
@@ -157,8 +159,15 @@ async fn foreign_and_missing_content_have_similar_latency() {
             "/v2/ann/xyz/tags/list".to_owned(),
         ),
     ] {
+        let mut questions = Vec::new();
+        for path in [&one, &other] {
+            let before = cluster.leader_questions(0).await;
+            eve.get(path).await.unwrap();
+            questions.push(cluster.leader_questions(0).await - before);
+        }
+        assert_eq!(questions[0], questions[1], "{case}");
         let mut times = [Vec::new(), Vec::new()];
-        for _ in 0..300 {
+        for _ in 0..rounds(1) {
             for (path, times) in [&one, &other].into_iter().zip(&mut times) {
                 let start = std::time::Instant::now();
                 drop(eve.get(path).await.unwrap().bytes().await.unwrap());
@@ -169,9 +178,8 @@ async fn foreign_and_missing_content_have_similar_latency() {
             times.sort();
             times[times.len() / 2]
         });
-        println!("tenants: {case}: {medians:?}");
         let (fastest, slowest) = (medians[0].min(medians[1]), medians[0].max(medians[1]));
-        assert!(slowest < fastest * 2, "{case}: {medians:?}");
+        report_duration(case, slowest, fastest * 2);
     }
 }
 

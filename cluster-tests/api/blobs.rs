@@ -9,7 +9,7 @@ use crate::harness::client::{IMAGE_MEDIA_TYPE, Image, random_bytes, sha256};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_2_get_and_head_blob() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let empty_json = Bytes::from_static(b"{}");
     for bytes in [random_bytes(1, 100_000), Bytes::new(), empty_json] {
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
@@ -59,7 +59,7 @@ async fn end_2_get_and_head_blob() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_2_ranges_are_exact() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let bytes = random_bytes(9, 200_000);
     let digest = sha256(&bytes);
     let pushed = api.client.push_blob("blobs/ranges", &digest, bytes.clone());
@@ -138,7 +138,7 @@ async fn end_2_ranges_are_exact() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_10_delete_blob_affects_one_repository() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let bytes = Bytes::from_static(b"in two repositories");
     let digest = sha256(&bytes);
     for name in ["one/app", "two/app"] {

@@ -21,7 +21,7 @@ fn next_page(response: &ApiResponse) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_1_version_check() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     for path in ["/v2/", "/v2"] {
         for response in [
             api.get(path).await.assert_status(200),
@@ -46,7 +46,7 @@ async fn end_1_version_check() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_8a_tags_are_sorted_bytewise() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("tags");
     for tag in ["b", "a", "_", "C", "1.10", "1.9", "a-b"] {
         api.push("tags/app", tag, &image).await;
@@ -71,12 +71,12 @@ async fn end_8a_tags_are_sorted_bytewise() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_8b_tag_pagination() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("pages");
     for tag in ["a", "b", "c", "d", "e"] {
-        api.push("tags/app", tag, &image).await;
+        api.push("pages/app", tag, &image).await;
     }
-    let list = "/v2/tags/app/tags/list";
+    let list = "/v2/pages/app/tags/list";
     for (query, tags, link) in [
         ("?n=0", json!([]), None),
         ("?n=2", json!(["a", "b"]), Some("?n=2&last=b")),
@@ -132,14 +132,14 @@ async fn ext_catalog_lists_repositories_in_pages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ext_discover_is_unsupported() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let path = "/v2/_oci/ext/discover";
     api.get(path).await.assert_error(404, "UNSUPPORTED");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_12a_lists_referrers() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let list = |subject: &Digest| format!("/v2/refs/app/referrers/{subject}");
     let empty = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": []});
     // oras requests the zero digest to detect support for the referrers API.
@@ -224,9 +224,9 @@ async fn end_12a_lists_referrers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_12b_filters_and_paginates_referrers() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("kinds");
-    api.push("refs/app", "v1", &image).await;
+    api.push("kinds/app", "v1", &image).await;
     let subject = json!({"mediaType": IMAGE_MEDIA_TYPE, "digest": image.digest.to_string(), "size": image.manifest.len()});
     // Two artifact types, with too much data for one response.
     for i in 0..6 {
@@ -236,7 +236,7 @@ async fn end_12b_filters_and_paginates_referrers() {
         artifact["artifactType"] = format!("application/vnd.example.kind-{}+json", i % 2).into();
         let artifact = artifact.to_string();
         let digest = sha256(artifact.as_bytes()).to_string();
-        api.put("refs/app", &digest, IMAGE_MEDIA_TYPE, artifact.into())
+        api.put("kinds/app", &digest, IMAGE_MEDIA_TYPE, artifact.into())
             .await
             .assert_status(201);
     }
@@ -249,7 +249,7 @@ async fn end_12b_filters_and_paginates_referrers() {
         ),
         ("?artifactType=none", 0),
     ] {
-        let mut path = Some(format!("/v2/refs/app/referrers/{}{filter}", image.digest));
+        let mut path = Some(format!("/v2/kinds/app/referrers/{}{filter}", image.digest));
         let (mut seen, mut pages) = (BTreeSet::new(), 0);
         while let Some(page) = path {
             let response = api.get(&page).await.assert_status(200);

@@ -22,7 +22,7 @@ fn assert_manifest(response: &ApiResponse, media_type: &str, digest: &Digest, by
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_3_get_manifest_by_tag_and_digest() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("read");
     api.push("read/app", "v1", &image).await;
     let (digest, bytes) = (&image.digest, &image.manifest);
@@ -225,7 +225,7 @@ fn manifest_cases(image: &Image) -> Vec<(&'static str, Option<String>, &'static 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_7a_all_manifest_types_round_trip() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("kinds");
     api.push_blobs("put/app", &image).await;
     // Every case overwrites the same tag.
@@ -265,7 +265,7 @@ async fn end_7a_all_manifest_types_round_trip() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_7a_conditional_tag_updates() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let (one, two) = (Image::small("one"), Image::small("two"));
     api.push_blobs("cas/app", &one).await;
     api.push_blobs("cas/app", &two).await;
@@ -297,30 +297,30 @@ async fn end_7a_conditional_tag_updates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_7b_push_by_digest_sets_multiple_tags() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let image = Image::small("many tags");
-    api.push_blobs("put/app", &image).await;
+    api.push_blobs("multi/app", &image).await;
     for (algorithm, prefix) in [(Algorithm::Sha256, "a"), (Algorithm::Sha512, "b")] {
         let digest = Digest::of(algorithm, &image.manifest).to_string();
         let tags: Vec<String> = (0..100).map(|i| format!("{prefix}{i}")).collect();
         let path = format!("{digest}?tag={}", tags.join("&tag="));
         let put = api
-            .put("put/app", &path, IMAGE_MEDIA_TYPE, image.manifest.clone())
+            .put("multi/app", &path, IMAGE_MEDIA_TYPE, image.manifest.clone())
             .await
             .assert_status(201);
         put.assert_header("docker-content-digest", &digest);
-        put.assert_header("location", &format!("/v2/put/app/manifests/{digest}"));
+        put.assert_header("location", &format!("/v2/multi/app/manifests/{digest}"));
         put.assert_header("oci-tag", &tags.join(", "));
         for tag in [&tags[0], &tags[99]] {
             let read = api
-                .head(&format!("/v2/put/app/manifests/{tag}"))
+                .head(&format!("/v2/multi/app/manifests/{tag}"))
                 .await
                 .assert_status(200);
             read.assert_header("docker-content-digest", &digest);
         }
     }
     let list = api
-        .get("/v2/put/app/tags/list")
+        .get("/v2/multi/app/tags/list")
         .await
         .assert_status(200)
         .json();
@@ -329,16 +329,18 @@ async fn end_7b_push_by_digest_sets_multiple_tags() {
     let tags = "tag=c&".repeat(101);
     let path = format!("{}?{tags}", image.digest);
     let put = api
-        .put("put/app", &path, IMAGE_MEDIA_TYPE, image.manifest.clone())
+        .put("multi/app", &path, IMAGE_MEDIA_TYPE, image.manifest.clone())
         .await;
     put.assert_error(414, "UNSUPPORTED")
         .assert_message("the limit is 100");
-    api.head("/v2/put/app/manifests/c").await.assert_status(404);
+    api.head("/v2/multi/app/manifests/c")
+        .await
+        .assert_status(404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_9_delete_by_tag_and_digest() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let (image, other) = (Image::small("deleted"), Image::small("kept"));
     for (tag, image) in [
         ("a", &image),

@@ -16,19 +16,21 @@ mod uploads;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, RequestBuilder};
 use roadstead::model::oci::{Digest, OCI_INDEX};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
 
 /// A test cluster and a client for its first region.
 struct Api {
-    cluster: Cluster,
+    cluster: Arc<Cluster>,
     client: Client,
 }
 
@@ -46,7 +48,21 @@ impl Api {
         Api::from_cluster(Cluster::start_direct(1, &[]).await)
     }
 
-    fn from_cluster(cluster: Cluster) -> Api {
+    /// Joins the node that other running tests use, or starts one. The test must keep to
+    /// repositories of its own. The last test to finish stops the node and checks its log.
+    async fn shared() -> Api {
+        static NODE: Mutex<Weak<Cluster>> = Mutex::const_new(Weak::new());
+        let mut node = NODE.lock().await;
+        let cluster = match node.upgrade() {
+            Some(cluster) => cluster,
+            None => Arc::new(Cluster::start_direct(1, &[]).await),
+        };
+        *node = Arc::downgrade(&cluster);
+        Api::from_cluster(cluster)
+    }
+
+    fn from_cluster(cluster: impl Into<Arc<Cluster>>) -> Api {
+        let cluster = cluster.into();
         Api {
             client: cluster.client(0),
             cluster,

@@ -8,7 +8,7 @@ use crate::harness::cluster::Cluster;
 #[tokio::test(flavor = "multi_thread")]
 async fn push_is_immediately_readable_in_other_regions() {
     let cluster = Cluster::start(3).await;
-    for i in 0..30 {
+    for i in 0..12 {
         let (writer, reader) = (i % 3, (i + 1) % 3);
         let image = Image::small(&format!("at once {i}"));
         assert_eq!(

@@ -42,7 +42,7 @@ fn streamed(bytes: Bytes) -> Body {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_4a_start_upload_in_new_repository() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let mut seen = Vec::new();
     for path in [
         UPLOADS,
@@ -62,7 +62,7 @@ async fn end_4a_start_upload_in_new_repository() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_4b_monolithic_upload() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let bytes = random_bytes(2, 50_000);
     for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
         let digest = Digest::of(algorithm, &bytes);
@@ -88,7 +88,7 @@ async fn end_4b_monolithic_upload() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_4c_algorithm_hint_is_not_binding() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     for hint in ["?digest-algorithm=sha256", "?digest-algorithm=sha512", ""] {
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let started = api
@@ -106,7 +106,7 @@ async fn end_4c_algorithm_hint_is_not_binding() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_5_bytes_are_appended_as_a_stream_or_in_chunks() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let bytes = random_bytes(3, 100_000);
     let digest = sha256(&bytes);
     // Docker and Podman stream without declaring a length.
@@ -158,7 +158,7 @@ async fn end_5_bytes_are_appended_as_a_stream_or_in_chunks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_6_finish_upload() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
         let bytes = random_bytes(4, 100_000);
         // Bytes sent before the final PUT, and how that PUT is encoded.
@@ -200,7 +200,7 @@ async fn end_6_finish_upload() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn end_13_upload_status() {
-    let api = Api::start().await;
+    let api = Api::shared().await;
     let upload = api.start_upload("up/app").await;
     assert_progress(&api.get(&upload).await.assert_status(204), 0);
     for length in [3, 6, 9] {

@@ -60,10 +60,39 @@ async fn bytes_received(cluster: &Cluster, i: usize) -> u64 {
     metric.await as u64
 }
 
+async fn assert_status_shows_progress(cluster: &Cluster, new: usize, total: u64) {
+    assert!(total >= MIN_SNAPSHOT_BYTES);
+    let eta_seconds = eventually("status reports an ETA", CATCH_UP_TIMEOUT, || async {
+        let region_status = region_status(cluster, new).await?;
+        assert_eq!(region_status["state"], "joining");
+        let catching_up = &region_status["catching_up"];
+        assert_eq!(catching_up["what"], "snapshot");
+        assert!(catching_up["entries_behind"].as_u64()? > 0);
+        catching_up["eta_seconds"].as_u64()
+    })
+    .await;
+    let max_eta_seconds = total / SLOW_LINK_RATE * 3;
+    assert!(
+        eta_seconds > 0 && eta_seconds < max_eta_seconds,
+        "{eta_seconds} s for {total} bytes"
+    );
+    let table = Command::new(ROADSTEAD)
+        .arg("status")
+        .args(["--server", &format!("http://{}", cluster.registry(0))])
+        .output()
+        .unwrap();
+    let table = String::from_utf8(table.stdout).unwrap();
+    let line = table.lines().find(|line| line.starts_with("r4"));
+    let line = line.unwrap_or_else(|| panic!("{table}"));
+    assert!(line.contains("joining ") && line.contains('%'), "{table}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshot_resumes_after_link_failure() {
+#[ignore = "slow"]
+async fn snapshot_shows_progress_and_resumes_after_link_failure() {
     let (mut cluster, new) = start_with_large_snapshot().await;
     let total = start_partial_transfer(&mut cluster, new).await;
+    assert_status_shows_progress(&cluster, new, total).await;
     cluster.partition(new);
     eventually(
         "the new region is unreachable",
@@ -87,13 +116,19 @@ async fn snapshot_resumes_after_link_failure() {
     assert!(bytes_sent < total * 2, "sent {bytes_sent} of {total}");
     assert_eq!(bytes_received, total, "no byte is transferred twice");
     assert!(snapshot_file_sizes(&cluster, new, "part").is_empty());
+    let region_status = region_status(&cluster, new).await.unwrap();
+    assert_eq!(region_status.get("catching_up"), None, "{region_status}");
     assert_serves_first_image(&cluster, new).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshot_resumes_after_receiver_restart() {
+#[ignore = "slow"]
+async fn snapshot_blocks_no_push_and_resumes_after_receiver_restart() {
     let (mut cluster, new) = start_with_large_snapshot().await;
     let total = start_partial_transfer(&mut cluster, new).await;
+    // At this rate, the transfer outlasts a push's deadline. Too few entries for another snapshot.
+    cluster.links.limit(SLOW_LINK_RATE / 10);
+    push_until(&cluster.client(0), "during", async |pushed| pushed == 1).await;
     cluster.kill(new);
     let part = snapshot_file_sizes(&cluster, new, "part")[0];
     assert!(part > total / 3 && part < total);
@@ -128,6 +163,7 @@ async fn push_until(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "compares latencies: just long distance"]
 async fn joining_region_does_not_slow_pushes() {
     let (mut cluster, new) = start_with_large_snapshot().await;
     // Limit the links now, so that both measurements use the same bandwidth.
@@ -174,43 +210,6 @@ async fn joining_region_does_not_slow_pushes() {
     }
     // A push that waits for the new region's freshness lease (A9) takes 2.5 s.
     assert!(slow <= 2, "{slow} pushes of {} waited", during.len());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn status_shows_snapshot_progress() {
-    let (mut cluster, new) = start_with_large_snapshot().await;
-    let total = start_partial_transfer(&mut cluster, new).await;
-    assert!(total >= MIN_SNAPSHOT_BYTES);
-    let eta_seconds = eventually("status reports an ETA", CATCH_UP_TIMEOUT, || async {
-        let region_status = region_status(&cluster, new).await?;
-        assert_eq!(region_status["state"], "joining");
-        let catching_up = &region_status["catching_up"];
-        assert_eq!(catching_up["what"], "snapshot");
-        assert!(catching_up["entries_behind"].as_u64()? > 0);
-        catching_up["eta_seconds"].as_u64()
-    })
-    .await;
-    let max_eta_seconds = total / SLOW_LINK_RATE * 3;
-    assert!(
-        eta_seconds > 0 && eta_seconds < max_eta_seconds,
-        "{eta_seconds} s for {total} bytes"
-    );
-    let table = Command::new(ROADSTEAD)
-        .arg("status")
-        .args(["--server", &format!("http://{}", cluster.registry(0))])
-        .output()
-        .unwrap();
-    let table = String::from_utf8(table.stdout).unwrap();
-    let line = table.lines().find(|line| line.starts_with("r4"));
-    let line = line.unwrap_or_else(|| panic!("{table}"));
-    assert!(line.contains("joining ") && line.contains('%'), "{table}");
-    cluster.links.limit(0);
-    cluster.wait_ready(CATCH_UP_TIMEOUT).await;
-    let region_status = region_status(&cluster, new).await.unwrap();
-    assert!(
-        region_status.get("catching_up").is_none(),
-        "{region_status}"
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

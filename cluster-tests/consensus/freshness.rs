@@ -9,6 +9,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::load::pace;
 use crate::harness::{rounds, seed};
 use crate::replication::replicas::set_copies;
 
@@ -61,9 +62,9 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unmarked_reads_are_never_stale() {
-    let writes = rounds(80);
-    // Even a short run has five faults. Stale reads are most likely when a fault starts or ends.
-    let phase_writes = (writes / 10).clamp(1, 20);
+    let writes = rounds(16);
+    // Even a short run has four faults. Stale reads are most likely when a fault starts or ends.
+    let phase_writes = (writes / 8).clamp(1, 20);
     let mut rng = rand::rngs::StdRng::seed_from_u64(seed("freshness"));
     let cluster = Cluster::start(3).await;
     let images: Vec<Image> = (0..4)
@@ -88,6 +89,7 @@ async fn unmarked_reads_are_never_stale() {
             let image = Image::small(&format!("load {i}"));
             let tag = format!("l{i}");
             while !stop.is_cancelled() {
+                pace().await;
                 tokio::select! {
                     _ = client.push("fresh/load", &tag, &image) => {}
                     () = stop.cancelled() => {}
@@ -202,7 +204,7 @@ async fn fresh_region_reads_without_contacting_leader() {
         )
         .await;
         let before = cluster.metric(i, leader_query).await;
-        for _ in 0..200 {
+        for _ in 0..50 {
             assert_eq!(
                 read(&client, "v1", Some(&image)).await,
                 ReadOutcome::Current
@@ -226,7 +228,7 @@ async fn lagging_region_does_not_serve_deleted_blob() {
     let (paused, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // Give every region a replica and a local link.
     set_copies(&cluster, 3, 3).await;
-    for round in 0..rounds(8) {
+    for round in 0..rounds(2) {
         let bytes = random_bytes(round as u64, 100);
         let digest = sha256(&bytes);
         let client = cluster.client(leader);

@@ -30,7 +30,7 @@ async fn leadership_transfer_to_hung_region_fails_no_push() {
         log.contains("transferring leadership").then_some(())
     })
     .await;
-    load.wait_for_pushes(20).await;
+    load.wait_for_pushes(10).await;
     cluster.resume(preferred);
     eventually(
         "the preferred region leads",

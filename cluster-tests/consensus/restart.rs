@@ -10,8 +10,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
-use crate::harness::rounds;
+use crate::harness::load::pace;
 use crate::harness::wait::eventually;
+use crate::harness::{is_long_run, rounds};
 
 /// Acknowledged images by tag.
 type Acknowledged = Arc<Mutex<BTreeMap<String, Image>>>;
@@ -46,7 +47,7 @@ async fn push_steadily(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_pushes_survive_crash_of_all_regions() {
-    let rounds = rounds(2);
+    let rounds = rounds(1);
     let mut cluster = Cluster::start(3).await;
     let acknowledged: Acknowledged = Arc::default();
     for round in 0..rounds {
@@ -129,10 +130,12 @@ async fn paused_region_never_serves_stale_tag_unmarked() {
         assert_eq!(writer.push("sleep/app", "latest", &old).await.unwrap(), 201);
         cluster.pause(paused);
         assert_eq!(writer.push("sleep/app", "latest", &new).await.unwrap(), 201);
-        // The other regions keep accepting pushes throughout the 20 s pause.
+        // The other regions keep accepting pushes throughout a pause that outlasts every lease.
+        let pause = Duration::from_secs(if is_long_run() { 20 } else { 3 });
         let paused_at = tokio::time::Instant::now();
         let mut pushes = 0;
-        while paused_at.elapsed() < Duration::from_secs(20) {
+        while paused_at.elapsed() < pause {
+            pace().await;
             let image = Image::small(&format!("{paused}-{pushes}"));
             assert_eq!(writer.push("sleep/others", "v", &image).await.unwrap(), 201);
             pushes += 1;

@@ -77,8 +77,12 @@ fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             collect_files(&path, found);
-        } else if std::fs::read(&path).unwrap().iter().any(|byte| *byte != 0) {
-            found.push(path);
+        } else {
+            let bytes = std::fs::read(&path).unwrap();
+            // A comparison of slices is fast even without optimization.
+            if bytes != vec![0; bytes.len()] {
+                found.push(path);
+            }
         }
     }
 }
@@ -162,9 +166,9 @@ async fn assert_peers_keep_serving(cluster: &Cluster, images: &BTreeMap<String, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_store_is_never_trusted() {
-    let (rounds, mut rng) = (rounds(2), StdRng::seed_from_u64(seed("damage")));
+    let (rounds, mut rng) = (rounds(1), StdRng::seed_from_u64(seed("damage")));
     // Take snapshots often, so that the log is also purged.
-    let env = [("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "60")];
+    let env = [("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "20")];
     let mut cluster = Cluster::start_with(3, &env).await;
     cluster.allow_error("is corrupt");
     // sled reports corruption by logging an error or by panicking.

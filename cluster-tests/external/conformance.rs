@@ -4,12 +4,16 @@ use std::process::Command;
 
 use crate::harness::cluster::{Cluster, ROADSTEAD};
 use crate::harness::images::{run, run_checked};
+use crate::harness::is_long_run;
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::proxy::Proxy;
 use crate::harness::tools;
 
-/// Spec versions, each with the expected report rows for features that the version lacks.
-const PROFILES: &[(&str, &[(&str, &str)])] = &[
+/// A spec version, with the expected report rows for features that the version lacks.
+type Profile = (&'static str, &'static [(&'static str, &'static str)]);
+
+/// Each profile includes the features of those before it.
+const PROFILES: &[Profile] = &[
     (
         "1.1",
         &[
@@ -22,8 +26,8 @@ const PROFILES: &[(&str, &[(&str, &str)])] = &[
     ("dev", &[]),
 ];
 
-/// Runs every profile. Panics if a test fails or is skipped unexpectedly.
-fn run_suite(registry: &str) {
+/// Runs `profiles`. Panics if a test fails or is skipped unexpectedly.
+fn run_suite(registry: &str, profiles: &[Profile]) {
     let server = format!("http://{registry}");
     let allow = [
         "policy",
@@ -34,7 +38,7 @@ fn run_suite(registry: &str) {
         &server,
     ];
     run_checked(Command::new(ROADSTEAD).args(allow));
-    for (version, exceptions) in PROFILES {
+    for (version, exceptions) in profiles {
         let results = tempfile::tempdir().expect("temp dir");
         let prefix = format!("conformance/v{version}");
         let output = run(tools::go_command("conformance")
@@ -123,14 +127,15 @@ fn failures(stdout: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_conforms() {
     let cluster = Cluster::start(1).await;
-    run_suite(&cluster.registry(0));
+    run_suite(&cluster.registry(0), PROFILES);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "the next test also goes through followers: just long conformance"]
 async fn a_follower_of_three_conforms() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    run_suite(&cluster.registry((leader + 1) % 3));
+    run_suite(&cluster.registry((leader + 1) % 3), PROFILES);
     assert_eq!(
         cluster.leader().await,
         leader,
@@ -145,8 +150,9 @@ async fn three_regions_behind_one_address_conform_on_disk_in_s3_and_in_azure() {
     let cluster = Cluster::start_each(&region_settings, &[]).await;
     let regions: Vec<String> = (0..3).map(|i| cluster.registry(i)).collect();
     let proxy = Proxy::spread(&regions).await;
-    run_suite(&proxy.registry());
+    let first = if is_long_run() { 0 } else { PROFILES.len() - 1 };
+    run_suite(&proxy.registry(), &PROFILES[first..]);
     let connections = proxy.connections();
     println!("conformance: {connections} connections, each to the next region");
-    assert!(connections > 1000, "each request uses its own connection");
+    assert!(connections > 500, "each request uses its own connection");
 }

@@ -143,7 +143,7 @@ fn fill(file: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_region_survives_a_completely_full_disk() {
-    let rounds = rounds(3);
+    let rounds = rounds(2);
     let mut cluster = Cluster::start(3).await;
     let host = Host::new(cluster.dir());
     let mut disks: Vec<Disk> = Vec::new();

@@ -9,7 +9,7 @@ use crate::harness::{images, rounds};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn podman_pushes_and_pulls_while_the_leader_is_killed() {
-    let rounds = rounds(3);
+    let rounds = rounds(2);
     let mut cluster = Cluster::start(3).await;
     let storage = tempfile::tempdir().expect("temp dir");
     let podman = || images::podman(storage.path());

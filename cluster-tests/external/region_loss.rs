@@ -36,7 +36,7 @@ fn pull_and_compare(registry: &str, name: &str, image: &std::path::Path, failure
 
 #[tokio::test(flavor = "multi_thread")]
 async fn image_survives_loss_of_receiving_region() {
-    lose_regions(Cluster::start_with(3, &[ALWAYS_DELTA]).await, rounds(5)).await;
+    lose_regions(Cluster::start_with(3, &[ALWAYS_DELTA]).await, rounds(2)).await;
 }
 
 /// The same scenario with blobs in S3 and Azure. `.ci/run` selects this test by name.
@@ -45,7 +45,7 @@ async fn it_does_so_where_blobs_are_in_buckets() {
     let (s3, azure) = (TestObjectStore::s3().await, TestObjectStore::azure().await);
     let region_settings = [Vec::new(), s3.settings("r2"), azure.settings("r3")];
     let cluster = Cluster::start_each(&region_settings, &[ALWAYS_DELTA]).await;
-    lose_regions(cluster, rounds(3)).await;
+    lose_regions(cluster, rounds(2)).await;
 }
 
 async fn lose_regions(mut cluster: Cluster, rounds: usize) {

@@ -105,6 +105,8 @@ pub struct Links {
     rate: Arc<Mutex<u64>>,
     ingress: Arc<Mutex<Ingress>>,
     shape: Arc<Mutex<Shape>>,
+    /// The bytes that have arrived, by direction.
+    delivered: Arc<Mutex<HashMap<Pair, u64>>>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
@@ -116,6 +118,7 @@ impl Links {
             rate: Arc::new(Mutex::new(0)),
             ingress: Arc::default(),
             shape: Arc::default(),
+            delivered: Arc::default(),
             tracker: TaskTracker::new(),
             stop: CancellationToken::new(),
         }
@@ -161,6 +164,13 @@ impl Links {
         let on_link = self.shape().connection_rates.get(&direction).copied();
         let limits = on_link.into_iter().chain([everywhere]);
         limits.filter(|rate| *rate > 0).min().unwrap_or(0)
+    }
+
+    /// Returns the bytes from `from` that have arrived at other nodes.
+    pub fn delivered_bytes(&self, from: IpAddr) -> u64 {
+        let delivered = self.delivered.lock().expect("no panic while held");
+        let sent = delivered.iter().filter(|((source, _), _)| *source == from);
+        sent.map(|(_, bytes)| bytes).sum()
     }
 
     pub fn set_round_trip(&self, round_trip: Duration) {
@@ -319,6 +329,8 @@ impl Links {
                 if self.wait_until_intact(flow).await || to.write_all(&bytes).await.is_err() {
                     return;
                 }
+                let mut delivered = self.delivered.lock().expect("no panic while held");
+                *delivered.entry(flow.direction).or_default() += bytes.len() as u64;
             }
             // A dead link does not report that the sender closed the connection.
             self.wait_until_intact(flow).await;

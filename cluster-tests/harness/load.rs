@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt, stream};
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
@@ -18,6 +19,14 @@ use super::wait::eventually;
 const REPOSITORY: &str = "load/app";
 const PUSHERS: usize = 2;
 const PULLERS: usize = 3;
+
+/// Pauses between two operations of a background client, so that it leaves CPU time to other tests.
+/// A long run applies the full load.
+pub async fn pace() {
+    if !super::is_long_run() {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
 
 /// A running load. It sends no requests until a region is put into service.
 pub struct Load {
@@ -64,6 +73,7 @@ impl Load {
             workers.spawn(async move {
                 let mut rng = rand::rngs::StdRng::seed_from_u64(seed);
                 while !inner.stop.load(Ordering::Relaxed) {
+                    pace().await;
                     let choice = rng.random::<u64>();
                     if n < PUSHERS {
                         inner.push(choice).await
@@ -84,6 +94,7 @@ impl Load {
                 if inner.stop.load(Ordering::Relaxed) {
                     return;
                 }
+                pace().await;
                 inner.round_trip(&tool, n).await;
             }
         });
@@ -159,13 +170,12 @@ impl Load {
 impl LoadReport {
     /// Pulls every acknowledged image through `client`, and returns one message per failure.
     pub async fn pull_all(&self, client: &Client) -> Vec<String> {
-        let mut lost = Vec::new();
-        for (tag, image) in &self.images {
-            if let Err(reason) = client.pull(REPOSITORY, tag, image).await {
-                lost.push(format!("{tag}: {reason}"));
-            }
-        }
-        lost
+        let pulls = stream::iter(&self.images).map(|(tag, image)| async move {
+            let reason = client.pull(REPOSITORY, tag, image).await.err()?;
+            Some(format!("{tag}: {reason}"))
+        });
+        let failures: Vec<Option<String>> = pulls.buffered(8).collect().await;
+        failures.into_iter().flatten().collect()
     }
 }
 

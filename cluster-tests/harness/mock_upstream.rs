@@ -3,7 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use axum::Router;
 use axum::body::Body;
@@ -56,6 +56,8 @@ struct Inner {
     redirects: AtomicBool,
     /// The method and path of each request so far.
     requests: Mutex<Vec<String>>,
+    /// For each hanging request in order of arrival, a handle that lives until its client gives up.
+    hanging: Mutex<Vec<Weak<()>>>,
     /// The requests that sent credentials to the redirect target, which must never get them.
     leaked: Mutex<Vec<String>>,
 }
@@ -102,7 +104,12 @@ impl Inner {
             .push(format!("{} {path}", parts.method));
         let behavior = *self.behavior.borrow();
         match behavior {
-            Behavior::Hang => std::future::pending::<()>().await,
+            Behavior::Hang => {
+                let request = Arc::new(());
+                let handle = Arc::downgrade(&request);
+                self.hanging.lock().expect("no panic").push(handle);
+                std::future::pending::<()>().await;
+            }
             Behavior::RateLimited | Behavior::RateLimitedOnce => {
                 if behavior == Behavior::RateLimitedOnce {
                     self.behavior.send_replace(Behavior::Healthy);
@@ -238,6 +245,7 @@ impl MockUpstream {
             requires_tokens: AtomicBool::new(false),
             redirects: AtomicBool::new(false),
             requests: Mutex::default(),
+            hanging: Mutex::default(),
             leaked: Mutex::default(),
         });
         let router = Router::new().fallback(respond).with_state(inner.clone());
@@ -276,6 +284,16 @@ impl MockUpstream {
             .iter()
             .filter(|line| line.contains(pattern))
             .count()
+    }
+
+    /// Runs `request`, and asserts that it did not wait for a hanging request to time out.
+    pub async fn assert_not_awaited<T>(&self, request: impl Future<Output = T>) -> T {
+        let hanging = || self.inner.hanging.lock().expect("no panic");
+        let before = hanging().len();
+        let response = request.await;
+        let has_timed_out = hanging()[before..].iter().any(|r| r.strong_count() == 0);
+        assert!(!has_timed_out, "the request waited for the upstream");
+        response
     }
 
     /// Returns the requests that sent credentials to the redirect target.

@@ -43,6 +43,8 @@ pub mod tools;
 pub mod user;
 pub mod wait;
 
+use std::time::Duration;
+
 /// Returns the iteration count of a repeated check: `ROADSTEAD_ROUNDS`, which `just long NAME`
 /// sets, or else `default`.
 pub fn rounds(default: usize) -> usize {
@@ -60,12 +62,26 @@ pub fn layer_mib(default: usize) -> usize {
         .unwrap_or(default)
 }
 
-/// Returns `ROADSTEAD_SEED` or a random seed, and prints it so that a failure can be reproduced.
+/// Returns whether `just long` runs the tests, one at a time and with large counts.
+pub fn is_long_run() -> bool {
+    std::env::var_os("ROADSTEAD_ROUNDS").is_some()
+}
+
+/// Prints how long something took, and checks the limit in a long run. Other runs share the
+/// machine among tests, so their durations measure its load.
+#[track_caller]
+pub fn report_duration(description: &str, took: Duration, limit: Duration) {
+    println!("{description}: {took:.2?}");
+    let is_late = is_long_run() && took >= limit;
+    assert!(!is_late, "{description}: {took:?} exceeds {limit:?}");
+}
+
+/// Returns and prints `ROADSTEAD_SEED`. The default is random in a long run, and otherwise fixed.
 pub fn seed(test: &str) -> u64 {
     let seed = std::env::var("ROADSTEAD_SEED")
         .ok()
         .and_then(|n| n.parse().ok())
-        .unwrap_or_else(rand::random::<u64>);
+        .unwrap_or_else(|| if is_long_run() { rand::random() } else { 1 });
     println!("{test}: ROADSTEAD_SEED={seed}");
     seed
 }

@@ -6,6 +6,10 @@ use std::time::Duration;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use tokio::time::Instant;
 
+/// Polling slows down during a long wait, because most conditions cost the nodes CPU time.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(30);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Polls `condition` until it returns `Some`. Panics with `description` after `timeout`.
 pub async fn eventually<T, F>(
     description: &str,
@@ -15,17 +19,17 @@ pub async fn eventually<T, F>(
 where
     F: Future<Output = Option<T>>,
 {
-    let deadline = Instant::now() + timeout;
-    let mut tick = tokio::time::interval(Duration::from_millis(30));
+    let started = Instant::now();
     loop {
-        tick.tick().await;
         if let Some(value) = condition().await {
             return value;
         }
         assert!(
-            Instant::now() < deadline,
+            started.elapsed() < timeout,
             "timed out after {timeout:?} waiting until {description}"
         );
+        let interval = (started.elapsed() / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+        tokio::time::sleep(interval).await;
     }
 }
 

@@ -123,6 +123,7 @@ fn min_max(seconds: &[u64]) -> (u64, u64) {
 
 /// Uses real time and sockets. The server's unit tests cover these timeouts with a mock clock.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for the real timeouts: just long bad-requests"]
 async fn stalled_clients_time_out() {
     const CLIENTS_PER_KIND: usize = 50;
     let cluster = Cluster::start_with(1, &[]).await;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
+use crate::harness::load::pace;
 use crate::harness::{rounds, seed};
 use crate::hostile::bad_requests::Generator;
 use crate::hostile::frames::{GOAWAY, HEADERS, RST_STREAM};
@@ -109,7 +110,7 @@ async fn replace_uploads(client: &Client, generator: &Mutex<Generator>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_have_no_effect() {
     const WORKERS: usize = 32;
-    let rounds = rounds(10_000);
+    let rounds = rounds(2_000);
     let seed = seed("hostile");
     let cluster = Cluster::start_with(1, &[("ROADSTEAD_META__CACHE_MIB", "8")]).await;
     let address = cluster.registry(0);
@@ -155,6 +156,7 @@ async fn malformed_requests_have_no_effect() {
             client.pull("good/app", &tag, &image).await.unwrap();
             good += 1;
             slowest = slowest.max(start.elapsed());
+            pace().await;
         }
     };
     let start = Instant::now();

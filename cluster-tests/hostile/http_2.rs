@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::is_long_run;
 use crate::hostile::frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PRIORITY, RST_STREAM,
     SETTINGS, WINDOW_UPDATE, field, frame,
@@ -151,8 +152,12 @@ fn floods(manifest: &str) -> Vec<Flood> {
 
 const ROUNDS: u32 = 100_000;
 const MAX_FLOOD_BYTES: usize = 64 << 20;
-const FLOOD_DURATION: Duration = Duration::from_secs(2);
-const MIN_FLOOD_DURATION: Duration = Duration::from_millis(500);
+const FLOOD_DURATION: Duration = Duration::from_millis(500);
+const MIN_FLOOD_DURATION: Duration = Duration::from_millis(100);
+
+fn scaled(duration: Duration) -> Duration {
+    duration * if is_long_run() { 5 } else { 1 }
+}
 
 /// Sends the flood, reading responses if `reads` is set. Returns whether the server disconnected.
 async fn run(address: &str, flood: &Flood, reads: bool) -> bool {
@@ -191,7 +196,7 @@ async fn run(address: &str, flood: &Flood, reads: bool) -> bool {
     let deadline = if flood.must_disconnect && reads {
         RESPONSE_TIMEOUT
     } else {
-        FLOOD_DURATION
+        scaled(FLOOD_DURATION)
     };
     timeout(deadline, both).await.is_ok()
 }
@@ -219,7 +224,7 @@ async fn cve_2023_44487_survives_http_2_floods() {
                 let start = Instant::now();
                 loop {
                     let ended = run(&address, &flood, reads).await;
-                    if !ended || start.elapsed() > MIN_FLOOD_DURATION {
+                    if !ended || start.elapsed() > scaled(MIN_FLOOD_DURATION) {
                         return ended;
                     }
                 }

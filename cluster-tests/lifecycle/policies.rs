@@ -366,6 +366,7 @@ async fn invalid_policy_is_rejected_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ack_policy_sets_required_regions_per_prefix() {
     let mut cluster = Cluster::start_with(3, &[("ROADSTEAD_TEST__REPAIR", "off")]).await;
     let message = set(&cluster, 0, &["set", "scratch", "ack=1", "copies=1"]);

@@ -26,6 +26,7 @@ async fn restart_on_day(cluster: &mut Cluster, day: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn pull_during_partition_counts_for_later_rule() {
     let mut cluster = Cluster::start(3).await;
     for tag in ["idle", "just-pulled", "used"] {

@@ -175,6 +175,7 @@ async fn push_one(cluster: &Cluster, region: usize, tag: &str) -> Image {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn restore_reports_damaged_images_and_recovers_the_rest() {
     let mut cluster = Cluster::start_with_accounts(1, &[]).await;
     let images = push_images(&cluster, 3).await;

@@ -109,6 +109,7 @@ fn region_holdings(report: &Value, region: &str) -> (String, u64, u64, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn risk_lists_exactly_the_tags_lost_with_a_region() {
     let mut cluster = start_with_one_replica(3).await;
     let mut images = Vec::new();

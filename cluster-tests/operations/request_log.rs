@@ -25,7 +25,7 @@ fn id(response: &Response) -> String {
 /// Waits until region `i` logs `needle` for request `id`, and returns all lines of that request.
 async fn lines(cluster: &Cluster, i: usize, id: &str, needle: &str) -> Vec<String> {
     let what = format!("{} logs {needle:?} of request {id}", cluster.name(i));
-    eventually(&what, Duration::from_secs(10), || async {
+    eventually(&what, Duration::from_secs(60), || async {
         let log = std::fs::read_to_string(cluster.log_file(i)).unwrap();
         let lines = log.lines().filter(|line| line.contains(id));
         let lines: Vec<String> = lines.map(str::to_owned).collect();

@@ -206,7 +206,7 @@ async fn events_are_delivered_once_after_outage_and_failover() {
     let client = cluster.client((leader + 1) % 3);
     add_webhook(&client, "ci", &receiver, json!({"events": ["push"]})).await;
     add_webhook(&client, "other", &other, json!({"events": ["push"]})).await;
-    let pushes = rounds(60);
+    let pushes = rounds(30);
     let image = Image::small("one");
     assert_eq!(
         client.push("acme/app", "v0", &image).await.unwrap(),

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::replicas::blob_file;
+use crate::harness::report_duration;
 use crate::harness::wait::eventually;
 use crate::lifecycle::policies::set;
 
@@ -94,6 +95,7 @@ async fn term(cluster: &Cluster, i: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn third_region_relays_broken_link_to_leader() {
     const RELAYED: &str = "relaying connections";
     const RESTORED: &str = "direct link to peer restored";
@@ -110,9 +112,8 @@ async fn third_region_relays_broken_link_to_leader() {
     cluster.break_link(leader, far);
     let broken_at = Instant::now();
     wait_until_serving(&cluster, &[0, 1, 2], "broken").await;
-    let outage = broken_at.elapsed();
-    println!("all regions served pushes and current pulls after {outage:?}");
-    assert!(outage < Duration::from_secs(15), "{outage:?}");
+    let description = "all regions served pushes and current pulls";
+    report_duration(description, broken_at.elapsed(), Duration::from_secs(15));
 
     // Both replicas must be at the ends of the broken link, so the blobs cross the relay.
     for (from, to) in [(leader, far), (far, leader)] {
@@ -156,6 +157,7 @@ async fn third_region_relays_broken_link_to_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn five_regions_survive_one_way_loss_and_loss_of_a_relay() {
     let mut cluster = Cluster::start(5).await;
     // Through two relays, the round trip exceeds the 200 ms timeout of a Raft heartbeat.
@@ -168,9 +170,11 @@ async fn five_regions_survive_one_way_loss_and_loss_of_a_relay() {
     let broken_at = Instant::now();
     wait_until_serving(&cluster, &[0, 1, 2, 3, 4], "broken").await;
     let relays = wait_for_relays(&cluster, (0, 3), |_| true).await;
-    let outage = broken_at.elapsed();
-    println!("five regions served after {outage:?}, r1 to r4 through {relays:?}");
-    assert!(outage < Duration::from_secs(20), "{outage:?}");
+    report_duration(
+        "five regions served",
+        broken_at.elapsed(),
+        Duration::from_secs(20),
+    );
     assert_eq!(relays[1..], ["r3"]);
     wait_for_relays(&cluster, (3, 0), |relays| relays == ["r5"]).await;
 
@@ -180,9 +184,8 @@ async fn five_regions_survive_one_way_loss_and_loss_of_a_relay() {
     let expected = [cluster.name(spare), "r3"];
     wait_for_relays(&cluster, (0, 3), |relays| relays == expected).await;
     wait_until_serving(&cluster, &[0, 2, 3, spare], "relay lost").await;
-    let outage = killed_at.elapsed();
-    println!("four regions served {outage:?} after the relay died");
-    assert!(outage < Duration::from_secs(20), "{outage:?}");
+    let description = "four regions served after the relay died";
+    report_duration(description, killed_at.elapsed(), Duration::from_secs(20));
 
     // The blobs cross both relays.
     set(&cluster, 0, &["set", "ends", "regions=r1,r4"]);

@@ -53,6 +53,7 @@ async fn wait_for_broken_links(cluster: &Cluster, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_drill_checks_its_guarantees_and_cleans_up() {
     let cluster = Cluster::start_with(3, &[DRILLS_ENABLED]).await;
     let slow = assert_passes(
@@ -130,6 +131,7 @@ async fn each_drill_checks_its_guarantees_and_cleans_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
     let mut cluster = Cluster::start_with(2, &[DRILLS_ENABLED]).await;
     cluster.wait_healthy(TIMEOUT).await;

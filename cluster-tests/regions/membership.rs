@@ -69,9 +69,10 @@ async fn pull_all(client: &Client, images: &[Image]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn removed_region_loses_no_data_and_cannot_reuse_its_id() {
     let mut cluster = Cluster::start_with(4, &FAST_TICKS).await;
-    let mut images = push(&cluster.client(3), 0..10).await;
+    let mut images = push(&cluster.client(3), 0..3).await;
     let unknown = roadstead(&cluster, "region remove nowhere");
     let message = text(&unknown.stderr);
     assert!(
@@ -95,7 +96,7 @@ async fn removed_region_loses_no_data_and_cannot_reuse_its_id() {
         503,
         "the health check for pushes fails immediately"
     );
-    images.extend(push(&cluster.client(3), 10..11).await);
+    images.extend(push(&cluster.client(3), 3..4).await);
     let message = run_ok(&cluster, "region list");
     assert!(message.contains("draining: "), "{message}");
     run_ok(&cluster, "region resume r4");
@@ -119,6 +120,11 @@ async fn removed_region_loses_no_data_and_cannot_reuse_its_id() {
     assert_eq!(exit_status.code(), Some(2));
     for i in 0..3 {
         pull_all(&cluster.client(i), &images).await;
+        let log = std::fs::read_to_string(cluster.log_file(i)).unwrap();
+        let mut unreachable = log
+            .lines()
+            .filter(|l| l.contains("peer became unreachable"));
+        assert_eq!(unreachable.find(|line| line.contains("region=r4 ")), None);
     }
     let again = run(&mut cluster.command(3));
     assert_eq!(again.status.code(), Some(2));
@@ -157,6 +163,7 @@ async fn removed_region_loses_no_data_and_cannot_reuse_its_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dead_region_is_removed_with_force() {
     let mut cluster = Cluster::start_with(3, &FAST_TICKS).await;
     let images = push(&cluster.client(0), 0..5).await;
@@ -191,6 +198,7 @@ async fn dead_region_is_removed_with_force() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn removal_survives_leader_loss() {
     let mut cluster = Cluster::start_with(5, &FAST_TICKS).await;
     let images = push(&cluster.client(0), 0..5).await;
@@ -236,6 +244,7 @@ async fn removal_survives_leader_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn role_changes_apply_online_and_unsafe_ones_are_rejected() {
     let mut cluster = Cluster::start(3).await;
     let role = |cluster: &Cluster, name: &'static str| {
@@ -339,6 +348,7 @@ async fn cluster_survives_two_simultaneous_address_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn draining_two_of_three_regions_blocks_pushes() {
     let cluster = Cluster::start_with(3, &FAST_TICKS).await;
     cluster.wait_healthy(TIMEOUT).await;

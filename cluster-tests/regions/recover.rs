@@ -23,6 +23,7 @@ fn assert_rejected(output: &Output, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn recovery_accounts_for_every_image_and_fences_lost_nodes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -146,6 +147,7 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn recovery_rejects_live_nodes_remaining_quorum_and_stale_state() {
     let mut cluster = Cluster::start(3).await;
     let image = image(1);

@@ -20,7 +20,7 @@ async fn image_survives_region_loss_right_after_push() {
     let mut next = Image::new("base", vec![rebuilt(0)]);
     push_base(&cluster, "loss/app", &next).await;
     let mut used_deltas = false;
-    for round in 0..rounds(3) {
+    for round in 0..rounds(2) {
         let (lost, tag) = (round % 3, format!("v{round}"));
         if round % 2 == 1 {
             let region = round / 2 % 3;

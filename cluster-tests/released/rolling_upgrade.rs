@@ -64,6 +64,7 @@ async fn stop_and_verify_load(cluster: &Cluster, load: Load) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rolling_restart_fails_no_requests() {
     let seed = seed("upgrading");
     let mut cluster = Cluster::start(3).await;
@@ -162,6 +163,8 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     let new = PathBuf::from(ROADSTEAD);
     let seed = seed("upgrading, and back");
     let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
+    let upgrade = cluster.client(0).json("/api/v1/upgrade").await.unwrap();
+    let old_version = upgrade["cluster_version"].as_u64().unwrap();
     let load = Load::start(seed);
     REGIONS
         .iter()
@@ -183,7 +186,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
         cluster.set_region_env(i, mode.into_iter().collect());
         restart(&mut cluster, &load, i).await;
         check_rebuilt_layer(&cluster, i, step + 1).await;
-        if step == 0 {
+        if step == 0 && old_version < 13 {
             for result in ["ok", "failed"] {
                 let count = delta_transfers(&cluster, i, result).await;
                 assert_eq!(count, 0, "a delta was sent to the old release");
@@ -191,6 +194,9 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
         }
         policies.check(&cluster, i, &format!("v{step}")).await;
         wait_for_same_state(&cluster).await;
+    }
+    if old_version == u64::from(COMMAND_VERSION) {
+        return stop_and_verify_load(&cluster, load).await;
     }
     // Features that the old release cannot read are rejected until the upgrade is finalized.
     let new_feature_command = "policy set unused keep=a,@images";

@@ -15,7 +15,7 @@ const LAYER_BYTES: usize = 64 << 10;
 /// Inbound bandwidth of each region, in bytes per second.
 const LINK_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Number of images in a regular (not long) run.
-const DEFAULT_IMAGE_COUNT: usize = 60;
+const DEFAULT_IMAGE_COUNT: usize = 18;
 
 fn image(n: usize) -> Image {
     Image::new(
@@ -109,6 +109,7 @@ async fn at_risk(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn single_replica_loss_affects_only_predicted_tags() {
     let images = rounds(DEFAULT_IMAGE_COUNT);
     let env = [("ROADSTEAD_TEST__DOWN_AFTER", "5000")];

@@ -79,6 +79,7 @@ pub async fn wait_under_replicated(cluster: &Cluster, i: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lost_region_is_repaired_and_counts_again_on_return() {
     let env = [("ROADSTEAD_TEST__DOWN_AFTER", "4000")];
     let mut cluster = Cluster::start_with(4, &env).await;
@@ -112,6 +113,7 @@ async fn lost_region_is_repaired_and_counts_again_on_return() {
 
 /// Transfers that hang on a partitioned region must not delay transfers to the other region.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn multi_blob_push_survives_partitioned_receiver() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(0);
@@ -167,6 +169,7 @@ async fn blob_with_one_reachable_replica_is_repaired_early() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn eviction_removes_least_recently_used_copy_and_no_replica() {
     const LAYER: usize = 100 << 10;
     let env = [
@@ -232,13 +235,14 @@ fn digest_of(image: &Image) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn repair_survives_leader_loss() {
     let env = [
         ("ROADSTEAD_TEST__DOWN_AFTER", "4000"),
         ("ROADSTEAD_REPAIR__MIB_PER_SECOND", "1"),
     ];
     let mut cluster = Cluster::start_with(5, &env).await;
-    let images: Vec<Image> = (0..40).map(|n| image(n, 256 << 10)).collect();
+    let images: Vec<Image> = (0..10).map(|n| image(n, 1 << 20)).collect();
     push_all(&cluster, 0, &images).await;
     cluster.wait_healthy(TIMEOUT * 2).await;
     let leader = cluster.leader().await;

@@ -46,6 +46,7 @@ async fn wait_everywhere(cluster: &Cluster, image: &Image) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn excluded_region_stores_no_blobs() {
     let mut cluster = Cluster::start(3).await;
     set(&cluster, 0, &["set", "eu", "regions=r2,r1"]);
@@ -199,6 +200,7 @@ async fn rejects_policy_with_fewer_regions_than_ack() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn narrowing_regions_releases_replicas() {
     let env = [
         ("ROADSTEAD_TEST__RECEIPT_TTL", "2"),

@@ -22,7 +22,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, roadstead};
 use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
-use crate::harness::{commands, seed};
+use crate::harness::{commands, rounds, seed};
 use crate::replication::replicas::set_copies;
 
 const REPOSITORY: &str = "kept/app";
@@ -133,7 +133,7 @@ async fn flipped_bits_are_never_served_and_one_scrub_repairs_them() {
     let cluster = Cluster::start_with(4, &[]).await;
     set_copies(&cluster, 2, 2).await;
     let layer = |n: u64| random_bytes(n, 1000 + (n as usize * 7919) % 200_000);
-    let images: Vec<Image> = (0..50)
+    let images: Vec<Image> = (0..rounds(8) as u64)
         .map(|n| Image::new(&format!("flipped {n}"), vec![layer(n)]))
         .collect();
     push_all(&cluster, REPOSITORY, &images).await;
@@ -143,7 +143,7 @@ async fn flipped_bits_are_never_served_and_one_scrub_repairs_them() {
         .flat_map(|image| &image.blobs)
         .map(|b| &b.0)
         .collect();
-    assert_eq!(blobs.len(), 100);
+    assert_eq!(blobs.len(), 2 * images.len());
     let (mut cached_flips, mut replica_flips) = (0, 0);
     for (n, digest) in blobs.iter().enumerate() {
         let replicas = existing_files(&cluster, &all_regions, digest);
@@ -193,7 +193,7 @@ async fn flipped_bits_are_never_served_and_one_scrub_repairs_them() {
     );
     assert!(count(&readers.reads) > 0);
     assert_eq!((count(&readers.wrong), count(&readers.failed)), (0, 0));
-    assert_eq!((corrupt, healed + dropped), (100.0, 100.0));
+    assert_eq!([corrupt, healed + dropped], [blobs.len() as f64; 2]);
     for digest in &blobs {
         assert!(is_intact(&cluster, &all_regions, digest, 2), "{digest}");
     }
@@ -363,6 +363,7 @@ async fn corrupt_sole_replica_is_quarantined_until_pushed_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn scrub_resumes_after_crash() {
     const LAYERS: u64 = 32;
     let mut cluster = Cluster::start_with(3, &[]).await;

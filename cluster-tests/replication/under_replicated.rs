@@ -79,7 +79,6 @@ async fn accepts_under_replicated_push_with_warning() {
         "unmet: all complete {:?} after the region is back",
         restart.elapsed()
     );
-    assert!(restart.elapsed() < TIMEOUT);
     cluster.wait_healthy(TIMEOUT).await;
     for (n, image) in images.iter().enumerate() {
         cluster

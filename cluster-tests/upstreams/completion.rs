@@ -249,6 +249,7 @@ async fn pushes_during_a_migration_outlive_the_old_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn first_pulls_work_through_an_excluded_region_and_while_regions_are_down() {
     let (origin, _upstream, mut cluster) =
         start_with_upstream_env(3, &["--tag-age", "1s"], &[FAST_COMPLETION]).await;

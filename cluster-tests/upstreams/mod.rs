@@ -5,7 +5,7 @@ mod completion;
 
 use std::io::Write;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
@@ -170,6 +170,7 @@ async fn cold_image_is_fetched_once_with_witness_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn long_outage_does_not_delay_cached_pulls() {
     let (origin, upstream, mut cluster) = start_with_upstream(3, &[]).await;
     let tags = ["latest", "1.29", "stable"];
@@ -190,25 +191,19 @@ async fn long_outage_does_not_delay_cached_pulls() {
     cluster.wait_ready(TIMEOUT).await;
     for i in 0..3 {
         for (tag, image) in tags.iter().zip(&images) {
-            let start = Instant::now();
-            let response = cluster
-                .client(i)
-                .manifest("hub/team/app", tag)
-                .await
-                .unwrap();
-            let took = start.elapsed();
+            let client = cluster.client(i);
+            let request = client.manifest("hub/team/app", tag);
+            let response = upstream.assert_not_awaited(request).await.unwrap();
             assert_eq!(response.status(), 200);
             let age: u64 = response.headers()["age"].to_str().unwrap().parse().unwrap();
             assert!(age > 86_400, "{tag}: {age} s");
-            // A request to an unresponsive upstream would take 15 s.
-            assert!(took < Duration::from_secs(3), "{tag}: {took:?}");
-            println!("region {i}, {tag}: {took:.2?}");
             pull(&cluster.client(i), "hub/team/app", tag, image).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn serves_cached_image_on_any_upstream_failure() {
     let (origin, upstream, cluster) = start_with_upstream(2, &["--tag-age", "1s"]).await;
     let image = Image::new("stays", vec![random_bytes(1, 100_000)]);
@@ -233,10 +228,9 @@ async fn serves_cached_image_on_any_upstream_failure() {
         upstream.set_behavior(fault);
         // The warning appears once the tag is due for revalidation.
         let warned = || async {
-            let start = Instant::now();
-            let response = client.manifest("hub/team/app", "v1").await.unwrap();
+            let request = client.manifest("hub/team/app", "v1");
+            let response = upstream.assert_not_awaited(request).await.unwrap();
             assert_eq!(response.status(), 200, "{fault:?}");
-            assert!(start.elapsed() < Duration::from_secs(3), "{fault:?}");
             assert!(response.headers().contains_key("age"));
             response.headers().get("warning").cloned()
         };

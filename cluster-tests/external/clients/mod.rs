@@ -25,7 +25,7 @@ const MIB: usize = 1 << 20;
 
 /// Returns the size of a large layer in bytes, capped at 100 MiB except for container engines.
 fn large_layer_size(is_engine: bool) -> usize {
-    let requested = layer_mib(32);
+    let requested = layer_mib(8);
     MIB * if is_engine {
         requested
     } else {
@@ -161,11 +161,10 @@ async fn start_regions(tool: &dyn Tool) -> (Vec<TestObjectStore>, Cluster) {
     (vec![s3, azure], cluster)
 }
 
-/// Returns the layer sizes of the many-layer image. In CI, container engines get fewer layers,
-/// because they unpack and sync each in turn, and send the same requests as other clients.
-fn many_layer_sizes(tool: &dyn Tool) -> &'static [usize] {
-    let engines = ["podman", "buildah", "docker", "containerd"];
-    let is_short = engines.contains(&tool.name()) && std::env::var_os("ROADSTEAD_TABLE").is_none();
+/// Returns the layer sizes of the many-layer image. CI uses ten layers, which is more than any
+/// client transfers concurrently.
+fn many_layer_sizes() -> &'static [usize] {
+    let is_short = std::env::var_os("ROADSTEAD_TABLE").is_none();
     if is_short { &[1000; 10] } else { &[1000; 100] }
 }
 
@@ -191,7 +190,7 @@ async fn run_operations(cluster: &Cluster, tool: &dyn Tool, layer_size: usize) -
     trial.delete("app", &other).await;
     let index = trial.layout("index", &["amd64", "arm64"], &[2000, 3000]);
     trial.round_trip(Column::Index, "index", &index, (1, 2));
-    let many_layers = trial.layout("many", &["amd64"], many_layer_sizes(tool));
+    let many_layers = trial.layout("many", &["amd64"], many_layer_sizes());
     trial.round_trip(Column::Layers, "many", &many_layers, (2, 0));
     let big = trial.layout("large", &["amd64"], &[layer_size]);
     trial.round_trip(Column::Large, "large", &big, (2, 0));

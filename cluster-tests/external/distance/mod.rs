@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::ADMIN_PASSWORD;
+use crate::harness::is_long_run;
 use crate::harness::rounds;
 use crate::harness::wait::eventually;
 use crate::joining::machines::Machines;
@@ -45,11 +46,6 @@ const GLOBE: Distance = Distance {
 };
 const MAX_PLANNED_STALL: Duration = Duration::from_secs(2);
 const MAX_HEAL_STALL: Duration = Duration::from_secs(1);
-
-/// Returns whether the test runs under `just long distance`.
-fn is_long() -> bool {
-    rounds(1) > 1
-}
 
 struct WanCluster {
     machines: Machines,
@@ -334,7 +330,7 @@ async fn leader_changes_meet_limits_at_80_ms() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_changes_meet_limits_at_150_ms() {
-    if is_long() {
+    if is_long_run() {
         check_stall_limits(GLOBE).await;
     }
 }
@@ -428,7 +424,7 @@ async fn second_replica_overhead_is_small_at_80_ms() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_replica_overhead_is_small_at_150_ms() {
-    if is_long() {
+    if is_long_run() {
         for layer in [1 << 20, 32 << 20] {
             check_second_replica_overhead(GLOBE, layer, rounds(5)).await;
         }

@@ -16,7 +16,7 @@ use crate::harness::flaky::{Fault, Flaky};
 use crate::harness::layouts::Layout;
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::tools::{Skopeo, Tool, command_with_timeout, try_run};
-use crate::harness::{images, rounds};
+use crate::harness::{images, is_long_run};
 
 const KB: usize = 1000;
 const MB: usize = 1000 * KB;
@@ -40,7 +40,7 @@ fn cases() -> Vec<Case> {
         layers,
         size,
     };
-    if rounds(1) == 1 {
+    if !is_long_run() {
         return vec![
             case("skopeo", 2500 * KB, 80, 1, 50 * MB),
             case("podman", MB, 40, 24, MB),

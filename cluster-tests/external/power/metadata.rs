@@ -139,12 +139,12 @@ async fn check_power_cuts(file_system: FileSystem, cuts: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_survive_power_loss_on_ext4() {
-    check_power_cuts(FileSystem::Ext4, rounds(9)).await;
+    check_power_cuts(FileSystem::Ext4, rounds(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_survive_power_loss_on_xfs() {
-    check_power_cuts(FileSystem::Xfs, rounds(9).div_ceil(3)).await;
+    check_power_cuts(FileSystem::Xfs, rounds(6).div_ceil(3)).await;
 }
 
 /// The power may fail while the region downloads or installs the snapshot, or replays the log.

@@ -27,7 +27,7 @@ type Acknowledged = Arc<Mutex<Vec<(String, Image)>>>;
 async fn push_until_down(client: Client, name: String, acknowledged: Acknowledged) {
     for n in 0.. {
         let tag = format!("{name}-{n}");
-        let layer = random_bytes(rand::random(), 100_000);
+        let layer = random_bytes(crc32fast::hash(tag.as_bytes()).into(), 100_000);
         let image = Image::new(&tag, vec![layer]);
         match client.push(REPOSITORY, &tag, &image).await {
             Ok(status) if status == 201 => acknowledged.lock().unwrap().push((tag, image)),
@@ -96,7 +96,7 @@ async fn start_pushers(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_survive_power_loss_of_one_region() {
-    let (cuts, mut rng) = (rounds(6), StdRng::seed_from_u64(seed("power")));
+    let (cuts, mut rng) = (rounds(2), StdRng::seed_from_u64(seed("power")));
     let mut cluster = Cluster::start(3).await;
     let host = Host::new(cluster.dir());
     let disks = attach_disks(&mut cluster, &host).await;
@@ -135,7 +135,7 @@ async fn pushes_survive_power_loss_of_one_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_survive_power_loss_of_all_nodes() {
-    let (cuts, mut rng) = (rounds(6).div_ceil(3), StdRng::seed_from_u64(seed("all")));
+    let (cuts, mut rng) = (rounds(3).div_ceil(3), StdRng::seed_from_u64(seed("all")));
     let mut cluster = Cluster::start_with_witness(2).await;
     let host = Host::new(cluster.dir());
     let disks = attach_disks(&mut cluster, &host).await;

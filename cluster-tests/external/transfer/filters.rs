@@ -64,9 +64,10 @@ async fn filters_select_images_and_their_signatures() {
             vec!["dev", dev_signature],
         ),
     ];
+    let mut prefixes = (0..).map(|n| format!("p{n}"));
     for source in [remote.host(), remote.dir().display().to_string()] {
         for (options, mut tags) in choices.clone() {
-            let prefix = format!("p{}", rand::random::<u64>());
+            let prefix = prefixes.next().unwrap();
             let mut args = vec![source.as_str(), &prefix, "--flatten", "1"];
             args.extend(options.split(' '));
             let report = expect_success(&import(&cluster, &args));

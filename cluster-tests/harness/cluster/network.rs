@@ -6,6 +6,11 @@ use std::time::Duration;
 use super::Cluster;
 
 impl Cluster {
+    /// Returns the bytes from region `i` that have arrived at other regions.
+    pub fn delivered_bytes(&self, i: usize) -> u64 {
+        self.links.delivered_bytes(self.nodes[i].peer.ip())
+    }
+
     fn peer_ip(&self, i: usize) -> IpAddr {
         self.nodes[i].peer.ip()
     }

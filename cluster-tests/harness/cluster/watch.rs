@@ -172,6 +172,16 @@ impl Cluster {
             .unwrap_or(0.0)
     }
 
+    /// Returns how often region `i` has asked the leader to confirm a client's read.
+    pub async fn leader_questions(&self, i: usize) -> f64 {
+        let mut count = 0.0;
+        for kind in ["read", "miss", "linearizable"] {
+            let name = format!("roadstead_leader_questions_total{{kind=\"{kind}\"}}");
+            count += self.metric(i, &name).await;
+        }
+        count
+    }
+
     /// Returns the logged errors and panics that the test has not allowed.
     pub fn unexpected_errors(&self) -> Vec<String> {
         let mut errors = Vec::new();

@@ -198,6 +198,7 @@ async fn keeps_uploaded_foreign_layer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn untagged_policy_spares_index_children() {
     // Shorten a policy day to two seconds.
     let env = [&FAST_GC_ENV[..], &[("ROADSTEAD_TEST__DAY", "2000")]].concat();
@@ -249,6 +250,7 @@ async fn untagged_policy_spares_index_children() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn pause_stops_collection_in_all_regions() {
     let cluster = start(3, &FAST_GC_ENV).await;
     let [one, two] = push_images_sharing_layer(&cluster).await;
@@ -293,6 +295,7 @@ async fn pause_stops_collection_in_all_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rejoining_region_neither_loses_nor_resurrects_blobs() {
     let mut cluster = start(3, &FAST_GC_ENV).await;
     let [one, two] = push_images_sharing_layer(&cluster).await;
@@ -368,6 +371,7 @@ async fn wait_links_expired(cluster: &Cluster, regions: &[usize], n: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn layer_confirmed_by_head_survives_concurrent_delete() {
     let env = [&FAST_GC_ENV[..], &[("ROADSTEAD_TEST__REPAIR", "off")]].concat();
     let cluster = start(3, &env).await;

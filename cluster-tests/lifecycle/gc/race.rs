@@ -160,8 +160,9 @@ impl Race {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn concurrent_pushes_survive_collection_and_faults() {
-    let (total_pushes, seed) = (rounds(60), seed("garbage"));
+    let (total_pushes, seed) = (rounds(40), seed("garbage"));
     let mut cluster = crate::lifecycle::gc::start(3, &FAST_GC_ENV).await;
     let race = Arc::new(Race::default());
     *race.clients.lock().unwrap() = (0..3).map(|i| cluster.client(i)).collect();
