@@ -28,6 +28,9 @@ pub async fn start_with_upstream(
 /// For tests that depend on a layer not being cached yet.
 const NO_COMPLETION: (&str, &str) = ("ROADSTEAD_TEST__COMPLETION_INTERVAL", "3600000");
 
+/// For tests that count fetches. A node that times out on a claim fetches the item a second time.
+const LONG_CLAIM_TIMEOUT: (&str, &str) = ("ROADSTEAD_TEST__CLAIM_TIMEOUT", "30000");
+
 async fn start_with_upstream_env(
     regions: usize,
     extra_args: &[&str],
@@ -72,7 +75,7 @@ async fn wait_replicated(cluster: &Cluster, image: &str, blobs: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cold_image_crosses_the_network_once() {
-    let (origin, upstream, cluster) = start_with_upstream(3, &[]).await;
+    let (origin, upstream, cluster) = start_with_upstream_env(3, &[], &[LONG_CLAIM_TIMEOUT]).await;
     let (clients, layers) = (rounds(30), 8);
     let layers = (0..layers).map(|n| random_bytes(n, layer_mib(1) << 20));
     let image = Image::new("cold", layers.collect());
@@ -102,7 +105,7 @@ async fn a_cold_image_crosses_the_network_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_blob_while_fetching() {
-    let (origin, upstream, cluster) = start_with_upstream(2, &[]).await;
+    let (origin, upstream, cluster) = start_with_upstream_env(2, &[], &[LONG_CLAIM_TIMEOUT]).await;
     let image = Image::new("half", vec![random_bytes(1, 8 << 20)]);
     push_to_origin(&origin, "team/app", "v1", &image).await;
     let (digest, bytes) = &image.blobs[1];
@@ -143,7 +146,11 @@ async fn streams_blob_while_fetching() {
 async fn cold_image_is_fetched_once_with_witness_leader() {
     let origin = Cluster::start(1).await;
     let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
-    let mut cluster = Cluster::start_with(2, &[("ROADSTEAD_TEST__PREFER_AFTER", "1")]).await;
+    let mut cluster = Cluster::start_with(
+        2,
+        &[("ROADSTEAD_TEST__PREFER_AFTER", "1"), LONG_CLAIM_TIMEOUT],
+    )
+    .await;
     let witness = cluster.add_region("witness", "witness").await;
     add(&cluster, "hub", &upstream, &[]);
     eventually("the witness has joined", TIMEOUT, || async {

@@ -66,6 +66,8 @@ pub(crate) struct Tuning {
     pub pin_refresh_interval: Duration,
     /// The interval between scans for incomplete cached images.
     pub completion_interval: Duration,
+    /// How long a node waits for the arbiter of upstream fetches before it fetches an item itself.
+    pub claim_timeout: Duration,
     /// How often a scanner's reachability and database version are checked.
     pub scanner_probe_interval: Duration,
     /// The average time between the starts of two integrity checks.
@@ -108,6 +110,7 @@ impl Default for Tuning {
             image_eviction_interval: HOUR,
             pin_refresh_interval: Duration::from_secs(60),
             completion_interval: Duration::from_secs(3),
+            claim_timeout: Duration::from_millis(500),
             scanner_probe_interval: Duration::from_secs(60),
             scrub_interval: 14 * DAY,
             quarantine_retention: 30 * DAY,
@@ -182,6 +185,7 @@ impl Tuning {
             }
             "PINS_EVERY" => self.pin_refresh_interval = millis,
             "COMPLETION_INTERVAL" if number > 0 => self.completion_interval = millis,
+            "CLAIM_TIMEOUT" => self.claim_timeout = millis,
             "SCANNERS_EVERY" => self.scanner_probe_interval = millis,
             "SCRUB_EVERY" => self.scrub_interval = millis,
             "QUARANTINE_SECONDS" => self.quarantine_retention = seconds,

@@ -20,8 +20,6 @@ use crate::registry::local::node::LocalNode;
 
 const MAX_CLAIMS: usize = 20_000;
 const MAX_CLAIM_TTL: Duration = Duration::from_secs(3600);
-/// How long a node waits for the arbiter before it fetches the item itself.
-const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The holder and expiry time of each claim, by item.
 #[derive(Default)]
@@ -82,7 +80,8 @@ impl Claims {
         };
         match self.arbiter() {
             Ok(Some(other)) if other != own_id => {
-                let response = self.node.peers.claim(other, claim, CLAIM_TIMEOUT).await;
+                let timeout = self.node.metadata.tuning().claim_timeout;
+                let response = self.node.peers.claim(other, claim, timeout).await;
                 response.map_or(own_id, |response| NodeId(response.node))
             }
             _ => self.grant(own_id, &claim),
