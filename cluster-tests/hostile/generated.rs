@@ -198,5 +198,7 @@ async fn malformed_requests_have_no_effect() {
             .unwrap();
     }
     let tags = client.json("/v2/good/app/tags/list").await.unwrap();
-    assert_eq!(tags["tags"].as_array().unwrap().len(), 5.min(good));
+    // The last push may have succeeded although its round was canceled.
+    let count = tags["tags"].as_array().unwrap().len();
+    assert!((5.min(good)..=5.min(good + 1)).contains(&count), "{tags}");
 }
