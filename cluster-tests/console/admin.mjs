@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { accessible, login } from './browser.mjs';
+import { accessible, dialogClosed, login } from './browser.mjs';
 
 const EMPTY_INDEX = { mediaType: 'application/vnd.oci.image.index.v1+json', manifests: [] };
 const PASSWORD = 'a lab password';
@@ -33,7 +33,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
   const submit = async dialog => {
     await remember();
     await dialog.locator('button.main').click();
-    await dialog.waitFor({ state: 'detached' });
+    await dialogClosed(dialog.page());
   };
 
   for (const user of ['admin', 'lena']) {
@@ -172,7 +172,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
       };
       const cancel = async () => {
         await button('Cancel').click();
-        await dialog.waitFor({ state: 'detached' });
+        await dialogClosed(dialog.page());
       };
       const confirm = async () => {
         await expectGuard(true);

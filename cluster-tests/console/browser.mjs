@@ -52,6 +52,9 @@ export async function login(page, name, password) {
   await page.getByRole('navigation').waitFor();
 }
 
+/** Waits until no dialog is in the page. A closed dialog loses its role a frame before its text is removed. */
+export const dialogClosed = page => page.locator('dialog').waitFor({ state: 'detached' });
+
 /// No violation of the rules of axe, for all that it knows.
 export async function accessible(page) {
   await page.evaluate(AXE);

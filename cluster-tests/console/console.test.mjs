@@ -6,7 +6,7 @@ import { mkdir } from 'node:fs/promises';
 import { after, afterEach, before, beforeEach, test } from 'node:test';
 import { promisify } from 'node:util';
 import { adminTests } from './admin.mjs';
-import { accessible, login, open, visitor } from './browser.mjs';
+import { accessible, dialogClosed, login, open, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
 import { imageTests } from './images.mjs';
 import { Provider } from './provider.mjs';
@@ -54,7 +54,7 @@ async function act(label, fields = {}, within = page) {
   await until('an answer', async () => {
     const problem = dialog.getByRole('alert');
     if (await problem.isVisible()) throw new Error(await problem.textContent());
-    return !await dialog.isVisible() || await dialog.getByRole('status').isVisible();
+    return await page.locator('dialog').count() === 0 || await dialog.getByRole('status').isVisible();
   });
   return dialog;
 }
@@ -248,7 +248,7 @@ test('the keyboard is enough', async () => {
   await page.keyboard.press('Enter');
   await page.getByRole('dialog').waitFor();
   await page.keyboard.press('Escape');
-  await page.getByRole('dialog').waitFor({ state: 'detached' });
+  await dialogClosed(page);
   assert.equal(await page.evaluate(() => document.activeElement.textContent), 'Drain …');
 });
 
