@@ -174,6 +174,7 @@ impl Metadata {
             state_hashes: self.inner.node.state.hashes().all(),
             entries_per_second: apply_rate.per_second(tokio::time::Instant::now(), applied),
             health: Some(peers.own_health()),
+            boot: peers.identity().boot(),
             ..Default::default()
         })
     }

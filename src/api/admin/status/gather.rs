@@ -42,12 +42,7 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
     // Include recent writes through other regions, such as a policy change.
     api.metadata.refresh().await;
     let view = api.metadata.view();
-    let mut nodes = with_raft_members(&api.metadata.status(), view.nodes()?);
-    // Until this node's start is in the log, its record shows the inventory of the previous start.
-    let identity = api.peers.identity();
-    if let Some(local) = nodes.iter_mut().find(|node| node.id == identity.node()) {
-        local.listed &= local.boot == identity.boot();
-    }
+    let nodes = with_raft_members(&api.metadata.status(), view.nodes()?);
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     // A node that has just started should not report a missing leader before it can hear from one.
     let leader_contact = api.metadata.probe_leader(LEADER_TIMEOUT);

@@ -215,7 +215,10 @@ impl StatusInputs {
     /// has not finished the inventory that checks its blob files after each start.
     fn active_node_problem(&self, region: &Region) -> Option<String> {
         let lacks_inventory = |node: &NodeInfo| {
-            node.region.as_str() == region.name && node.keeps_blobs() && !node.listed
+            // Until a start is in the log, the record shows the inventory of the previous start.
+            let status = self.statuses.get(&node.id);
+            let is_listed = node.listed && status.is_none_or(|status| status.boot <= node.boot);
+            node.region.as_str() == region.name && node.keeps_blobs() && !is_listed
         };
         let problem = match region.active_node_state() {
             _ if region.state != State::Up => return None,

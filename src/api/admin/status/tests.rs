@@ -126,6 +126,19 @@ fn failure_tolerance_requires_quorum_and_data_region() {
 }
 
 #[test]
+fn inventory_of_previous_start_does_not_count() {
+    for (id, region) in [(2, "r2"), (3, "r3")] {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        inputs.statuses.get_mut(&NodeId(id)).unwrap().boot = 2;
+        let reason =
+            format!("the active node of region {region} has not finished its blob inventory");
+        assert_eq!(inputs.evaluate().reasons, [reason]);
+        inputs.nodes[id as usize - 1].boot = 2;
+        assert!(inputs.evaluate().healthy);
+    }
+}
+
+#[test]
 fn three_reachable_regions_are_healthy() {
     let status = sample();
     assert!(status.healthy && status.writable, "{status:?}");
