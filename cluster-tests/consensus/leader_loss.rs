@@ -10,7 +10,11 @@ use crate::harness::wait::eventually;
 /// The preferred leader hangs before any peer has detected it.
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_transfer_to_hung_region_fails_no_push() {
-    let cluster = Cluster::start_with(3, &[("ROADSTEAD_TEST__PREFER_AFTER", "1")]).await;
+    let env = [
+        ("ROADSTEAD_TEST__PREFER_AFTER", "1"),
+        ("ROADSTEAD_TEST__SUCCESSOR_TIMEOUT", "60000"),
+    ];
+    let cluster = Cluster::start_with(3, &env).await;
     let leader = cluster.leader().await;
     let (preferred, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let load = Load::start(seed("hand over"));

@@ -27,6 +27,8 @@ pub(crate) struct Tuning {
     pub snapshot_entries: u64,
     /// How long the preferred region's voter must be healthy before leadership moves there.
     pub prefer_after: Duration,
+    /// Replaces the longest silence of a voter that may still receive leadership.
+    pub successor_timeout: Option<Duration>,
     /// How long a node must be unreachable or stalled before it is marked as gone.
     pub down_after: Duration,
     /// How long a node must be unreachable or stalled before failover. Longer than a normal restart.
@@ -92,6 +94,7 @@ impl Default for Tuning {
             tick_interval: Duration::from_secs(10),
             snapshot_entries: 20_000,
             prefer_after: Duration::from_secs(60),
+            successor_timeout: None,
             down_after: Duration::from_secs(30 * 60),
             failover_delay: Duration::from_secs(10),
             takeover_delay: Duration::from_secs(30),
@@ -167,6 +170,7 @@ impl Tuning {
             "TICK" if number > 0 => self.tick_interval = millis,
             "SNAPSHOT_ENTRIES" if number > 0 => self.snapshot_entries = number,
             "PREFER_AFTER" if number > 0 => self.prefer_after = millis,
+            "SUCCESSOR_TIMEOUT" => self.successor_timeout = Some(millis),
             "DOWN_AFTER" => self.down_after = millis,
             "TAKE_OVER_AFTER" => self.failover_delay = millis,
             "SETTLE_AFTER_TAKE_OVER" => self.takeover_delay = millis,

@@ -220,7 +220,7 @@ impl LeaderPlacement {
         let view = self.node.view();
         let preferred = view.preferred_region()?;
         // Allow for heartbeats that are in flight or lost.
-        let max_silence = self.heartbeat * 4;
+        let max_silence = (self.node.tuning.successor_timeout).unwrap_or(self.heartbeat * 4);
         let leadership = self.leader.leadership();
         Ok(candidates(
             &self.node.raft_metrics(),
