@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -15,6 +15,7 @@ use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::load::pace;
 use crate::harness::wait::eventually;
+use crate::harness::{report_duration, rounds};
 
 const MANIFEST: &str = "/v2/acme/app/manifests/v1";
 
@@ -66,7 +67,7 @@ async fn revoked_token_is_rejected_in_all_regions() {
             ))
         })
         .collect();
-    for n in 0..3 {
+    for n in 0..rounds(3).min(10) {
         let name = format!("t{n}");
         let secret = token(&admin, &name, &["acme/*:pull"]).await;
         let clients: Vec<Client> = (0..3)
@@ -84,6 +85,7 @@ async fn revoked_token_is_rejected_in_all_regions() {
         }
         let path = format!("/api/v1/accounts/{name}");
         expect_ok(call(&admin, Method::DELETE, &path, &Value::Null).await);
+        let revoked = Instant::now();
         // No cache outlives the account: a region rejects the first request after it has applied
         // the deletion.
         for (i, (client, access_token)) in clients.iter().zip(&access_tokens).enumerate() {
@@ -100,6 +102,7 @@ async fn revoked_token_is_rejected_in_all_regions() {
             let by_token = status_with_bearer(client, Method::GET, MANIFEST, access_token).await;
             assert_eq!(by_token, 401);
         }
+        report_duration("revocation", revoked.elapsed(), Duration::from_secs(1));
     }
     stop.store(true, Ordering::Relaxed);
     for load in load {

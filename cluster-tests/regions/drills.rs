@@ -79,7 +79,9 @@ async fn region_down_drill_loses_nothing() {
         let regions = report["regions"].as_array().unwrap();
         assert_eq!(regions.len(), 2, "only the remaining regions are measured");
         for region in regions {
-            assert!(region["pushes"].as_u64() > Some(0), "{region}");
+            // The count depends on the machine's load, except in a long run.
+            let minimum = if crate::harness::is_long_run() { 10 } else { 0 };
+            assert!(region["pushes"].as_u64() > Some(minimum), "{region}");
             assert_eq!(
                 (&region["failed_pulls"], &region["lost_pushes"]),
                 (&0.into(), &0.into())

@@ -161,8 +161,7 @@ async fn start_regions(tool: &dyn Tool) -> (Vec<TestObjectStore>, Cluster) {
     (vec![s3, azure], cluster)
 }
 
-/// Returns the layer sizes of the many-layer image. CI uses ten layers, which is more than any
-/// client transfers concurrently.
+/// Returns the layer sizes of the many-layer image: ten in CI, and 100 for the published table.
 fn many_layer_sizes() -> &'static [usize] {
     let is_short = std::env::var_os("ROADSTEAD_TABLE").is_none();
     if is_short { &[1000; 10] } else { &[1000; 100] }
