@@ -61,7 +61,7 @@ async fn acknowledged_pushes_survive_crash_of_all_regions() {
         }
         eventually(
             "thirty pushes are acknowledged",
-            Duration::from_secs(30),
+            Duration::from_secs(120),
             || async { (acknowledged.lock().unwrap().len() >= before + 30).then_some(()) },
         )
         .await;

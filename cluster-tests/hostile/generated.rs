@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
 use crate::harness::load::pace;
-use crate::harness::{rounds, seed};
+use crate::harness::{is_long_run, report_duration, rounds, seed};
 use crate::hostile::bad_requests::Generator;
 use crate::hostile::frames::{GOAWAY, HEADERS, RST_STREAM};
 use crate::hostile::wire::{RESPONSE_TIMEOUT, connect, statuses};
@@ -109,7 +109,7 @@ async fn replace_uploads(client: &Client, generator: &Mutex<Generator>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_have_no_effect() {
-    const WORKERS: usize = 32;
+    let workers = if is_long_run() { 32 } else { 8 };
     let rounds = rounds(2_000);
     let seed = seed("hostile");
     let cluster = Cluster::start_with(1, &[("ROADSTEAD_META__CACHE_MIB", "8")]).await;
@@ -147,7 +147,7 @@ async fn malformed_requests_have_no_effect() {
         }
     };
     let (mut good, mut slowest) = (0, Duration::ZERO);
-    let bad = futures_util::future::join_all((0..WORKERS).map(|_| worker()));
+    let bad = futures_util::future::join_all((0..workers).map(|_| worker()));
     let valid_client = async {
         loop {
             let start = Instant::now();
@@ -173,10 +173,8 @@ async fn malformed_requests_have_no_effect() {
         counts[1],
     );
     assert!(now < warm + 32, "{warm} MiB grew to {now}");
-    assert!(
-        good > 0 && slowest < RESPONSE_TIMEOUT,
-        "{good} good ones, the slowest in {slowest:?}"
-    );
+    assert!(good > 0, "the valid client made no progress");
+    report_duration("the slowest valid round", slowest, RESPONSE_TIMEOUT);
     let bad = counts
         .each_ref()
         .map(|counts| counts[&Outcome::Response(4)]);

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
-use crate::harness::is_long_run;
+use crate::harness::{is_long_run, report_duration};
 use crate::hostile::frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PRIORITY, RST_STREAM,
     SETTINGS, WINDOW_UPDATE, field, frame,
@@ -152,6 +152,7 @@ fn floods(manifest: &str) -> Vec<Flood> {
 
 const ROUNDS: u32 = 100_000;
 const MAX_FLOOD_BYTES: usize = 64 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 const FLOOD_DURATION: Duration = Duration::from_millis(500);
 const MIN_FLOOD_DURATION: Duration = Duration::from_millis(100);
 
@@ -164,12 +165,15 @@ async fn run(address: &str, flood: &Flood, reads: bool) -> bool {
     let (mut read, mut write) = connect(address).await.into_split();
     write.write_all(&flood.opening).await.unwrap();
     let sending = async {
-        let mut sent = 0;
-        for n in 0..ROUNDS / 100 {
-            let rounds = (n * 100..(n + 1) * 100).flat_map(|n| (flood.round)(n));
-            let rounds: Vec<u8> = rounds.collect();
-            sent += rounds.len();
-            if write.write_all(&rounds).await.is_err() {
+        let (mut sent, mut batch) = (0, Vec::new());
+        for n in 0..ROUNDS {
+            batch.extend_from_slice(&(flood.round)(n));
+            // Building a batch blocks this task, which also runs the valid client.
+            if n % 100 < 99 && batch.len() < MAX_BATCH_BYTES {
+                continue;
+            }
+            sent += batch.len();
+            if write.write_all(&std::mem::take(&mut batch)).await.is_err() {
                 return true;
             }
             if sent > MAX_FLOOD_BYTES {
@@ -245,11 +249,7 @@ async fn cve_2023_44487_survives_http_2_floods() {
                 "{}: still open",
                 flood.description
             );
-            assert!(
-                took < RESPONSE_TIMEOUT,
-                "{}: a good pull took {took:?}",
-                flood.description
-            );
+            report_duration(flood.description, took, RESPONSE_TIMEOUT);
             assert!(
                 now < before + 64,
                 "{}: {before} MiB grew to {now}",

@@ -163,13 +163,14 @@ async fn immutable_tag_cannot_be_moved_or_deleted() {
 async fn concurrent_writes_to_immutable_tag_have_one_winner() {
     let cluster = Cluster::start(3).await;
     set(&cluster, 0, &["set", "*", "immutable=true"]);
+    let images = if crate::harness::is_long_run() { 20 } else { 4 };
     for round in 0..crate::harness::rounds(1) {
         let tag = format!("v{round}");
-        let writes = (0..100).map(|n| {
+        let writes = (0..5 * images).map(|n| {
             let (client, tag) = (cluster.client(n % 3), tag.clone());
             async move {
-                // Twenty images, each written five times.
-                let image = Image::small(&format!("race {round} {}", n % 20));
+                // Each image is written five times, and through every region.
+                let image = Image::small(&format!("race {round} {}", n % images));
                 let status = client.push("race/app", &tag, &image).await.unwrap();
                 (status, image)
             }
@@ -202,9 +203,9 @@ async fn concurrent_writes_to_immutable_tag_have_one_winner() {
             client.pull("race/app", &tag, winner).await.unwrap();
         }
         println!(
-            "race: 100 writes, {} won with one digest, {} refused",
+            "race: {} won with one digest, {} refused",
             won.len(),
-            100 - won.len()
+            results.len() - won.len()
         );
     }
 }

@@ -119,7 +119,12 @@ async fn unknown_blob_lookups_are_batched_per_region() {
     }
     let mut manifest: Value = serde_json::from_slice(&known.manifest).unwrap();
     let layers = manifest["layers"].as_array_mut().unwrap();
-    let unknown: Vec<String> = (0..3000u32)
+    let count: u32 = if crate::harness::is_long_run() {
+        3000
+    } else {
+        300
+    };
+    let unknown: Vec<String> = (0..count)
         .map(|n| sha256(&n.to_be_bytes()).to_string())
         .collect();
     for digest in &unknown {
