@@ -187,14 +187,21 @@ pub fn log_to_stderr(level: &str, json: bool, traces: Option<&Traces>) -> io::Re
             .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
             .boxed()
     };
-    let logs = logs.with_filter(log_filter(level));
-    let traces = traces.map(Traces::layer);
     // This fails only if a subscriber is already installed, which then stays in place.
-    let _ = tracing_subscriber::registry()
-        .with(logs)
-        .with(traces)
-        .try_init();
+    let _ = subscriber(logs, level, traces).try_init();
     Ok(())
+}
+
+/// Combines the layers as one list. If they were stacked, the subscriber would be asked about
+/// disabled call sites too, and `tracing::enabled!` would make it drop its thread's next line.
+fn subscriber(
+    logs: Box<dyn Layer<tracing_subscriber::Registry> + Send + Sync>,
+    level: &str,
+    traces: Option<&Traces>,
+) -> impl tracing::Subscriber + Send + Sync {
+    let mut layers = vec![logs.with_filter(log_filter(level)).boxed()];
+    layers.extend(traces.map(|traces| traces.layer().boxed()));
+    tracing_subscriber::registry().with(layers)
 }
 
 /// The counters of a metric with [`RegionBytes`] labels, tracked separately because a `Family`
@@ -508,6 +515,30 @@ impl Drop for HeldRequestGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filtered_call_site_never_reaches_the_subscriber() {
+        use tracing::callsite::{DefaultCallsite, Identifier};
+        use tracing::{Level, Metadata, Subscriber, field::FieldSet, metadata::Kind};
+
+        static SITE: DefaultCallsite = DefaultCallsite::new(&PROBE);
+        static PROBE: Metadata<'static> = Metadata::new(
+            "probe",
+            "openraft",
+            Level::DEBUG,
+            None,
+            None,
+            None,
+            FieldSet::new(&[], Identifier(&SITE)),
+            Kind::HINT,
+        );
+        let interest = |level| {
+            let logs = tracing_subscriber::fmt::layer().boxed();
+            subscriber(logs, level, None).register_callsite(&PROBE)
+        };
+        assert!(interest("roadstead=debug").is_never());
+        assert!(interest("openraft=debug").is_always());
+    }
 
     #[test]
     fn raft_logs_fatal_errors_but_not_errors_that_it_returns() {
