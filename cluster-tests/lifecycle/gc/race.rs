@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -23,6 +23,9 @@ const SHARED_LAYERS: u64 = 40;
 const PUSHERS: usize = 16;
 /// Number of live images above which workers delete one.
 const MAX_LIVE_IMAGES: usize = 12;
+
+/// The grace period in `FAST_GC_ENV`. The blobs of a push that takes longer may be collected.
+const GRACE: Duration = Duration::from_secs(2);
 
 /// State shared by the pushing workers.
 #[derive(Default)]
@@ -75,9 +78,9 @@ impl Race {
     }
 
     /// Pushes like a real client, skipping blobs that the registry reports as present. Returns
-    /// `false` if the region is unavailable and the push should be retried.
+    /// `false` if the region is unavailable or the push outlasted [`GRACE`], so it should be retried.
     async fn push(&self, rng: &mut StdRng, tag: &str, image: &Image) -> bool {
-        let client = self.client(rng);
+        let (client, started) = (self.client(rng), Instant::now());
         for (digest, bytes) in &image.blobs {
             let path = format!("/v2/{REPOSITORY}/blobs/{digest}");
             let Ok(head) = client.request(Method::HEAD, &path).send().await else {
@@ -100,6 +103,9 @@ impl Race {
             Ok(response) if response.status() == 201 => true,
             Ok(response) if !response.status().is_server_error() => {
                 let (status, text) = (response.status(), response.text().await.unwrap_or_default());
+                if text.contains("MANIFEST_BLOB_UNKNOWN") && started.elapsed() > GRACE {
+                    return false;
+                }
                 self.record_failure(format!("{tag}: {status} {text}"));
                 true
             }
