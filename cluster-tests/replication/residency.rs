@@ -218,7 +218,9 @@ async fn narrowing_regions_releases_replicas() {
     wait_everywhere(&cluster, &shared).await;
     set(&cluster, 1, &["set", "eu", "regions=r1,r2"]);
     let is_released = || async { (stored_blob_count(&cluster, 2, &image) == 0).then_some(()) };
-    eventually("r3 has released its replicas", TIMEOUT, is_released).await;
+    // After a pass, a node pauses for 20 times its duration, which is seconds on a busy machine.
+    let next_pass = 5 * TIMEOUT;
+    eventually("r3 has released its replicas", next_pass, is_released).await;
     for i in 0..3 {
         cluster
             .client(i)
@@ -245,7 +247,7 @@ async fn narrowing_regions_releases_replicas() {
     let is_released = || async { (stored_blob_count(&cluster, 2, &shared) == 0).then_some(()) };
     eventually(
         "r3 releases the blobs that only other/app allowed",
-        TIMEOUT,
+        next_pass,
         is_released,
     )
     .await;
