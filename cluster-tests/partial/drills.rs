@@ -83,7 +83,7 @@ async fn each_drill_checks_its_guarantees_and_cleans_up() {
     .await;
     let broken = assert_passes(
         &cluster,
-        "broken-link --region r1 --peer-region r3 --for 12s --confirm r1",
+        "broken-link --region r1 --peer-region r3 --for 20s --confirm r1",
         &[
             "the status reports the broken link",
             "r1 serves pushes within 15.0 s",
