@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::commands::{output_text, roadstead};
 use crate::harness::wait::eventually;
-use crate::harness::{rounds, seed};
+use crate::harness::{is_long_run, rounds, seed};
 use crate::lifecycle::gc::{FAST_GC_ENV, REPOSITORY, TIMEOUT, assert_pulls_everywhere, blobs};
 
 /// Size of the shared layer pool, chosen so that layers often lose and regain their last reference.
@@ -103,7 +103,9 @@ impl Race {
             Ok(response) if response.status() == 201 => true,
             Ok(response) if !response.status().is_server_error() => {
                 let (status, text) = (response.status(), response.text().await.unwrap_or_default());
-                if text.contains("MANIFEST_BLOB_UNKNOWN") && started.elapsed() > GRACE {
+                // A long run has the machine to itself, so it excuses no push.
+                let is_excused = started.elapsed() > GRACE && !is_long_run();
+                if text.contains("MANIFEST_BLOB_UNKNOWN") && is_excused {
                     return false;
                 }
                 self.record_failure(format!("{tag}: {status} {text}"));
