@@ -196,7 +196,7 @@ async fn drill_is_rejected_when_disabled_or_a_region_is_down() {
     .await;
     let second = roadstead(&cluster, &["maintenance", "start", &name]);
     assert_eq!(second.status.code(), Some(2), "{}", output_text(&second));
-    let reason = "region r2 is unreachable, and only one region can be out of service at a time";
+    let reason = "region r2 is unreachable, and without r3 the other voters would have no quorum";
     assert!(
         output_text(&second).contains(reason),
         "{}",

@@ -1,7 +1,8 @@
 //! Tracks the region that is out of service for maintenance or a drill, and stores drill reports.
 //!
 //! Invariants:
-//! - Maintenance cannot start while another region is in maintenance, draining or down.
+//! - Maintenance cannot start while another region is in maintenance or draining, or if the voters
+//!   that are not down would have no quorum.
 //! - Maintenance expires after the requested time, so a caller that crashes cannot block others.
 //!
 //! A *drill* is a rehearsed outage of one region. A node is *draining* while it is being prepared
@@ -11,6 +12,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::version;
 
 /// The number of drill reports to retain.
 pub(super) const MAX_DRILL_REPORTS: usize = 100;
@@ -21,9 +23,16 @@ fn membership_refusal(message: String) -> Refusal {
     refuse(pb::Reason::Membership, message)
 }
 
-/// Returns whether the node's state prevents maintenance in other regions.
-fn is_unavailable(node: &NodeInfo) -> bool {
-    node.gone || node.draining || node.removing > 0
+/// Returns a node that prevents the maintenance of `region`.
+fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a NodeInfo> {
+    let others = || nodes.iter().filter(|node| node.region.as_str() != region);
+    let voters = nodes.iter().filter(|node| node.role.votes()).count();
+    let remaining = others().filter(|node| node.role.votes() && !node.gone);
+    let lacks_quorum = remaining.count() <= voters / 2;
+    let is_needed = |node: &NodeInfo| {
+        version < version::VERSION_WITH_QUORUM_MAINTENANCE || node.role.votes() && lacks_quorum
+    };
+    others().find(|node| node.gone && is_needed(node) || node.draining || node.removing > 0)
 }
 
 impl Apply<'_> {
@@ -34,10 +43,12 @@ impl Apply<'_> {
                 "the cluster is not created yet".to_owned(),
             )));
         };
-        let now_ms = self.log_time_ms()?;
+        let (now_ms, version) = (self.log_time_ms()?, version::of_cluster(&cluster));
         let nodes = self.nodes()?;
-        let is_target = |node: &&NodeInfo| node.region.as_str() == start.region;
-        if !nodes.iter().any(|node| is_target(&node)) {
+        if !nodes
+            .iter()
+            .any(|node| node.region.as_str() == start.region)
+        {
             return Ok(Err(membership_refusal(format!(
                 "there is no region {:?}",
                 start.region
@@ -64,8 +75,7 @@ impl Apply<'_> {
                 (other.until_ms - now_ms).div_ceil(1000)
             )).shown_as(shown)));
         }
-        let mut others = nodes.iter().filter(|node| !is_target(node));
-        if let Some(other) = others.find(|node| !is_extension && is_unavailable(node)) {
+        if let Some(other) = obstacle(&nodes, &start.region, version).filter(|_| !is_extension) {
             return Ok(Err(membership_refusal(format!(
                 "region {} is lost, or drains: one region at a time",
                 other.region

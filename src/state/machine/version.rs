@@ -17,7 +17,7 @@ use crate::model::webhook::subscribes_to_pullable;
 const IMPLIED_CLUSTER_VERSION: u32 = 4;
 
 /// The highest command version that this release supports.
-pub const COMMAND_VERSION: u32 = 13;
+pub const COMMAND_VERSION: u32 = 14;
 
 /// The base version, which every release supports.
 const BASE_VERSION: u32 = 1;
@@ -50,6 +50,8 @@ const VERSION_WITH_PROVIDERS: u32 = 12;
 /// Adds provenance (whether an item was pushed, imported or cached), stricter protection against
 /// deletion, and the record of what imports and exports last synced.
 const VERSION_WITH_PROVENANCE: u32 = 13;
+/// A region that is down prevents maintenance only if the other voters would have no quorum.
+pub(super) const VERSION_WITH_QUORUM_MAINTENANCE: u32 = 14;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {

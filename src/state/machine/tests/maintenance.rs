@@ -81,6 +81,18 @@ fn rejects_maintenance_while_another_region_is_gone() {
 }
 
 #[test]
+fn gone_learner_does_not_prevent_maintenance_from_version_14() {
+    for (version, is_allowed) in [(13, false), (14, true)] {
+        let mut replica = Replica::with_version(version);
+        let role = |id| if id == 4 { Role::Learner } else { Role::Voter };
+        replica.set_members(&[1, 2, 3], &[1, 2, 3, 4].map(|id| (id, id, role(id))));
+        replica.propose(1, Body::Gone(pb::Gone { node: 4 }));
+        let outcome = replica.propose(1, start("r2", "a", 60));
+        assert_eq!(is_done(&outcome), is_allowed, "{outcome:?}");
+    }
+}
+
+#[test]
 fn keeps_latest_drill_reports() {
     const LIMIT: usize = crate::state::machine::maintenance::MAX_DRILL_REPORTS;
     let mut replica = Replica::new();

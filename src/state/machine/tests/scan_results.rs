@@ -261,7 +261,9 @@ fn reports_of_version_12_become_internal_when_the_upgrade_is_finalized() {
         replica.propose(1, report(m, actor, false));
     }
     assert_eq!(delete_effects(&mut replica, 101), (true, true));
-    replica.propose(1, Body::RaiseVersion(pb::RaiseVersion { to: 13 }));
+    let mut raise = replica.next_command(1, Body::RaiseVersion(pb::RaiseVersion { to: 13 }));
+    raise.version = 13;
+    replica.command(raise);
     assert_eq!(delete_effects(&mut replica, 102), (false, false));
     assert_eq!(delete_effects(&mut replica, 103), (true, true));
 }
