@@ -569,6 +569,10 @@ pub fn body(u: &mut Unstructured) -> Result<Body> {
         52 => Body::CollectPulls(pb::CollectPulls {
             at_ms: u.arbitrary()?,
         }),
+        53 if u.arbitrary()? => Body::BlockRegion(pb::BlockRegion {
+            region: name(u)?,
+            blocked: u.arbitrary()?,
+        }),
         53 => Body::PullsReported(pb::PullsReported {
             round: u.int_in_range(0..=40)?,
         }),

@@ -17,6 +17,7 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use tracing::Span;
 
+use crate::api::peer::revocation;
 use crate::cluster::enrollment;
 use crate::cluster::enrollment::SignError;
 use crate::consensus::Metadata;
@@ -62,6 +63,16 @@ impl From<io::Error> for Rejection {
     }
 }
 
+impl From<SignError> for Rejection {
+    fn from(error: SignError) -> Rejection {
+        match error {
+            SignError::Refused(reason) => Rejection::Denied(reason),
+            SignError::Unavailable(reason) => Rejection::Unavailable(reason),
+            SignError::Io(error) => Rejection::Io(error),
+        }
+    }
+}
+
 impl Gate {
     pub fn new(metadata: Metadata, peers: Peers) -> Gate {
         Gate {
@@ -104,18 +115,20 @@ impl Gate {
                     "a join token is required to request a certificate".to_owned(),
                 ));
             };
-            let checked = enrollment::check_join_token(&self.metadata, &join_token).await;
-            checked.map_err(|error| match error {
-                SignError::Refused(reason) => Rejection::Denied(reason),
-                SignError::Unavailable(reason) => Rejection::Unavailable(reason),
-                SignError::Io(error) => Rejection::Io(error),
-            })?;
+            enrollment::check_join_token(&self.metadata, &join_token).await?;
             request.extensions_mut().insert(join_token);
         } else if let Some(Wire::Tls(Some(certificate))) = wire {
+            // The peer client also knows the members whose log entry is not applied yet.
             let member_region = view.node(node)?.map(|record| record.region);
+            let member_region = member_region.or_else(|| Some(self.peers.address(node)?.0));
             let cluster = self.identity.cluster();
             check_certificate(&certificate, node, member_region.as_ref(), cluster.as_ref())
                 .map_err(Rejection::Denied)?;
+            if member_region.is_none() {
+                let path = path.to_owned();
+                let check = revocation::check_non_member(&self.metadata, &path, node, &certificate);
+                Box::pin(check).await?;
+            }
         }
         if let Some(address) = envelope::advertised_address(request.headers()) {
             self.peers.record_advertised_address(node, address);

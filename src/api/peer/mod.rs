@@ -6,6 +6,7 @@
 mod blobs;
 mod connection;
 mod gate;
+mod revocation;
 mod router;
 mod services;
 #[cfg(test)]

@@ -146,7 +146,7 @@ pub(crate) const NO_JOIN_TOKENS: &str =
 pub struct JoinInvitation {
     pub region: String,
     pub role: Role,
-    /// The join token; null for a dry run.
+    /// The join token; null for a dry run, and if the request unblocked a name for the operator's own CA.
     pub token: Option<String>,
     /// Expiration time of the token, in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,

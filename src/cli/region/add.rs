@@ -117,7 +117,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         invitation: &invitation,
         command,
     };
-    format.show(&added, |added| render(added, hours))?;
+    format.show(&added, |added| render(added, hours, dry_run))?;
     let regions = invitation.tolerance.data_regions;
     // With exactly two data regions, the loss of either one leaves pushes under-replicated.
     let needs_policy_choice = regions.after == 2 && regions.before < 2 && !dry_run;
@@ -229,7 +229,7 @@ fn serve_command(
     Some(command.into_iter().map(str::to_owned).collect())
 }
 
-fn render(added: &Added<'_>, hours: u64) -> String {
+fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
     let Added {
         invitation,
         command,
@@ -245,6 +245,12 @@ fn render(added: &Added<'_>, hours: u64) -> String {
     let mut warnings = invitation.tolerance.warnings.iter();
     let no_tokens = warnings.find(|warning| warning.starts_with(NO_JOIN_TOKENS));
     match command {
+        None if !dry_run => {
+            text + &format!(
+                "\nthe name {region} is unblocked: any certificate for {region} from your CA can now join; \
+                 start the new node with `cluster.join`, or undo this with `roadstead region cancel-add {region}`\n"
+            )
+        }
         None if no_tokens.is_some() => {
             // For other roles, the text already includes the warnings.
             let warning = no_tokens.filter(|_| *role == Role::Standby);
@@ -354,7 +360,7 @@ mod tests {
             invitation: &invitation(None),
             command: None,
         };
-        let text = render(&added, 24);
+        let text = render(&added, 24, true);
         assert!(text.contains("voters              1 -> 2\n"), "{text}");
         assert!(
             text.contains("warning: even\n") && text.contains("nothing was changed"),

@@ -47,10 +47,10 @@ pub enum Command {
         /// Node ID, as shown by `roadstead region show`
         node: NodeId,
     },
-    /// Revoke the join tokens for a region
+    /// Cancel the pending joins of a region
     ///
-    /// Revokes unused tokens, and standby tokens even if nodes have used them. Nodes that have already joined
-    /// keep running and can restart.
+    /// Revokes the join tokens, and rejects nodes that have a certificate but have not joined. Members keep
+    /// running and can restart.
     CancelAdd {
         /// Region name
         region: RegionName,

@@ -134,7 +134,21 @@ impl Admission {
         if existing.is_none() {
             let nodes = self.node.view().nodes()?;
             check_bucket(&node, request.bucket_owner, &nodes).map_err(refused)?;
+            let permission = || {
+                let (view, region) = (self.node.view(), node.region.as_str());
+                io::Result::Ok((
+                    view.has_join_token(id, region)?,
+                    view.is_region_blocked(region)?,
+                ))
+            };
+            let before = permission()?;
             self.check_reachable(id, &node.peer).await?;
+            // The caller was authorized before that wait, and is checked again when it retries.
+            if permission()? != before {
+                return Err(JoinError::failed(
+                    "the join was canceled or approved meanwhile",
+                ));
+            }
             if node.role == Role::Standby {
                 self.remove_replaced_standby(&node).await?;
             }

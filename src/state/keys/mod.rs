@@ -7,6 +7,7 @@
 //! c                            ClusterRecord
 //! C                            CaRecord: the CA that signs node certificates
 //! J ID                         JoinTokenRecord
+//! 2 REGION                     empty: certificates from the operator's CA cannot add the region
 //! t                            TimeRecord: log time
 //! r REPOSITORY                 RepositoryRecord
 //! l REPOSITORY 0 DIGEST        RepositoryManifestRecord: the repository has the manifest
@@ -554,6 +555,10 @@ pub fn used(account: &str) -> Vec<u8> {
 
 pub fn join_token(id: &str) -> Vec<u8> {
     with_name(JOIN_TOKENS, id.as_bytes())
+}
+
+pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
+    with_name(b"2", region.as_bytes())
 }
 
 pub fn provider(name: &str) -> Vec<u8> {

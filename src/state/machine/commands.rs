@@ -115,6 +115,7 @@ impl Apply<'_> {
             Body::CreateJoinToken(create) => self.create_join_token(create),
             Body::UseJoinToken(used) => self.use_join_token(used),
             Body::RevokeJoinToken(revoke) => self.revoke_join_token(revoke),
+            Body::BlockRegion(block) => self.block_region(block),
             Body::RaiseVersion(raise) => self.raise_version(raise),
             Body::Drain(drain) => self.drain(drain),
             // Cancels the drain that prepares a node for removal.

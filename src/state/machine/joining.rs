@@ -132,6 +132,20 @@ impl Apply<'_> {
         Ok(Ok(DONE))
     }
 
+    /// Blocks a region name for certificates from the operator's CA, or allows it again.
+    pub(super) fn block_region(&mut self, block: &pb::BlockRegion) -> Decision {
+        if block.region.parse::<RegionName>().is_err() {
+            return Ok(Err(refuse(pb::Reason::Invalid, "invalid region name")));
+        }
+        let key = keys::blocked_region(&block.region);
+        if block.blocked {
+            self.tx.put(key, Vec::new());
+        } else {
+            self.tx.delete(key);
+        }
+        Ok(Ok(DONE))
+    }
+
     fn prune_expired_join_tokens(&mut self, now_ms: u64) -> io::Result<()> {
         for (key, value) in self.tx.scan(keys::JOIN_TOKENS)? {
             let record: pb::JoinTokenRecord = decode("join token", &value)?;

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - After `Drain`, a node's replicas and receipts (its promises to keep a blob) no longer count.
 //! - Unless it is forced, a removal starts only when nothing depends on the node.
-//! - A removal cannot be canceled.
+//! - A removal cannot be canceled, and blocks the region's name for the operator's certificates.
 //! - The last voter and the last data region cannot be removed.
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::node_info::NodeInfo;
-use crate::state::machine::placements;
 use crate::state::machine::placements::PlacementTable;
+use crate::state::machine::{placements, version};
 
 /// The maximum number of holder records that one `Forget` entry deletes, to keep it quick to apply.
 const FORGET_BATCH_SIZE: usize = 1000;
@@ -107,6 +107,13 @@ impl Apply<'_> {
         }
         if let Err(refusal) = self.check_removal(id, &record, remove)? {
             return Ok(Err(refusal));
+        }
+        let node = NodeInfo::of(id, record.clone())?;
+        if node.target_role() != Role::Standby
+            && version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_BLOCKED_REGIONS
+        {
+            self.tx
+                .put(keys::blocked_region(node.region.as_str()), Vec::new());
         }
         record.removing = self.index;
         self.tx.put_message(keys::node(id), &record);

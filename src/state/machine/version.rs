@@ -52,6 +52,8 @@ const VERSION_WITH_PROVIDERS: u32 = 12;
 const VERSION_WITH_PROVENANCE: u32 = 13;
 /// A region that is down prevents maintenance only if the other voters would have no quorum.
 pub(super) const VERSION_WITH_QUORUM_MAINTENANCE: u32 = 14;
+/// Adds blocked region names, which certificates from the operator's CA cannot join.
+pub(crate) const VERSION_WITH_BLOCKED_REGIONS: u32 = 14;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -131,6 +133,7 @@ pub fn of_command(body: &Body) -> u32 {
     let is_visibility_key = |key: &String| key == Key::Visibility.as_str();
     match body {
         Body::RaiseVersion(raise) => raise.to,
+        Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
         Body::DeleteImages(_)
         | Body::CollectPulls(_)
         | Body::PullsReported(_)

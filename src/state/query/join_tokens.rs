@@ -11,6 +11,7 @@ use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::joining;
 use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::version::VERSION_WITH_BLOCKED_REGIONS;
 use crate::state::query::view::View;
 
 /// Returns whether `region` has a node other than standbys. Only its removal ends that, because a
@@ -42,15 +43,66 @@ impl View {
         Ok(tokens.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Returns the IDs of the region's tokens that can still admit a new node: unused tokens, and
-    /// standby tokens, which admit any number of nodes.
+    /// Returns whether a token is unused, or was used by a node that has not become a member.
+    fn is_join_pending(&self, token: &pb::JoinTokenRecord) -> io::Result<bool> {
+        let node = NodeId(token.node);
+        Ok(token.key_hash.is_empty() || self.node(node)?.is_none() && !self.is_removed(node)?)
+    }
+
+    /// Returns the IDs of the region's tokens that can still admit a new node: those of pending
+    /// joins, and standby tokens, which admit any number of nodes.
     pub(crate) fn revocable_join_tokens(&self, region: &str) -> io::Result<Vec<String>> {
-        let mut tokens = self.join_tokens()?;
-        tokens.retain(|(_, token)| {
-            let is_open = token.key_hash.is_empty() || token.role() == pb::Role::Standby;
-            token.region == region && is_open
-        });
-        Ok(tokens.into_iter().map(|(id, _)| id).collect())
+        let mut ids = Vec::new();
+        for (id, token) in self.join_tokens()? {
+            if token.region == region
+                && (token.role() == pb::Role::Standby || self.is_join_pending(&token)?)
+            {
+                ids.push(id);
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Returns one token for each region that can join but is not a member yet, sorted by region.
+    /// A token that a node has used comes before an unused one.
+    pub(crate) fn pending_joins(&self, now_ms: u64) -> io::Result<Vec<pb::JoinTokenRecord>> {
+        let (mut pending, nodes) = (Vec::new(), self.nodes()?);
+        for (_, token) in self.join_tokens()? {
+            // A node that has its certificate can still join after the token has expired.
+            let is_usable = !token.key_hash.is_empty() || token.expires_at_ms > now_ms;
+            let is_new_region =
+                token.role() != pb::Role::Standby && !has_active_node(&nodes, &token.region);
+            if is_usable && is_new_region && self.is_join_pending(&token)? {
+                pending.push(token);
+            }
+        }
+        pending.sort_by_key(|token| (token.region.clone(), token.key_hash.is_empty()));
+        pending.dedup_by(|later, first| later.region == first.region);
+        Ok(pending)
+    }
+
+    /// Returns whether the cluster version supports blocked region names.
+    pub(crate) fn can_block_regions(&self) -> io::Result<bool> {
+        Ok(self.cluster_version()? >= Some(VERSION_WITH_BLOCKED_REGIONS))
+    }
+
+    /// Returns whether certificates from the operator's CA are rejected for `region`, because it
+    /// was removed or its join was canceled, and it has not been added since.
+    pub(crate) fn is_region_blocked(&self, region: &str) -> io::Result<bool> {
+        if self.tree.get(&keys::blocked_region(region))?.is_none() {
+            return Ok(false);
+        }
+        let mut nodes = self.nodes()?;
+        nodes.retain(|node| node.removing == 0);
+        Ok(!has_active_node(&nodes, region))
+    }
+
+    /// Returns whether a stored token admits `node`. A standby token records only its last user,
+    /// so it admits every node of its region.
+    pub(crate) fn has_join_token(&self, node: NodeId, region: &str) -> io::Result<bool> {
+        Ok(self.join_tokens()?.iter().any(|(_, token)| {
+            token.region == region && (token.node == node.0 || token.role() == pb::Role::Standby)
+        }))
     }
 
     /// Returns the IDs of the standby tokens of regions that have been removed.

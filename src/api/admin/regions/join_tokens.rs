@@ -32,7 +32,7 @@ pub fn routes() -> Vec<Route> {
             .body::<JoinTokenRequest>()
             .errors(&[409]),
         Route::delete(JOIN_TOKEN_PATH, cancel, Access::GlobalAdmin)
-            .summary("Revoke a region's unused join tokens and its standby tokens")
+            .summary("Cancel a region's pending joins and revoke its standby tokens")
             .response::<Cancelled>()
             .path_param("name", "Region name", "r9"),
     ]
@@ -46,7 +46,8 @@ const MAX_LIFETIME_HOURS: u64 = 24 * 14;
 /// Ten years. A standby that loses its disk rejoins with the same token.
 const MAX_STANDBY_LIFETIME_HOURS: u64 = 24 * 3653;
 
-/// Creates a join token, or only previews the effect of the join if `dry_run` is set.
+/// Creates a join token, or only previews the effect of the join if `dry_run` is set. A cluster
+/// that issues no tokens unblocks the region's name instead.
 async fn create(
     State(api): State<Api>,
     caller: Caller,
@@ -77,12 +78,21 @@ async fn create(
     if role == Role::Standby {
         require_bucket(&api, region.as_str()).await?;
     }
+    api.metadata.refresh().await;
     let mut invitation = plan_join(&api, &region, role)?;
     if request.dry_run {
         if signing_ca(&api)?.is_none() {
-            let warning = format!("{NO_JOIN_TOKENS}; {}", own_certificate_steps(&region));
+            let mut warning = format!("{NO_JOIN_TOKENS}; {}", own_certificate_steps(&region));
+            if api.metadata.view().is_region_blocked(region.as_str())? {
+                warning +=
+                    "; this name is blocked, so first repeat the command without `--dry-run`";
+            }
             invitation.tolerance.warnings.push(warning);
         }
+        return Ok(Json(invitation));
+    }
+    if signing_ca(&api)?.is_none() && api.metadata.view().is_region_blocked(region.as_str())? {
+        set_blocked(&caller, "region-add", &region, false).await?;
         return Ok(Json(invitation));
     }
     let token = create_token(&api, &caller, &region, role, hours).await?;
@@ -91,8 +101,26 @@ async fn create(
     Ok(Json(invitation))
 }
 
-/// Revokes the region's tokens. Nodes that have joined authenticate with their certificates, so
-/// they are not affected.
+async fn set_blocked(
+    caller: &Caller,
+    action: &str,
+    region: &RegionName,
+    blocked: bool,
+) -> Result<(), ApiError> {
+    let detail = if blocked {
+        "name blocked"
+    } else {
+        "name unblocked"
+    };
+    let block = Body::BlockRegion(pb::BlockRegion {
+        region: region.to_string(),
+        blocked,
+    });
+    caller.commit(action, region, detail, block).await.map(drop)
+}
+
+/// Revokes the region's tokens, and blocks the name of a region that has not joined. Members are
+/// not affected.
 async fn cancel(
     State(api): State<Api>,
     caller: Caller,
@@ -100,6 +128,12 @@ async fn cancel(
 ) -> ApiResult<Cancelled> {
     caller.require_global_admin("region-add-cancel")?;
     let tokens = revoke_all(&api, &caller, &name).await?;
+    if let Ok(region) = name.parse::<RegionName>()
+        && active_node(&api, &name)?.is_none()
+        && api.metadata.view().can_block_regions()?
+    {
+        set_blocked(&caller, "region-add-cancel", &region, true).await?;
+    }
     Ok(Json(Cancelled {
         region: name,
         tokens,

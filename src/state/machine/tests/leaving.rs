@@ -28,6 +28,10 @@ pub fn any_body() -> impl Strategy<Value = Body> {
         }),
         node().prop_map(|node| Body::Forget(pb::Forget { node })),
         (node(), 0i32..5).prop_map(|(node, role)| Body::SetRole(pb::SetRole { node, role })),
+        (node(), any::<bool>()).prop_map(|(node, blocked)| {
+            let region = format!("r{node}");
+            Body::BlockRegion(pb::BlockRegion { region, blocked })
+        }),
         (0u32..7).prop_map(|to| Body::RaiseVersion(pb::RaiseVersion { to })),
     ]
 }
@@ -98,6 +102,23 @@ fn draining_node_replicas_do_not_count_until_resumed() {
     assert!(needs_receipts(&outcome), "{outcome:?}");
     replica.propose(2, add_holder(1, 2));
     assert_eq!(replica.view().under_replicated().unwrap(), 1);
+}
+
+#[test]
+fn removal_blocks_the_name_from_version_14() {
+    for (version, is_blocked) in [(13, false), (14, true)] {
+        let mut replica = Replica::with_version(version);
+        replica.propose_ok(drain(3));
+        replica.propose_ok(remove(3));
+        assert_eq!(replica.view().is_region_blocked("r3").unwrap(), is_blocked);
+        assert!(!replica.view().is_region_blocked("r2").unwrap());
+        // A replacement that joined with a token lifts the block for its standbys.
+        replica.set_members(
+            &[1, 2, 4],
+            &[(1, 1), (2, 2), (4, 3)].map(|(id, r)| (id, r, Role::Voter)),
+        );
+        assert!(!replica.view().is_region_blocked("r3").unwrap());
+    }
 }
 
 #[test]
