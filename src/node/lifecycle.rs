@@ -18,7 +18,7 @@ use crate::api::{admin, distribution, ops};
 use crate::auth;
 use crate::auth::{Login, ReverseProxies};
 use crate::cluster::gauges::Gauges;
-use crate::cluster::{gauges, latency, replication, under_replicated};
+use crate::cluster::{gauges, join_audit, latency, replication, under_replicated};
 use crate::consensus::membership::identity::IdentityError;
 use crate::consensus::{Metadata, SNAPSHOTS};
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
@@ -29,7 +29,7 @@ use crate::net::peers::Connector;
 use crate::net::server;
 use crate::net::server::{Limits, Server};
 use crate::node::certificates::Certificates;
-use crate::node::config::Config;
+use crate::node::config::{Config, JoinMode};
 use crate::node::directory::{lock_data_dir, open_blobs, open_store};
 use crate::node::error::NodeError;
 use crate::node::listeners::{Listeners, serve_peers, serve_registry};
@@ -146,6 +146,8 @@ impl Node {
         let serve = async {
             let audit = Audit::open(&config.data_dir.join("audit"), identity.region().as_str());
             let audit = audit.map_err(NodeError::Audit)?;
+            let is_joining = matches!(config.entrance, JoinMode::Join(_));
+            join_audit::start(metadata, is_joining, &audit, &tasks).map_err(NodeError::State)?;
             let login = start_login(&config, &member, &audit, &tasks);
 
             // A witness serves no registry. The stored role overrides the configured one.
