@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::consensus::handle::Metadata;
 use crate::consensus::node::{member_nodes, progress};
+use crate::consensus::write::DISPLACED;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::{Node, NodeId};
 use crate::state::machine::version::COMMAND_VERSION;
@@ -127,6 +128,14 @@ impl Metadata {
         self.check_volume()?;
         if self.inner.reads.is_stale() {
             return Err("this node is stale: no leader has confirmed that it is up to date");
+        }
+        Ok(())
+    }
+
+    /// Fails with the reason if another lineage with a quorum lists the address of a member.
+    pub(crate) fn check_not_displaced(&self) -> Result<(), &'static str> {
+        if self.inner.node.peers.is_displaced() {
+            return Err(DISPLACED);
         }
         Ok(())
     }

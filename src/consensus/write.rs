@@ -89,6 +89,9 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
+pub(super) const DISPLACED: &str = "another lineage of this cluster is running and lists the address \
+    of one of its members; see `roadstead status`";
+
 /// The result of one attempt to propose a command.
 enum Attempt {
     Decided(pb::Outcome),
@@ -152,6 +155,12 @@ impl WritePath {
         booted.map_err(|_| stalled())??;
         if matches!(body, Body::PutManifest(_)) {
             self.node.check_free_space()?;
+            if let Some(due_at) = self.node.peers.claims_due_at() {
+                tokio::time::sleep_until(due_at).await;
+            }
+            if self.node.peers.is_displaced() {
+                return Err(Error::Unavailable(DISPLACED.to_owned()));
+            }
         }
         self.check_version(&body)?;
         let mut request = PendingRequest::new(&self);

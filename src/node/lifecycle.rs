@@ -18,7 +18,7 @@ use crate::api::{admin, distribution, ops};
 use crate::auth;
 use crate::auth::{Login, ReverseProxies};
 use crate::cluster::gauges::Gauges;
-use crate::cluster::{gauges, join_audit, latency, replication, under_replicated};
+use crate::cluster::{gauges, join_audit, latency, membership, replication, under_replicated};
 use crate::consensus::membership::identity::IdentityError;
 use crate::consensus::{Metadata, SNAPSHOTS};
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
@@ -141,6 +141,7 @@ impl Node {
             peers.isolation().enable(max_duration);
         }
         latency::start(metadata.clone(), peers.clone(), config.profile, &tasks);
+        tasks.spawn_until_stop(membership::claim_addresses(metadata.clone(), peers.clone()));
         let identity = member.identity();
 
         let serve = async {
@@ -160,6 +161,13 @@ impl Node {
                 (None, None)
             };
             share_storage_health(&member, registry.as_ref());
+            if metadata
+                .view()
+                .may_be_restored()
+                .map_err(NodeError::State)?
+            {
+                peers.expect_claims();
+            }
             let bucket = registry
                 .as_ref()
                 .and_then(|registry| registry.storage().own_status());
@@ -344,6 +352,7 @@ fn check_readiness(
     purpose: Purpose,
 ) -> Result<(), &'static str> {
     let check_leader = || metadata.leader().map(drop).ok_or("no leader is known");
+    metadata.check_not_displaced()?;
     match (purpose, registry) {
         (Purpose::Fresh, _) => metadata.check_fresh(),
         (Purpose::Reads, Some(registry)) => registry.check_pulls(),

@@ -84,7 +84,7 @@ pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
             return Err(Failure::bad_request("UNSUPPORTED", message));
         }
     };
-    let reason = match result {
+    let reason = match registry.metadata().check_not_displaced().and(result) {
         Err(reason) => reason,
         Ok(()) if registry.is_aside()? => {
             "this region is out of service for maintenance or a drill"

@@ -102,7 +102,15 @@ impl Gate {
             .check(request.headers(), &self.identity, pre_join);
         let node = match checked {
             Ok(node) => node,
-            Err(mismatch) => return Err(self.rejection_for(&view, request, &mismatch)?),
+            Err(mismatch) => {
+                if let Mismatch::Lineage { found, .. } = &mismatch
+                    && let Some((node, rival)) = envelope::claim(request.headers())
+                    && may_belong_to(&view, wire.as_ref(), found)?
+                {
+                    self.peers.record_claim(node, rival);
+                }
+                return Err(self.rejection_for(&view, request, &mismatch)?);
+            }
         };
         if view.is_removed(node)? {
             return Err(Rejection::Removed(format!(
@@ -155,6 +163,18 @@ impl Gate {
             _ => Ok(Rejection::Denied(reason)),
         }
     }
+}
+
+/// Returns whether the caller's certificate supports that it is a member of another `lineage`.
+fn may_belong_to(view: &View, wire: Option<&Wire>, lineage: &str) -> io::Result<bool> {
+    Ok(match wire {
+        Some(Wire::Tls(Some(certificate))) => match &certificate.bound {
+            Some(binding) => binding.lineage == lineage,
+            None => !view.is_region_blocked(certificate.region.as_str())?,
+        },
+        Some(Wire::Plain) => true,
+        Some(Wire::Tls(None)) | None => false,
+    })
 }
 
 /// Checks that `certificate` belongs to `node`, to its region if it is already a member, and to

@@ -488,8 +488,8 @@ mod tests {
     fn only_relays_to_voters_count() {
         let route = |node, relays| pb::PeerRoute { node, relays };
         let health = pb::Health {
-            storage: None,
             routes: vec![route(1, vec![]), route(4, vec![1])],
+            ..pb::Health::default()
         };
         assert!(!needs_relay(&health, 1..=3));
         assert!(needs_relay(&health, 1..=4));

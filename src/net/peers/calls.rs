@@ -29,6 +29,7 @@ use crate::net::peers::route::{Channel, Route};
 /// Maximum gRPC message size. An append carries at most 2 MiB or a single entry, and the largest
 /// entry is a manifest with the fields of its command.
 pub const MAX_MESSAGE_SIZE: usize = 32 << 20;
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Defines a method for each unary call, given as `name: client, channel, request -> response`.
 macro_rules! calls {
@@ -178,6 +179,18 @@ impl Peers {
         let request = self.request(None, pb::HelloRequest {});
         self.await_response(NodeId(0), timeout, client.hello(request))
             .await
+    }
+
+    /// Tells the node at `address` that this cluster lists the address as a member's. The response
+    /// is a rejection, so it is ignored.
+    pub(super) async fn send_claim(&self, address: &str, has_quorum: bool) {
+        let Ok(connection) = self.open(address) else {
+            return;
+        };
+        let mut client = ClusterClient::new(connection);
+        let mut request = self.request(None, pb::HelloRequest {});
+        add_headers(&mut request, vec![envelope::claim_header(has_quorum)]);
+        let _ = tokio::time::timeout(CLAIM_TIMEOUT, client.hello(request)).await;
     }
 
     /// Asks the member at `address` to add this node to the cluster.

@@ -8,6 +8,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
+use crate::net::peers::claims::Claims;
 use crate::net::peers::dial::{Dialer, Path};
 use crate::net::peers::error::PeerError;
 use crate::net::peers::identity::Identity;
@@ -44,6 +45,7 @@ pub(super) struct Inner {
     /// Set when a peer has reached this node at its advertised address, and that address differs
     /// from the one in the membership.
     pub new_address_confirmed: AtomicBool,
+    pub claims: Claims,
 }
 
 impl Peers {

@@ -13,6 +13,7 @@ use std::sync::Mutex;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use secrecy::ExposeSecret;
 
+use crate::model::proto::peer::v1::Rival;
 use crate::model::topology::NodeId;
 use crate::net::certs::JoinToken;
 use crate::net::peers::identity::{AdvertisedAddress, Identity};
@@ -35,6 +36,8 @@ const REQUEST_HEADER: HeaderName = HeaderName::from_static("roadstead-request");
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("roadstead-join-token");
 const SECRET_HEADER: HeaderName = HeaderName::from_static("roadstead-join-secret");
 const REGION_HEADER: HeaderName = HeaderName::from_static("roadstead-join-region");
+/// States that the caller's cluster lists the called address. The value is whether it has a quorum.
+const CLAIM_HEADER: HeaderName = HeaderName::from_static("roadstead-claim");
 /// Response header that tells the caller that it was removed from the cluster.
 pub const REMOVED_HEADER: &str = "roadstead-removed";
 
@@ -132,6 +135,19 @@ pub fn advertised_address(headers: &HeaderMap) -> Option<AdvertisedAddress> {
     let address = header_text(headers, &ADDRESS_HEADER);
     let boot = header_text(headers, &BOOT_HEADER).parse().ok()?;
     (!address.is_empty()).then_some(AdvertisedAddress { boot, address })
+}
+
+pub(super) fn claim_header(has_quorum: bool) -> (HeaderName, HeaderValue) {
+    (CLAIM_HEADER, HeaderValue::from(u16::from(has_quorum)))
+}
+
+/// Returns the caller and its claim to this node's address, if the call is one.
+pub(crate) fn claim(headers: &HeaderMap) -> Option<(NodeId, Rival)> {
+    let rival = Rival {
+        has_quorum: headers.get(CLAIM_HEADER)? == "1",
+        address: header_text(headers, &ADDRESS_HEADER),
+    };
+    Some((header_text(headers, &FROM_HEADER).parse().ok()?, rival))
 }
 
 /// Extracts the ID of the client request that caused the call.

@@ -26,6 +26,7 @@ impl Peers {
         pb::Health {
             storage,
             routes: routes.collect(),
+            rivals: self.rivals(),
         }
     }
 

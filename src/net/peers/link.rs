@@ -50,6 +50,8 @@ pub struct Link {
     pub clock_offset_ms: Option<i64>,
     /// The health that the peer reported in its last ping response.
     pub health: Option<pb::Health>,
+    /// Whether the last ping reached a node that is not this peer, or that rejects this node.
+    pub(super) is_rejecting: bool,
 }
 
 /// The minimum round-trip times of the current and the previous window.
@@ -76,6 +78,7 @@ impl Link {
             added_at: Instant::now(),
             clock_offset_ms: None,
             health: None,
+            is_rejecting: false,
         }
     }
 

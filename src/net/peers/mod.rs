@@ -7,6 +7,7 @@
 mod address_changes;
 mod blobs;
 mod calls;
+mod claims;
 mod client;
 mod clocks;
 mod connect;
@@ -23,6 +24,7 @@ mod link_faults;
 mod ping;
 mod relay;
 mod reroute;
+mod rivals;
 mod route;
 mod route_selection;
 #[cfg(test)]

@@ -16,10 +16,12 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::model::topology::NodeId;
 use crate::net::certs::PeerTls;
+use crate::net::peers::claims::Claims;
 use crate::net::peers::client::{Inner, Peers};
 use crate::net::peers::connect;
 use crate::net::peers::connect::Connector;
 use crate::net::peers::dial::Dialer;
+use crate::net::peers::error::PeerError;
 use crate::net::peers::identity::Identity;
 use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::Links;
@@ -59,6 +61,7 @@ impl Peers {
             removed: watch::Sender::new(false),
             isolation: Isolation::default(),
             new_address_confirmed: AtomicBool::default(),
+            claims: Claims::default(),
         };
         let peers = Peers {
             inner: share(inner),
@@ -121,6 +124,8 @@ impl Peers {
         let sent_at = Instant::now();
         let response = self.ping(node, channel, connect::CONNECT_TIMEOUT).await;
         if channel == Channel::Calls {
+            let is_rejecting = matches!(response, Err(PeerError::Refused(..)));
+            self.update_link(node, |link| link.is_rejecting = is_rejecting);
             match response {
                 Ok(hello) => {
                     let round_trip = sent_at.elapsed();

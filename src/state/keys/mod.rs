@@ -93,6 +93,7 @@ pub const PLACEMENTS: &[u8] = b"w";
 pub const PLACEMENTS_WITHIN: &[u8] = b"W";
 pub const UNDER_REPLICATED: &[u8] = b"N";
 pub const NODES: &[u8] = b"o";
+pub(crate) const REMOVED_NODES: &[u8] = b"x";
 pub(crate) const BUCKETS: &[u8] = b"4";
 pub const POLICIES: &[u8] = b"s";
 pub const COPIES_WALKS: &[u8] = b"j";

@@ -49,6 +49,12 @@ impl View {
         Ok(self.tree.get(&keys::removed(id))?.is_some())
     }
 
+    /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
+    pub(crate) fn may_be_restored(&self) -> io::Result<bool> {
+        let removed = self.tree.prefix_page(keys::REMOVED_NODES, None, 1)?;
+        Ok(!removed.is_empty() && self.nodes()?.len() == 1)
+    }
+
     /// Returns the regions that store blobs and are not draining.
     pub fn regions_with_blobs(&self) -> io::Result<BTreeSet<RegionName>> {
         Ok(placements::data_regions(

@@ -12,7 +12,7 @@ use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
 use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
-    clocks, jobs, links, object_storage, replicas, tolerance, traffic, volumes,
+    clocks, jobs, links, object_storage, replicas, rivals, tolerance, traffic, volumes,
 };
 use crate::api::types::{CANNOT_FOLLOW_LEADER, Node, Region, State, StateHash, Status, VolumeKind};
 use crate::consensus::{Profile, RaftStatus};
@@ -77,6 +77,9 @@ impl StatusInputs {
         let unmet_ack = self.unmet_ack_reason(&regions).filter(|_| writable);
         let writable = writable && unmet_ack.is_none();
         reasons.extend(unmet_ack);
+        let displaced = rivals::describe(&self.statuses, true, |id| self.name_of(id));
+        let writable = writable && displaced.is_empty();
+        reasons.extend(displaced);
         let local = self.nodes.iter().find(|node| node.id == self.local_id);
         let writable = writable
             && !self.is_stalled(self.local_id)
@@ -291,6 +294,7 @@ impl StatusInputs {
         let combined = combined.chain(stores).chain(unreachable).chain(upstreams);
         let combined = combined.chain(regions.iter().flat_map(volumes::warnings));
         let combined = combined.chain(maintenance).chain(pause);
+        let combined = combined.chain(rivals::describe(&self.statuses, false, name));
         combined.chain(self.test_override_warnings()).collect()
     }
 

@@ -11,6 +11,7 @@ mod jobs;
 mod links;
 mod object_storage;
 mod replicas;
+mod rivals;
 mod round_trips;
 #[cfg(test)]
 pub mod tests;

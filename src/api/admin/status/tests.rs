@@ -13,7 +13,7 @@ use crate::api::types::{State, StateHash, Status};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::peer::v1::{
-    Health, NodeStatusResponse, PeerRoute, RoundTrip, StorageHealth, StoreOperationStatus,
+    Health, NodeStatusResponse, PeerRoute, Rival, RoundTrip, StorageHealth, StoreOperationStatus,
     StoreStatus,
 };
 use crate::model::proto::state::v1::MaintenanceRecord;
@@ -519,4 +519,26 @@ fn test_overrides_cause_only_a_warning() {
     let expected = "region r3 (node 0000000000000003) obeys test overrides, which are unsafe in \
         production: ROADSTEAD_TEST__DAY, ROADSTEAD_TEST__TICK; unset the variables and restart the node";
     assert_eq!(status.warnings, [expected]);
+}
+
+#[test]
+fn rival_is_a_failure_only_with_a_quorum() {
+    for has_quorum in [false, true] {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        let address = "192.0.2.9:5010".to_owned();
+        health_of(&mut inputs, 3).rivals = vec![Rival {
+            address,
+            has_quorum,
+        }];
+        let status = inputs.evaluate();
+        assert_eq!(
+            (status.healthy, status.writable),
+            (!has_quorum, !has_quorum)
+        );
+        let lines = [status.reasons, status.warnings].concat();
+        assert!(
+            lines[0].contains("(192.0.2.9:5010)") && lines[0].contains("region r3"),
+            "{lines:?}"
+        );
+    }
 }

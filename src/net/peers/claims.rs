@@ -1,0 +1,30 @@
+//! Stores the claims that nodes of other lineages make to this node's address. See `rivals.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::proto::peer::v1 as pb;
+use crate::model::topology::NodeId;
+
+/// How long a claim counts. A rival repeats it about twice a second.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The claims that this node has received.
+#[derive(Default)]
+pub(super) struct Claims {
+    received: Mutex<BTreeMap<NodeId, (Instant, pb::Rival)>>,
+    /// The time until which the absence of claims proves nothing.
+    pub first_due_at: OnceLock<Instant>,
+}
+
+impl Claims {
+    /// Returns the claims that have not expired.
+    pub fn current(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Instant, pb::Rival)>> {
+        let mut received = self.received.lock().expect("no panic while held");
+        received.retain(|_, (at, _)| at.elapsed() < CLAIM_LIFETIME);
+        received
+    }
+}
