@@ -71,6 +71,16 @@ pub fn read(
     })
 }
 
+/// Verifies the snapshot at `path`, and returns the region and peer address of each member.
+pub(crate) fn members(path: &Path) -> io::Result<Vec<pb::Node>> {
+    let file = SnapshotFile {
+        path: path.to_owned(),
+    };
+    let applied = content::verify_each(&file, |_, _| Ok(()))?.applied;
+    let membership = applied.and_then(|applied| applied.membership?.membership);
+    Ok(membership.unwrap_or_default().nodes.into_values().collect())
+}
+
 /// Returns `REPOSITORY@DIGEST` if the record is a cached image with missing layers, and is not in
 /// the recycle bin.
 fn incomplete_image(key: &[u8], value: &[u8]) -> io::Result<Option<String>> {

@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use crate::blobs::{BlobStore, FinishError};
 use crate::consensus::SNAPSHOTS;
-use crate::consensus::offline::lineage;
 use crate::consensus::offline::lineage::{Founder, Plan};
+use crate::consensus::offline::{backup, lineage};
 use crate::model::oci::Digest;
 use crate::model::topology::{Node, NodeId, RegionName, Role};
 use crate::node::backup::error::Error;
@@ -27,6 +27,7 @@ use crate::node::backup::images::ImageList;
 use crate::node::backup::inventory::Referenced;
 use crate::node::backup::layout::blob_key;
 use crate::node::backup::manifest::BLOBS_DIR;
+use crate::node::backup::recover::probe;
 use crate::node::backup::store::Store;
 use crate::node::backup::{data_dir, images, inventory, snapshot};
 use crate::state::COMMAND_VERSION;
@@ -92,6 +93,7 @@ pub(crate) async fn restore_generation(
     }
     ensure_empty(data_dir)?;
     let (snapshot, _download) = snapshot::open(store, generation, data_dir).await?;
+    refuse_address_of_live_cluster(&snapshot, &params.peer).await?;
     let node = NodeId(rand::random_range(1..=u64::MAX));
     let staging_dir = data_dir.join("meta.part");
     let kv = data_dir::create_store(&staging_dir).await?;
@@ -139,6 +141,37 @@ pub(crate) async fn restore_generation(
         bytes: copied.bytes,
         bad: copied.corrupt,
         images,
+    })
+}
+
+/// Fails if `address` belongs to a member of the backup's cluster, and another member responds.
+async fn refuse_address_of_live_cluster(snapshot: &Path, address: &str) -> Result<(), Error> {
+    let path = snapshot.to_owned();
+    let read = move || backup::members(&path).map_err(|error| Error::snapshot(&path, &path, error));
+    let members = snapshot::run_blocking(read).await?;
+    let (mut owner, mut others) = (None, Vec::new());
+    for member in &members {
+        if probe::is_same_address(&member.peer, address).await {
+            owner = Some(&member.region);
+        } else {
+            others.push((member.region.as_str(), member.peer.as_str()));
+        }
+    }
+    let Some(region) = owner else {
+        return Ok(());
+    };
+    let responding = probe::responding(others).await.join(", ");
+    if responding.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Refused {
+        why: format!(
+            "{address} is the address of region {region}, and other members of its cluster still \
+             respond ({responding}); a restore would start a second cluster beside them"
+        ),
+        next: "to bring back one server, follow \"Replace a failed region\" in \
+               docs/operate/regions.md; to restore the whole cluster, stop all of its nodes first; \
+               to test the backup, use another address",
     })
 }
 

@@ -1,13 +1,13 @@
 //! Checks whether nodes that the operator declared lost for a disaster recovery still respond.
 //!
-//! The check runs before a recovery plan is created and again before it is applied, because running
-//! the old and the recovered cluster at the same time would cause a split brain.
+//! The check runs before every operation that switches a node to another lineage, because running
+//! two lineages at the same time would cause a split brain.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 
 use crate::node::backup::recover::files::Member;
 
@@ -17,11 +17,34 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Returns `REGION at ADDRESS` for each of the `lost` members that responds.
 pub async fn responding_members(lost: &[Member]) -> Vec<String> {
-    let probes = lost.iter().map(|member| async move {
-        let is_up = responds(&member.peer).await;
-        is_up.then(|| format!("{} at {}", member.region, member.peer))
-    });
+    responding(
+        lost.iter()
+            .map(|member| (&*member.region, &*member.peer))
+            .collect(),
+    )
+    .await
+}
+
+/// Like [`responding_members`], for pairs of a region and a peer address.
+pub async fn responding(members: Vec<(&str, &str)>) -> Vec<String> {
+    let mut probes = Vec::new();
+    for (region, peer) in members {
+        probes.push(async move { responds(peer).await.then(|| format!("{region} at {peer}")) });
+    }
     join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// Returns whether two `host:port` addresses are equal or resolve to a common socket address.
+pub async fn is_same_address(a: &str, b: &str) -> bool {
+    let resolve = async |address: &str| {
+        let found = tokio::time::timeout(PROBE_TIMEOUT, lookup_host(address)).await;
+        Vec::from_iter(found.into_iter().flatten().flatten())
+    };
+    if a == b {
+        return true;
+    }
+    let (a, b) = tokio::join!(resolve(a), resolve(b));
+    a.iter().any(|address| b.contains(address))
 }
 
 /// Returns whether a node may be running at `peer`.
@@ -49,6 +72,12 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn host_name_matches_its_address() {
+        assert!(is_same_address("localhost:5010", "127.0.0.1:5010").await);
+        assert!(!is_same_address("localhost:5010", "127.0.0.1:5011").await);
+    }
 
     #[tokio::test]
     async fn silent_peer_responds_but_closing_peer_does_not() {
