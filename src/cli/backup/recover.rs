@@ -14,7 +14,7 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 
 use crate::cli::backup::report::{failure, render_images};
-use crate::cli::backup::restore::lock_data_dir;
+use crate::cli::backup::restore::with_data_dir;
 use crate::cli::connection::Connection;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -86,9 +86,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
     match command {
         Command::Collect { out } => {
             let data_dir = existing_data_dir(connection.data_dir)?;
-            let _lock = lock_data_dir(&data_dir)?;
-            let collected = recover::collect(&data_dir, &out).await;
-            let collected = collected.map_err(|error| failure(&error))?;
+            let collected = with_data_dir(&data_dir, recover::collect(&data_dir, &out)).await?;
             format.show(&collected, |collected| render_collected(collected, &out))
         }
         Command::Plan { out, from, lost } => {
@@ -107,9 +105,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 ));
             }
             let data_dir = existing_data_dir(connection.data_dir)?;
-            let _lock = lock_data_dir(&data_dir)?;
-            let applied = recover::apply_with_role(&plan, &data_dir).await;
-            let (applied, role) = applied.map_err(|error| failure(&error))?;
+            let applied = recover::apply_with_role(&plan, &data_dir);
+            let (applied, role) = with_data_dir(&data_dir, applied).await?;
             let report = AppliedReport { applied, role };
             format.show(&report, |report| render_applied(report, &data_dir))
         }

@@ -5,7 +5,6 @@
 //! A generation is one point-in-time backup: a metadata snapshot and the blobs that it references.
 //! A backup location can hold several.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -60,7 +59,6 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
     let generation = backup::select_generation(&store, args.generation.as_deref()).await;
     let generation = generation.map_err(location_failure)?;
     backup::refuse_backup_as_data_dir(&data_dir).map_err(location_failure)?;
-    let _lock = lock_data_dir(&data_dir)?;
     let mut progress = Progress::new("backup restore");
     let options = backup::Restore {
         backup: args.location.location.as_ref(),
@@ -71,7 +69,7 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
     let restored = backup::restore_generation(&store, &generation, options, |blobs, bytes| {
         progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
     });
-    let restored = restored.await.map_err(|error| failure(&error));
+    let restored = with_data_dir(&data_dir, restored).await;
     progress.finish();
     let report = Report {
         restored: restored?,
@@ -84,10 +82,23 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
     format.show(&report, |report| render(report, &data_dir_text))
 }
 
-/// Locks the data directory, so that no node can use it until the returned file is dropped.
-pub fn lock_data_dir(data_dir: &Path) -> Result<File, Failure> {
-    node::lock_data_dir(data_dir)
-        .map_err(|error| Failure::refused(error_chain(&error), error.next_step()))
+/// Runs `work` while no node can use the data directory. Afterward, even if it failed, gives the
+/// files that it created as root to the directory's owner.
+pub async fn with_data_dir<T>(
+    data_dir: &Path,
+    work: impl Future<Output = Result<T, backup::Error>>,
+) -> Result<T, Failure> {
+    let _lock = node::lock_data_dir(data_dir)
+        .map_err(|error| Failure::refused(error_chain(&error), error.next_step()))?;
+    let result = work.await.map_err(|error| failure(&error));
+    let given = backup::give_to_owner(data_dir);
+    let value = result?;
+    given.map_err(|error| {
+        Failure::file("change the owner of the new files in", data_dir, &error).with_next_step(
+            "the command is otherwise complete; use `chown -R` before you start the node",
+        )
+    })?;
+    Ok(value)
 }
 
 fn render(report: &Report, data_dir: &str) -> String {
