@@ -141,7 +141,9 @@ impl NodeError {
                  regions, but keep the old directory until the node is healthy"
             }
             NodeError::Identity(IdentityError::Removed { .. }) => {
-                "if the region is still a member, empty the data directory (on Kubernetes, delete \
+                "if this node may have pushes that the cluster lacks, first save them with \
+                 `roadstead recover export`, or undo the recovery with `roadstead recover \
+                 reinstate`; if the region is still a member, empty the data directory (on Kubernetes, delete \
                  the Pod's PersistentVolumeClaims) and start this node with a token from `roadstead \
                  region add-node REGION`; otherwise, run `roadstead region add REGION` and start it \
                  with an empty data directory and the printed token, or keep the blobs directory \

@@ -65,10 +65,35 @@ pub enum Command {
         /// Plan directory
         #[arg(value_name = "DIR")]
         plan: PathBuf,
-        /// Confirm that data stored only in the lost regions is discarded and that those regions can never
-        /// rejoin
+        /// Confirm that the cluster continues without the data that is stored only in the lost regions
         #[arg(long)]
         i_accept_loss: bool,
+    },
+    /// Undo a recovery on one node
+    ///
+    /// Stop every node, then run this command on each one with `--data-dir` set. A node that the recovery
+    /// excluded can start again, and a surviving node returns to its saved state. Deletes nothing.
+    #[command(
+        after_help = "Examples:\n  roadstead recover reinstate 3fa85f64 --data-dir /var/lib/roadstead"
+    )]
+    Reinstate {
+        /// Lineage from before the recovery, as in the name of `meta.of-lineage-…` on a surviving node
+        lineage: String,
+        /// Continue even if the recovered cluster has accepted pushes that the saved state lacks
+        #[arg(long)]
+        i_accept_loss: bool,
+    },
+    /// Write the images of a stopped node as a backup
+    ///
+    /// Works on a node that was removed or excluded, with `--data-dir` set. Export several nodes to the same
+    /// directory to combine their blobs.
+    #[command(
+        after_help = "Examples:\n  roadstead recover export ./rescued --data-dir /var/lib/roadstead"
+    )]
+    Export {
+        /// Backup directory
+        #[arg(value_name = "DIR")]
+        out: PathBuf,
     },
 }
 
@@ -100,7 +125,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         } => {
             if !i_accept_loss {
                 return Err(Failure::refused(
-                    "confirmation required: recovery discards data stored only in the lost regions, and those regions can never rejoin",
+                    "confirmation required: the cluster continues without the data that is stored only in the lost regions",
                     "review the plan, then run the command again with `--i-accept-loss`",
                 ));
             }
@@ -110,6 +135,37 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let report = AppliedReport { applied, role };
             format.show(&report, |report| render_applied(report, &data_dir))
         }
+        Command::Reinstate {
+            lineage,
+            i_accept_loss,
+        } => {
+            let data_dir = existing_data_dir(connection.data_dir)?;
+            let node = Box::pin(recover::reinstate(&data_dir, &lineage, i_accept_loss));
+            format.show(&with_data_dir(&data_dir, node).await?, |node| {
+                let kept = node.kept.iter().map(|path| format!("saved {path}\n"));
+                format!(
+                    "{} is a member of lineage {}\n{}next: reinstate the other nodes, then start all of them\n",
+                    node.region,
+                    node.lineage,
+                    String::from_iter(kept)
+                )
+            })
+        }
+        Command::Export { out } => {
+            let data_dir = existing_data_dir(connection.data_dir)?;
+            let manifest = Box::pin(recover::export(&data_dir, &out));
+            format.show(&with_data_dir(&data_dir, manifest).await?, |manifest| {
+                format!(
+                    "backup at log index {} written to {} (contains cluster secrets)\nblobs    {} ({})\nmissing  {}\n\
+                     next: export other nodes here if blobs are missing, then run `roadstead backup restore` with a new address\n",
+                    manifest.index,
+                    out.display(),
+                    manifest.blobs.blobs,
+                    output::bytes(manifest.blobs.bytes),
+                    manifest.missing.len(),
+                )
+            })
+        }
     }
 }
 
@@ -117,8 +173,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
 fn existing_data_dir(data_dir: Option<PathBuf>) -> Result<PathBuf, Failure> {
     data_dir.filter(|dir| dir.is_dir()).ok_or_else(|| {
         Failure::refused(
-            "the surviving node's data directory was not specified or does not exist",
-            "run the command on the surviving node's machine with `--data-dir DIR`",
+            "the node's data directory was not specified or does not exist",
+            "run the command on the node's machine with `--data-dir DIR`",
         )
     })
 }

@@ -33,8 +33,8 @@ pub enum IdentityError {
     #[error("this data directory belongs to region {found}, not {configured}")]
     OtherRegion { found: String, configured: String },
     #[error(
-        "node {node} of region {region} was permanently removed from its cluster; its \
-         files were not modified"
+        "node {node} of region {region} was permanently removed from its cluster, or excluded \
+         by a recovery; its files were not modified"
     )]
     Removed { node: NodeId, region: String },
     #[error("a new data directory requires a region name; set node.region")]

@@ -123,9 +123,7 @@ impl OfflineStore {
     /// Applies the whole log to a copy of the state in the empty store `work`, and writes the
     /// result to `dir` as a snapshot.
     pub fn export(&self, work: &Kv, dir: &Path) -> io::Result<Exported> {
-        let tree = work.tree(EXPORT_TREE)?;
-        copy_tree(self.state.tree(), &tree, |_| true)?;
-        self.replay(&tree)?;
+        let tree = self.replayed(work, EXPORT_TREE)?.tree;
         let applied = last_applied(&tree)?;
         let file = content::write_tree(dir, &tree)?;
         let members = View::new(tree.clone()).nodes()?;
@@ -145,6 +143,27 @@ impl OfflineStore {
             members,
             quorums: sets.into_iter().map(quorum).collect(),
         })
+    }
+
+    /// Returns the state with the whole log applied, which it builds in an empty tree of `work`.
+    pub(crate) fn replayed(&self, work: &Kv, tree_name: &str) -> io::Result<View> {
+        let tree = work.tree(tree_name)?;
+        copy_tree(self.state.tree(), &tree, |_| true)?;
+        self.replay(&tree)?;
+        Ok(View::new(tree))
+    }
+
+    /// Returns whether the node's own state records its removal. That is not so for a node that a
+    /// recovery excluded, or that was unreachable when it was removed.
+    pub(crate) fn has_applied_removal(&self) -> io::Result<bool> {
+        View::new(self.state.tree().clone()).is_removed(NodeId(self.identity.node))
+    }
+
+    /// Durably allows a node that was told of its removal to start again.
+    pub(crate) async fn clear_removal(&mut self) -> io::Result<()> {
+        self.identity.removed = false;
+        identity::put(&self.kv, &self.identity)?;
+        self.kv.sync().await
     }
 
     /// Returns the digest and size of each replica that is recorded for this node's region.

@@ -20,6 +20,9 @@ use crate::util::tuning::Tuning;
 /// The sled cache size for offline operations.
 pub(super) const CACHE_MIB: u64 = 64;
 
+/// The directory of a temporary store within a data directory.
+pub(super) const WORK_DIR: &str = "work.part";
+
 /// Returns a random lineage ID.
 pub(super) fn new_lineage() -> String {
     hex::encode(rand::random::<[u8; 16]>())
@@ -45,6 +48,12 @@ pub(super) async fn create_store(path: &Path) -> Result<Kv, Error> {
     let dir = path.to_owned();
     let opened = tokio::task::spawn_blocking(move || Kv::open_sled(&dir, CACHE_MIB)).await;
     Ok(opened.map_err(|error| Error::io("open", path)(io::Error::other(error)))??)
+}
+
+/// Closes and deletes the temporary store at `path`.
+pub(super) async fn delete_store(kv: Kv, path: &Path) -> Result<(), Error> {
+    kv.close().await.map_err(Error::io("close", path))?;
+    std::fs::remove_dir_all(path).map_err(Error::io("delete", path))
 }
 
 /// Renames a directory and syncs both parent directories.

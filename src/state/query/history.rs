@@ -32,6 +32,24 @@ pub struct LegalHold {
 }
 
 impl View {
+    /// Counts the manifests and tag changes that this state has and `other` lacks.
+    pub(crate) fn count_pushes_missing_from(&self, other: &View) -> io::Result<u64> {
+        const PAGE_SIZE: usize = 1000;
+        let mut missing = 0;
+        for prefix in [keys::REPOSITORY_MANIFESTS, keys::TAG_HISTORIES] {
+            let mut page = self.tree.prefix_page(prefix, None, PAGE_SIZE)?;
+            while let Some((last, _)) = page.last() {
+                for (key, _) in &page {
+                    missing += u64::from(other.tree.get(key)?.is_none());
+                }
+                page = self
+                    .tree
+                    .prefix_page(prefix, Some(last.as_ref()), PAGE_SIZE)?;
+            }
+        }
+        Ok(missing)
+    }
+
     /// Returns a tag's history, newest entry first. An entry without a digest is a deletion.
     pub fn tag_history(
         &self,

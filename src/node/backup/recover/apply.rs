@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::Serialize;
 
@@ -26,6 +26,7 @@ use crate::model::topology::{Node, RegionName, Role};
 use crate::node::backup::error::Error;
 use crate::node::backup::images::ImageList;
 use crate::node::backup::manifest::BLOBS_DIR;
+use crate::node::backup::recover::archive::{LINEAGE_DIRS, LineageArchive};
 use crate::node::backup::recover::collect::open_offline_store;
 use crate::node::backup::recover::files::{
     FORMAT_VERSION, INVENTORY_FILE, PLAN_FILE, load, refused, verify_snapshot,
@@ -72,7 +73,7 @@ pub(crate) async fn apply_with_role(dir: &Path, data_dir: &Path) -> Result<(Appl
             "stop those nodes first, or restore the original quorum instead",
         ));
     }
-    let archive = LineageArchive::new(data_dir, &plan);
+    let archive = LineageArchive::new(data_dir, &plan.old_lineage);
     archive.undo_interrupted_swap()?;
     let offline_store = open_offline_store(&data_dir.join("meta")).await?;
     let local = offline_store.node().map_err(Error::io("read", data_dir))?;
@@ -90,7 +91,7 @@ pub(crate) async fn apply_with_role(dir: &Path, data_dir: &Path) -> Result<(Appl
             role => role,
         };
         let other = Applied {
-            kept: archive.archive_dirs(&["peer", "meta"])?,
+            kept: archive.archive_dirs(&LINEAGE_DIRS)?,
             ..base_result(&local, &plan)
         };
         return Ok((other, role));
@@ -218,48 +219,4 @@ fn read_inventory(path: &Path) -> Result<BTreeSet<(Digest, u64)>, Error> {
         Ok(blobs)
     };
     read().map_err(Error::io("read", path))
-}
-
-/// Preserves the directories of the old lineage by renaming them to `NAME.of-lineage-ID`.
-struct LineageArchive<'a> {
-    data_dir: &'a Path,
-    suffix: String,
-}
-
-impl LineageArchive<'_> {
-    fn new<'a>(data_dir: &'a Path, plan: &Plan) -> LineageArchive<'a> {
-        let lineage: String = plan.old_lineage.chars().take(8).collect();
-        LineageArchive {
-            data_dir,
-            suffix: format!("of-lineage-{lineage}"),
-        }
-    }
-
-    fn archived_path(&self, name: &str) -> PathBuf {
-        self.data_dir.join(format!("{name}.{}", self.suffix))
-    }
-
-    /// Moves the old metadata back if an earlier run crashed after archiving it but before
-    /// renaming `meta.part` to `meta`.
-    fn undo_interrupted_swap(&self) -> Result<(), Error> {
-        let (meta, archived) = (self.data_dir.join("meta"), self.archived_path("meta"));
-        if !meta.exists() && archived.exists() && self.data_dir.join("meta.part").exists() {
-            data_dir::rename(&archived, &meta)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Archives those of `names` that exist, in order, and returns their new paths.
-    fn archive_dirs(&self, names: &[&str]) -> Result<Vec<String>, Error> {
-        let mut archived = Vec::new();
-        for name in names {
-            let (from, to) = (self.data_dir.join(name), self.archived_path(name));
-            if from.exists() {
-                data_dir::rename(&from, &to)?;
-                archived.push(to.display().to_string());
-            }
-        }
-        Ok(archived)
-    }
 }

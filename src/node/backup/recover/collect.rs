@@ -57,7 +57,11 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
     data_dir::ensure_empty_dir(out)?;
     let offline_store = open_offline_store(&data_dir.join("meta")).await?;
     let local = offline_store.node().map_err(Error::io("read", data_dir))?;
-    if local.removed {
+    // A node that a recovery excluded may hold pushes that no other node has.
+    if offline_store
+        .has_applied_removal()
+        .map_err(Error::io("read", data_dir))?
+    {
         return Err(refused(
             format!("node {} was removed from its cluster", local.node),
             NOT_A_MEMBER_HINT,
@@ -73,8 +77,7 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
     let inventory_size = surviving_blobs(&offline_store, &kv, role, &data_dir.join(BLOBS_DIR))
         .and_then(|blobs| write_inventory(&blobs, &out.join(INVENTORY_FILE)));
     let blobs = inventory_size.map_err(Error::io("list the blobs of", data_dir))?;
-    kv.close().await.map_err(Error::io("close", &work))?;
-    std::fs::remove_dir_all(&work).map_err(Error::io("delete", &work))?;
+    data_dir::delete_store(kv, &work).await?;
     offline_store
         .close()
         .await
@@ -119,21 +122,25 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
 
 /// Opens the metadata store of a stopped node. Fails instead of creating a missing store.
 pub(super) async fn open_offline_store(meta: &Path) -> Result<OfflineStore, Error> {
-    let not_a_member = || {
+    open_if_member(meta).await?.ok_or_else(|| {
         let reason = format!(
             "{} contains no metadata of a cluster member",
             meta.display()
         );
         refused(reason, NOT_A_MEMBER_HINT)
-    };
+    })
+}
+
+/// Like [`open_offline_store`], but returns `None` if there is no store or it has no cluster.
+pub(super) async fn open_if_member(meta: &Path) -> Result<Option<OfflineStore>, Error> {
     if !meta.join("db").exists() {
-        return Err(not_a_member());
+        return Ok(None);
     }
     let dir = meta.to_owned();
     let opened =
         tokio::task::spawn_blocking(move || consensus::open_store(&dir, data_dir::CACHE_MIB)).await;
     let kv = opened.map_err(|error| Error::io("open", meta)(io::Error::other(error)))??;
-    OfflineStore::open(kv)?.ok_or_else(not_a_member)
+    Ok(OfflineStore::open(kv)?)
 }
 
 /// Returns the digest and size of each blob that survives with the node.

@@ -6,16 +6,22 @@
 //! Invariants:
 //! - The newest surviving state is the one that is recovered.
 //! - No plan is created while the survivors form a quorum or a node declared lost responds.
-//! - A node outside the plan can never rejoin, because it belongs to the old lineage.
+//! - A node outside the plan cannot join the new lineage. It can be exported, or reinstated in the
+//!   old one.
 //! - A node's metadata is replaced only after the new metadata is complete.
 
 mod apply;
+mod archive;
 mod collect;
+mod export;
 pub(crate) mod files;
 mod plan;
 pub(crate) mod probe;
+mod reinstate;
 
 pub(crate) use apply::apply_with_role;
 pub use apply::{Applied, apply};
 pub use collect::{Collected, collect};
+pub(crate) use export::export;
 pub use plan::{Plan, create_plan};
+pub(crate) use reinstate::reinstate;
