@@ -1,6 +1,7 @@
 //! Reports the tags that could not be pulled if a region were lost now.
 //!
-//! Uses only local state, so it works even if that region or the quorum is already lost.
+//! Works even if that region or the quorum is already lost. Replicas in a region that does not
+//! respond do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +10,8 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, milliseconds, parse_optional,
-    parse_query,
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, milliseconds, node_statuses,
+    parse_optional, parse_query, serving,
 };
 use crate::api::types::{RegionRisk, Risk, UnmetPush};
 use crate::model::topology::{NodeId, RegionName};
@@ -48,8 +49,10 @@ async fn show(
     caller.require_global_admin("risk")?;
     let RiskQuery { lose } = parse_query(query, HINT)?;
     let lose: Option<RegionName> = parse_optional(lose, HINT)?;
-    let read = api.metadata.read(|view| Ok(regions(view.nodes()?))).await?;
-    let (mut regions, staleness_ms) = (read.value, read.staleness.map(milliseconds));
+    let read = api.metadata.read(|view| view.nodes()).await?;
+    let ids: Vec<NodeId> = read.value.iter().map(|node| node.id).collect();
+    let serving = serving(&read.value, &node_statuses(&api, &ids).await?);
+    let (mut regions, staleness_ms) = (regions(read.value), read.staleness.map(milliseconds));
     if let Some(lose) = &lose {
         regions.retain(|name, _| name == lose);
         if regions.is_empty() {
@@ -62,7 +65,7 @@ async fn show(
     let walked = api.walk(move |view| {
         let mut risks = Vec::new();
         for (name, nodes) in regions {
-            let risk = view.risk(&nodes, MAX_TAGS)?;
+            let risk = view.risk_while(&serving, &nodes, MAX_TAGS)?;
             risks.push(RegionRisk {
                 lose: name.to_string(),
                 unpullable_tags: risk.tags.into_iter().collect(),

@@ -30,8 +30,8 @@ pub struct Status {
     /// Names of the background jobs that are failing or stalled. They do not affect `healthy`.
     #[serde(default)]
     pub unhealthy_jobs: Vec<String>,
-    /// Number of region failures that the cluster tolerates while keeping a quorum and at least one region that stores
-    /// blobs. A region with a stalled disk counts as failed, and the loss of a relay separates the ends of a broken link.
+    /// Number of region failures that the cluster tolerates while keeping a quorum and a replica of every
+    /// blob. A region with a stalled disk counts as failed, and the loss of a relay separates the ends of a broken link.
     pub failure_tolerance: usize,
     pub leader: Option<String>,
     pub term: u64,

@@ -51,6 +51,7 @@ pub use recycle_bin::Binned;
 pub use referrers::Referrer;
 pub use restore::{RestorePlan, RestoreScope};
 pub use risk::Risk;
+pub(crate) use risk::Serving;
 pub use scans::ScanResult;
 #[cfg(test)]
 pub(crate) use search::SearchPage;

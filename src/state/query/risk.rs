@@ -3,8 +3,7 @@
 //! If the placement records show that every blob has a replica elsewhere, nothing more is read.
 //! Otherwise only the lost nodes' blobs are scanned, and each lost blob is traced to its tags.
 //!
-//! A replica or a cached copy on another node keeps a tag pullable, unless that node is marked as
-//! gone or is being removed.
+//! A replica or a cached copy on another node keeps a tag pullable, if that node is serving.
 //!
 //! A blob's *holders* are the nodes that store it, and a `counted` holder has a replica. A
 //! *placement record* totals all blobs with the same replicas. A node is `gone` once the leader has
@@ -14,8 +13,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::{Digest, RepositoryName};
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
+use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::placements::Placement;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;
@@ -34,33 +35,85 @@ pub struct Risk {
     pub bytes: u64,
 }
 
-impl View {
-    /// Returns the impact of losing the nodes in `lost`, listing at most `max_tags` tags.
-    pub fn risk(&self, lost: &BTreeSet<NodeId>, max_tags: usize) -> io::Result<Risk> {
-        let nodes = self.nodes()?;
-        let survivors: BTreeSet<NodeId> = nodes
+/// The nodes whose replicas can be pulled now. The status, the risk report and the plan of a removal
+/// all derive the cost of losing a region from it.
+#[derive(Clone)]
+pub(crate) struct Serving(BTreeSet<NodeId>);
+
+impl Serving {
+    /// Selects the data nodes whose region `is_up`, unless they are gone or being removed.
+    pub fn new(nodes: &[NodeInfo], is_up: impl Fn(&RegionName) -> bool) -> Serving {
+        let present = nodes
             .iter()
-            .filter(|node| node.keeps_blobs() && !node.gone && node.removing == 0)
-            .filter(|node| !lost.contains(&node.id))
-            .map(|node| node.id)
-            .collect();
+            .filter(|node| node.keeps_blobs() && !node.gone && node.removing == 0);
+        Serving(
+            present
+                .filter(|node| is_up(&node.region))
+                .map(|node| node.id)
+                .collect(),
+        )
+    }
+
+    pub fn without(&self, lost: &BTreeSet<NodeId>) -> Serving {
+        Serving(self.0.difference(lost).copied().collect())
+    }
+
+    /// Returns how many replicas of the placement's blobs can be pulled.
+    pub fn replicas(&self, placement: &Placement) -> usize {
+        placement
+            .holders
+            .iter()
+            .filter(|node| self.0.contains(node))
+            .count()
+    }
+
+    /// Returns the number and size of the blobs on `lost` that no other serving node stores.
+    pub fn cost(&self, placements: &[Placement], lost: &BTreeSet<NodeId>) -> (u64, u64) {
+        let survivors = self.without(lost);
+        let is_lost = |placement: &&Placement| {
+            survivors.replicas(placement) == 0
+                && placement.holders.iter().any(|node| lost.contains(node))
+        };
+        placements
+            .iter()
+            .filter(is_lost)
+            .fold((0, 0), |(blobs, bytes), placement| {
+                (blobs + placement.blobs, bytes + placement.bytes)
+            })
+    }
+
+    /// Returns how many regions can be lost at no [cost](Self::cost), whichever they are.
+    pub fn spare_regions(&self, placements: &[Placement]) -> usize {
+        let stored = placements
+            .iter()
+            .filter(|placement| placement.blobs > 0 && !placement.holders.is_empty());
+        let spare = stored.map(|placement| self.replicas(placement).saturating_sub(1));
+        spare.min().unwrap_or(usize::MAX)
+    }
+}
+
+impl View {
+    /// Returns the impact of losing the nodes in `lost`, listing at most `max_tags` tags. Assumes
+    /// that every region that is not marked as gone is up.
+    pub fn risk(&self, lost: &BTreeSet<NodeId>, max_tags: usize) -> io::Result<Risk> {
+        self.risk_while(&Serving::new(&self.nodes()?, |_| true), lost, max_tags)
+    }
+
+    /// Like [`Self::risk`], while only the `serving` nodes are up.
+    pub(crate) fn risk_while(
+        &self,
+        serving: &Serving,
+        lost: &BTreeSet<NodeId>,
+        max_tags: usize,
+    ) -> io::Result<Risk> {
+        let (placements, survivors) = (self.placements()?, serving.without(lost));
         let mut risk = Risk::default();
+        (risk.blobs, risk.bytes) = serving.cost(&placements, lost);
         // Includes blobs without any replica, whose only copy may be cached on a lost node.
-        let mut remaining_blobs = 0;
-        for placement in self.placements()? {
-            if placement
-                .holders
-                .iter()
-                .any(|node| survivors.contains(node))
-            {
-                continue;
-            }
-            remaining_blobs += placement.blobs;
-            if placement.holders.iter().any(|node| lost.contains(node)) {
-                risk.blobs += placement.blobs;
-                risk.bytes += placement.bytes;
-            }
-        }
+        let unserved = placements
+            .iter()
+            .filter(|placement| survivors.replicas(placement) == 0);
+        let mut remaining_blobs: u64 = unserved.map(|placement| placement.blobs).sum();
         let mut search = Search {
             view: self,
             seen: BTreeSet::new(),
@@ -77,7 +130,10 @@ impl View {
                     let Some(blob) = self.blob(digest)? else {
                         continue;
                     };
-                    let mut elsewhere = blob.holders.iter().filter(|h| survivors.contains(&h.node));
+                    let mut elsewhere = blob
+                        .holders
+                        .iter()
+                        .filter(|h| survivors.0.contains(&h.node));
                     let is_first = blob
                         .holders
                         .iter()

@@ -11,7 +11,7 @@ use crate::api::admin::call::error::ApiError;
 use crate::cluster::node_status::node_status;
 use crate::model::proto::peer::v1::{NodeStatusRequest, NodeStatusResponse};
 use crate::model::topology::{NodeId, RegionName, Role};
-use crate::state::query::NodeInfo;
+use crate::state::query::{NodeInfo, Serving};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -36,6 +36,27 @@ pub async fn node_statuses(api: &Api, nodes: &[NodeId]) -> io::Result<NodeStatus
     let local_status = node_status(&api.metadata, api.registry.as_ref(), &api.repair)?;
     statuses.insert(local_id, local_status);
     Ok(statuses)
+}
+
+/// Returns the nodes whose replicas can be pulled: those in a region where some node responds and
+/// can read its storage. A standby serves the bucket of its region's active node.
+pub(crate) fn serving(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Serving {
+    let can_read = |status: &NodeStatusResponse| {
+        let storage = status
+            .health
+            .as_ref()
+            .and_then(|health| health.storage.as_ref());
+        let reads = status
+            .object_storage
+            .as_ref()
+            .and_then(|bucket| bucket.read.as_ref());
+        storage.is_none_or(|storage| storage.stalled_blob_volume.is_empty())
+            && reads.is_none_or(|reads| !reads.failing)
+    };
+    Serving::new(nodes, |region| {
+        let mut in_region = nodes.iter().filter(|node| node.region == *region);
+        in_region.any(|node| statuses.get(&node.id).is_some_and(can_read))
+    })
 }
 
 /// Returns the nodes that store blobs, sorted by region. With `only`, returns that region's nodes,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::admin::call::NodeStatuses;
+use crate::api::admin::call::{NodeStatuses, serving};
 use crate::api::admin::locations::region_location;
 use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
@@ -19,7 +19,7 @@ use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
-use crate::state::query::{Cluster, GcPause, LastBackups, NodeInfo, Placement};
+use crate::state::query::{Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
 /// All inputs of the cluster status, as seen from one node.
 pub struct StatusInputs {
@@ -160,7 +160,12 @@ impl StatusInputs {
             .filter(|node| node.votes || node.accepts_replicas)
             .collect();
         let broken = links::broken_pairs(&self.statuses);
-        tolerance::with_links(self.raft.voters.len(), &live, &broken)
+        let for_pushes = tolerance::with_links(self.raft.voters.len(), &live, &broken);
+        for_pushes.min(self.serving().spare_regions(&self.placements))
+    }
+
+    pub fn serving(&self) -> Serving {
+        serving(&self.nodes, &self.statuses)
     }
 
     fn region_of(&self, id: NodeId) -> Option<String> {

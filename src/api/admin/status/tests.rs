@@ -36,6 +36,15 @@ pub fn voters(count: u64) -> Vec<NodeInfo> {
     (1..=count).map(|id| info(id, &format!("r{id}"))).collect()
 }
 
+fn placement(holders: &[u64], blobs: u64, bytes: u64) -> Placement {
+    Placement {
+        holders: holders.iter().copied().map(NodeId).collect(),
+        wanted: ReplicaRequirements::default(),
+        blobs,
+        bytes,
+    }
+}
+
 /// Returns r2's view of three regions that r1 leads, where only the `reachable` nodes respond.
 fn three_regions(reachable: &[u64]) -> StatusInputs {
     let response = |id: &u64| {
@@ -51,12 +60,6 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         (NodeId(*id), response)
     };
     let statuses: NodeStatuses = reachable.iter().map(response).collect();
-    let placement = |holders: &[u64], blobs, bytes| Placement {
-        holders: holders.iter().copied().map(NodeId).collect(),
-        wanted: ReplicaRequirements::default(),
-        blobs,
-        bytes,
-    };
     StatusInputs {
         local_id: NodeId(2),
         cluster: None,
@@ -77,7 +80,7 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         nodes: voters(3),
         round_trips: RoundTrips::from_statuses(&statuses),
         statuses,
-        placements: vec![placement(&[1, 2, 3], 9, 900), placement(&[1], 1, 50)],
+        placements: vec![placement(&[1, 2, 3], 9, 900)],
         under_replicated: 0,
         placement_rules: CopyRules::default(),
         under_replicated_pushes: 0,
@@ -147,6 +150,14 @@ fn three_reachable_regions_are_healthy() {
     assert_eq!(status.regions[0].round_trip_ms, Some(1.2));
     assert_eq!(status.regions[0].lag, 2);
     assert_eq!(status.regions[2].lag, 0);
+}
+
+#[test]
+fn sole_replica_is_counted_and_tolerates_no_failure() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.placements.push(placement(&[1], 1, 50));
+    let status = inputs.evaluate();
+    assert_eq!(status.failure_tolerance, 0);
     let blobs = |i: usize| {
         let region = &status.regions[i];
         (
@@ -540,5 +551,25 @@ fn rival_is_a_failure_only_with_a_quorum() {
             lines[0].contains("(192.0.2.9:5010)") && lines[0].contains("region r3"),
             "{lines:?}"
         );
+    }
+}
+
+#[test]
+fn only_serving_replicas_reduce_the_cost_of_a_loss() {
+    let mut inputs = three_regions(&[1, 2, 3, 4]);
+    inputs.nodes = voters(5);
+    inputs.nodes[2].gone = true;
+    inputs.nodes[3].removing = 7;
+    let lost = [NodeId(1)].into();
+    // r5 does not respond.
+    for (holders, is_lost) in [
+        ([1, 2], false),
+        ([1, 3], true),
+        ([1, 4], true),
+        ([1, 5], true),
+        ([3, 4], false),
+    ] {
+        let (blobs, _) = inputs.serving().cost(&[placement(&holders, 1, 50)], &lost);
+        assert_eq!(blobs == 1, is_lost, "{holders:?}");
     }
 }
