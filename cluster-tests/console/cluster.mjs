@@ -63,7 +63,8 @@ export class Cluster {
   healthy(regions, patience) {
     return until(`${regions} regions`, async () => {
       const status = await this.api('GET', '/status').catch(() => null);
-      return status?.healthy && status.regions.filter(region => region.state === 'up' && region.role === 'voter').length === regions;
+      return status?.healthy && !status.under_replicated_blobs
+        && status.regions.filter(region => region.state === 'up' && region.role === 'voter').length === regions;
     }, patience);
   }
 

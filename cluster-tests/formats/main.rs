@@ -238,7 +238,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         StatRequest StatResponse PlanCollectionRequest PlanCollectionResponse GarbageCount GarbageThing
         ScannerStatus CollectionRequest CollectionResponse ScrubRequest ScrubResponse ScrubStatus LostBlob
         Traffic JobStatus StoreStatus StoreOperationStatus Health StorageHealth PeerRoute
-        SimulateFaultRequest SimulateFaultResponse BrokenLink SlowLink Savings Rival
+        SimulateFaultRequest SimulateFaultResponse BrokenLink SlowLink Savings Rival CertificateStatus
     };
     stored.into_iter().chain(peer_messages).collect()
 }

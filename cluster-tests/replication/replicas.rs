@@ -266,7 +266,10 @@ async fn repair_survives_leader_loss() {
     cluster.run(leader);
     eventually("the cluster is healthy", TIMEOUT * 2, || async {
         let status = cluster.status(survivors[0]).await?;
-        (status["healthy"] == true && status.get("repair").is_none()).then_some(())
+        (status["healthy"] == true
+            && status["under_replicated_blobs"] == 0
+            && status.get("repair").is_none())
+        .then_some(())
     })
     .await;
 }

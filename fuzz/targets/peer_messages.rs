@@ -246,6 +246,7 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::Traffic>,
     only_decode::<pb::Savings>,
     only_decode::<pb::Rival>,
+    only_decode::<pb::CertificateStatus>,
     only_decode::<pb::ScannerStatus>,
     only_decode::<pb::SimulateFaultRequest>,
     only_decode::<pb::SimulateFaultResponse>,

@@ -29,10 +29,10 @@ pub struct Args {
     /// Exit with code 1 if the cluster is not healthy
     #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips", "traffic"])]
     check: bool,
-    /// Wait until the cluster is healthy; exit with code 1 on timeout
+    /// Wait until the cluster is healthy and no blob is under-replicated; exit with code 1 on timeout
     #[arg(long)]
     wait_healthy: bool,
-    /// With `--wait-healthy`, also wait until at least this many regions have joined
+    /// With `--wait-healthy`, also wait until at least this many regions are up
     #[arg(long, value_name = "COUNT", requires = "wait_healthy")]
     regions: Option<usize>,
     /// With `--wait-healthy`, stop waiting after this time
@@ -67,9 +67,8 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     let deadline = Instant::now() + args.timeout;
     let is_ready = |status: &Status| {
         status.healthy
-            && args
-                .regions
-                .is_none_or(|count| status.regions.len() >= count)
+            && status.under_replicated_blobs == 0
+            && Some(regions_up(status)) >= args.regions
     };
     let status = loop {
         let result = fetch_status(&client, deadline).await;
@@ -86,13 +85,21 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
         return Ok(());
     }
     let timeout = args.timeout;
-    Err(if status.healthy {
+    Err(if status.healthy && status.under_replicated_blobs > 0 {
         Failure::other(
             format!(
-                "timed out after {timeout:?} with only {} region(s) in the cluster",
-                status.regions.len()
+                "timed out after {timeout:?} with {} blob(s) still under-replicated",
+                status.under_replicated_blobs
             ),
-            "check the logs of the regions that have not joined",
+            "replication is in progress; wait again with a longer `--timeout`",
+        )
+    } else if status.healthy {
+        Failure::other(
+            format!(
+                "timed out after {timeout:?} with only {} region(s) in the cluster that are up",
+                regions_up(&status)
+            ),
+            "check the logs of the other regions",
         )
     } else {
         unhealthy(
@@ -100,6 +107,14 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
             &status,
         )
     })
+}
+
+fn regions_up(status: &Status) -> usize {
+    status
+        .regions
+        .iter()
+        .filter(|region| region.state == State::Up)
+        .count()
 }
 
 fn unhealthy(message: &str, status: &Status) -> Failure {

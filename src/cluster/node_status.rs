@@ -17,6 +17,9 @@ pub fn node_status(
     if let Some(registry) = registry {
         (status.disk_total, status.disk_free) = registry.disk();
         status.registry_urls = registry.urls();
+        status
+            .certificates
+            .extend(registry.tls().and_then(|tls| tls.status()));
         status.scanners = metadata.scanner_metrics().statuses();
         status.traffic = registry.traffic();
         status.savings = Some(registry.savings());
@@ -32,6 +35,7 @@ pub fn node_status(
         status.scrub = Some(registry.scrubber().status());
     }
     status.repair = repair.progress();
+    status.is_repair_stalled = repair.is_stalled();
     status.jobs = metadata.job_records().statuses();
     status.test_overrides = metadata.tuning().overrides(status.object_storage.is_some());
     Ok(status)

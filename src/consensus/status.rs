@@ -184,6 +184,7 @@ impl Metadata {
             entries_per_second: apply_rate.per_second(tokio::time::Instant::now(), applied),
             health: Some(peers.own_health()),
             boot: peers.identity().boot(),
+            certificates: Vec::from_iter(peers.certificate_status()),
             ..Default::default()
         })
     }

@@ -189,6 +189,7 @@ impl Node {
                     let routes = distribution::router(registry.clone(), login, metrics.http());
                     let local_routes = admin::router(api.clone(), routes.clone());
                     if let Some(tls) = &registry_tls {
+                        registry.set_tls(tls.clone());
                         gauges::start_registry_certificate(tls.clone(), &metrics, &tasks);
                     }
                     let server = serve_registry(&config, listener, registry_tls, routes, api)?;

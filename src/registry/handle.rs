@@ -8,6 +8,7 @@ use crate::consensus::{Metadata, Read};
 use crate::model::access::Principal;
 use crate::model::proto::peer::v1::{Savings, Traffic};
 use crate::model::topology::RegionName;
+use crate::net::certs::ListenerTls;
 use crate::registry::admission::cache::AdmissionCaches;
 use crate::registry::delta::service::Deltas;
 use crate::registry::error::Error;
@@ -64,6 +65,7 @@ pub(super) struct Inner {
     /// If false, every client may do everything.
     pub has_accounts: bool,
     pub urls: OnceLock<Vec<String>>,
+    pub tls: OnceLock<ListenerTls>,
 }
 
 /// Defines a crate-visible accessor for each listed field of [`Inner`].
@@ -113,6 +115,16 @@ impl Registry {
     /// Sets the result of [`Self::urls`]. Later calls have no effect.
     pub(crate) fn set_urls(&self, urls: Vec<String>) {
         self.inner.urls.get_or_init(|| urls);
+    }
+
+    /// Returns the TLS configuration of the listener for clients, if it has one.
+    pub(crate) fn tls(&self) -> Option<&ListenerTls> {
+        self.inner.tls.get()
+    }
+
+    /// Sets the result of [`Self::tls`]. Later calls have no effect.
+    pub(crate) fn set_tls(&self, tls: ListenerTls) {
+        self.inner.tls.get_or_init(|| tls);
     }
 
     /// Returns the handle to the replicated state.

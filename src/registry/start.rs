@@ -187,6 +187,7 @@ impl Registry {
             audit: parts.audit,
             has_accounts: parts.has_accounts,
             urls: OnceLock::new(),
+            tls: OnceLock::new(),
         });
 
         // `spawn_after_boot` delays a task until this start of the node is recorded in the log.

@@ -62,7 +62,8 @@ async fn wait_until_healthy(cluster: &Cluster) {
         let what = format!("node {node} reports a healthy cluster");
         eventually(&what, TIMEOUT, || async {
             let pushes = client.get("/healthz?for=pushes").await.ok()?;
-            let is_healthy = cluster.status(node).await?["healthy"] == true;
+            let status = cluster.status(node).await?;
+            let is_healthy = status["healthy"] == true && status["under_replicated_blobs"] == 0;
             (is_healthy && pushes.status() == 200).then_some(())
         })
         .await;

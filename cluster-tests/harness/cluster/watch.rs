@@ -133,7 +133,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until `roadstead status` reports a healthy cluster.
+    /// Waits until `roadstead status` reports a healthy cluster in which every region is up and
+    /// every blob is fully replicated.
     pub async fn wait_healthy(&self, timeout: Duration) {
         eventually("the cluster is healthy", timeout, || async {
             self.assert_alive(0);
@@ -145,7 +146,10 @@ impl Cluster {
                     self.assert_alive(i);
                 }
             }
-            (status["healthy"] == true).then_some(())
+            let is_up = |region: &Value| region["state"] == "up";
+            let is_complete = status["under_replicated_blobs"] == 0
+                && status["regions"].as_array()?.iter().all(is_up);
+            (status["healthy"] == true && is_complete).then_some(())
         })
         .await;
     }

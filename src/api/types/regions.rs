@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::types::status::{Place, Region};
 use crate::model::topology::Role;
 
-/// Response of `GET /api/v1/regions`.
+/// The members in the response of `GET /api/v1/regions`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Regions {
     pub regions: Vec<RegionMember>,
@@ -194,4 +194,32 @@ pub struct PreferLeader {
 pub struct PreferredLeader {
     pub region: Option<String>,
     pub warnings: Vec<String>,
+}
+
+/// A region that can join with a token, but is not a member yet.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct PendingJoin {
+    pub region: String,
+    pub role: Role,
+    /// Whether a node has exchanged the token for a certificate.
+    pub has_certificate: bool,
+}
+
+impl PendingJoin {
+    pub fn progress(&self) -> &'static str {
+        if self.has_certificate {
+            "its node has a certificate, but has not completed the join"
+        } else {
+            "its join token is unused"
+        }
+    }
+}
+
+/// Response of `GET /api/v1/regions`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Regions")]
+pub(crate) struct RegionList {
+    pub regions: Vec<RegionMember>,
+    #[serde(default)]
+    pub pending_joins: Vec<PendingJoin>,
 }

@@ -18,8 +18,8 @@ pub struct Status {
     pub cluster_id: String,
     // An ID that changes when the cluster is recovered, to tell its histories apart.
     pub lineage: String,
-    /// True if the cluster accepts writes, every region is up, no disk is full or stalled, every bucket is usable and
-    /// nothing is under-replicated.
+    /// True if `reasons` is empty. Replicas that are still being created, and an offline learner on which no guarantee
+    /// depends, are only warnings.
     pub healthy: bool,
     /// Whether manifests can be pushed through the responding node, under the cluster-wide `ack` policy.
     pub writable: bool,
@@ -102,7 +102,7 @@ pub struct Region {
     #[serde(default)]
     pub round_trips_ms: BTreeMap<String, f64>,
     pub blobs_held: u64,
-    /// Number of referenced blobs that have no recorded replica in this region.
+    /// Number of under-replicated blobs whose next replica this region could store.
     pub blobs_missing: u64,
     pub bytes_held: u64,
     /// Number of referenced blobs whose only replica is in this region.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::api::types::{Drain, Node, RegionMember, Regions, State, StoreOperation, StoreState};
+use crate::api::types::{Drain, Node, RegionList, RegionMember, State, StoreOperation, StoreState};
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
 use crate::cli::region::move_blobs;
@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
-    let regions: Regions = client.get("/api/v1/regions").await?;
+    let regions: RegionList = client.get("/api/v1/regions").await?;
     format.show(&regions, |regions| {
         let header = [
             "REGION",
@@ -29,7 +29,24 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
             "SOLE REPLICAS",
             "IN PROGRESS",
         ];
-        output::table(&header, regions.regions.iter().map(row).collect())
+        let pending = regions.pending_joins.iter().map(|join| {
+            let role = join.role.to_string();
+            let cells = [
+                &*join.region,
+                &role,
+                "pending",
+                "-",
+                "-",
+                "-",
+                "-",
+                join.progress(),
+            ];
+            cells.map(str::to_owned).to_vec()
+        });
+        output::table(
+            &header,
+            regions.regions.iter().map(row).chain(pending).collect(),
+        )
     })
 }
 

@@ -48,6 +48,7 @@ pub struct Assignments {
     avoided: HashMap<Digest, Vec<(NodeId, Instant)>>,
     /// The time and size of recently confirmed replicas, for the transfer rate.
     completed: VecDeque<(Instant, u64)>,
+    last_completed_at: Option<Instant>,
 }
 
 impl Assignments {
@@ -130,6 +131,7 @@ impl Assignments {
         for node in nodes.into_iter().filter(|node| is_counted(*node)) {
             if let Some(size) = self.remove(node, digest) {
                 self.completed.push_back((now, size));
+                self.last_completed_at = Some(now);
             }
         }
     }
@@ -179,6 +181,20 @@ impl Assignments {
         withdrawn
     }
 
+    /// Returns whether work that has been `pending_since` a time has stopped progressing: no replica
+    /// was confirmed within `timeout` plus the time that the queues need, or one blob has missed its
+    /// deadline repeatedly.
+    pub fn is_stalled(&self, pending_since: Instant, timeout: Duration, now: Instant) -> bool {
+        let queued = self.nodes.values().map(|queue| queue.bytes).max();
+        let timeout = timeout + Duration::from_secs(queued.unwrap_or(0) / MIN_BYTES_PER_SECOND);
+        let since = self
+            .last_completed_at
+            .map_or(pending_since, |at| at.max(pending_since));
+        let mut missed = self.avoided.iter();
+        now > since + timeout
+            || missed.any(|(digest, misses)| misses.len() > 1 && self.contains_blob(digest))
+    }
+
     /// Returns the recent rate of confirmed replicas.
     pub fn bytes_per_second(&mut self, now: Instant) -> u64 {
         while let Some((at, _)) = self.completed.front()
@@ -198,6 +214,29 @@ mod tests {
 
     fn digest(n: usize) -> Digest {
         Digest::of(Algorithm::Sha256, &n.to_be_bytes())
+    }
+
+    #[test]
+    fn stalls_without_confirmations_or_after_repeated_misses() {
+        let (mut assigned, start, node) = (Assignments::default(), Instant::now(), NodeId(1));
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let is_stalled =
+            |assigned: &Assignments, seconds| assigned.is_stalled(start, BASE_TIMEOUT, at(seconds));
+        assert!(!is_stalled(&assigned, 59) && is_stalled(&assigned, 61));
+        assigned.add(node, &digest(0), 100 << 20, start);
+        assert!(!is_stalled(&assigned, 159), "a large blob takes longer");
+        assigned.complete(&digest(0), |_| true, at(100));
+        assert!(!is_stalled(&assigned, 159) && is_stalled(&assigned, 161));
+
+        // Other blobs keep arriving, but one never does.
+        for (seconds, expected) in [(200, false), (300, true)] {
+            assigned.add(node, &digest(1), 1, at(seconds - 100));
+            assigned.expire(|_| true, at(seconds));
+            assigned.add(node, &digest(1), 1, at(seconds));
+            assigned.add(node, &digest(2), 1, at(seconds));
+            assigned.complete(&digest(2), |_| true, at(seconds));
+            assert_eq!(is_stalled(&assigned, seconds), expected);
+        }
     }
 
     #[test]

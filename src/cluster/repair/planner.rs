@@ -61,6 +61,8 @@ pub struct Planner<'a> {
     registry: Option<&'a Registry>,
     contact_timeout: Duration,
     leader_since: Instant,
+    /// The time since which some replica has been missing in every round.
+    pending_since: Option<Instant>,
     candidates: Candidates,
     assignments: Assignments,
     /// Assigned blobs whose records have changed, so that their replicas may now exist.
@@ -130,6 +132,7 @@ impl<'a> Planner<'a> {
             registry,
             contact_timeout: metadata.tuning().contact_timeout,
             leader_since: Instant::now(),
+            pending_since: None,
             candidates: Candidates::default(),
             assignments: Assignments::default(),
             to_recheck: Vec::new(),
@@ -199,6 +202,8 @@ impl<'a> Planner<'a> {
         let view = self.metadata.view();
         let backlog =
             Backlog::from_placements(&view.placements()?, &view.copy_rules()?, &self.data_nodes);
+        let is_pending = backlog.min_replicas < usize::MAX;
+        self.pending_since = is_pending.then(|| self.pending_since.unwrap_or(now));
         self.complete_assignments(now).await?;
         if backlog.is_empty() {
             self.candidates.clear();
@@ -230,6 +235,15 @@ impl<'a> Planner<'a> {
             bytes_left: backlog.bytes,
             bytes_per_second: self.assignments.bytes_per_second(now),
         }))
+    }
+
+    /// Returns whether replicas are missing, and their creation has stopped progressing.
+    pub fn is_stalled(&self) -> bool {
+        let is_stalled = |since| {
+            self.assignments
+                .is_stalled(since, self.contact_timeout, Instant::now())
+        };
+        self.pending_since.is_some_and(is_stalled)
     }
 
     /// Removes the assignments whose replica now exists or whose blob is no longer referenced.

@@ -17,17 +17,33 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// A handle to the repair loop and its progress. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Repair {
-    progress: Arc<Mutex<Option<RepairProgress>>>,
+    /// The result of the last round. `None` if it failed or this node is not the leader.
+    report: Arc<Mutex<Option<Report>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Report {
+    progress: Option<RepairProgress>,
+    is_stalled: bool,
 }
 
 impl Repair {
     /// Returns the remaining work, or `None` if there is none or this node is not the leader.
     pub fn progress(&self) -> Option<RepairProgress> {
-        *self.progress.lock().expect("no panic while held")
+        self.report()?.progress
     }
 
-    fn set_progress(&self, progress: Option<RepairProgress>) {
-        *self.progress.lock().expect("no panic while held") = progress;
+    /// Returns whether repair has stopped progressing, or `None` if this node does not run it.
+    pub(crate) fn is_stalled(&self) -> Option<bool> {
+        Some(self.report()?.is_stalled)
+    }
+
+    fn report(&self) -> Option<Report> {
+        *self.report.lock().expect("no panic while held")
+    }
+
+    fn set_report(&self, report: Option<Report>) {
+        *self.report.lock().expect("no panic while held") = report;
     }
 
     /// Repairs blobs whenever this node leads. `registry` is `None` on a witness, which can lead
@@ -51,12 +67,18 @@ impl Repair {
                         Err(RecvError::Closed) => return,
                     },
                     _ = tick.tick() => match planner.run_round().await {
-                        Ok(progress) => self.set_progress(progress),
-                        Err(error) => tracing::warn!(%error, "failed to scan for under-replicated blobs"),
+                        Ok(progress) => {
+                            let is_stalled = planner.is_stalled();
+                            self.set_report(Some(Report { progress, is_stalled }));
+                        }
+                        Err(error) => {
+                            tracing::warn!(%error, "failed to scan for under-replicated blobs");
+                            self.set_report(None);
+                        }
                     },
                 }
             }
-            self.set_progress(None);
+            self.set_report(None);
         }
     }
 }

@@ -4,9 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::host::DOMAIN;
 
@@ -164,6 +166,29 @@ impl Report {
         }
         Some(report)
     }
+}
+
+/// Returns the dates of the certificate in `chain` that expires first.
+pub(super) fn first_to_expire(
+    chain: &[CertificateDer<'_>],
+    is_for_clients: bool,
+) -> Option<CertificateStatus> {
+    let reports = chain
+        .iter()
+        .filter_map(|certificate| Report::parse(certificate));
+    let first = reports.min_by_key(|report| report.not_after)?;
+    let unix_ms = |time: SystemTime| {
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
+        since_epoch
+            .unwrap_or_default()
+            .as_secs()
+            .saturating_mul(1000)
+    };
+    Some(CertificateStatus {
+        is_for_clients,
+        not_before_ms: unix_ms(first.not_before),
+        not_after_ms: unix_ms(first.not_after),
+    })
 }
 
 fn format_ip(bytes: &[u8]) -> String {

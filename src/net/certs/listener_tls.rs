@@ -13,9 +13,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::model::proto::peer::v1::CertificateStatus;
 use crate::net::certs::files;
 use crate::net::certs::files::{CertFiles, FileError};
-use crate::net::certs::leaf::Report;
+use crate::net::certs::leaf::{Report, first_to_expire};
 use crate::net::certs::tls::{HANDSHAKE_TIMEOUT, provider};
 use crate::util::tasks::Tasks;
 
@@ -67,6 +68,11 @@ impl ListenerTls {
     pub(crate) fn expires_at(&self) -> Option<SystemTime> {
         let active = self.resolver.0.read().expect("no panic while held").clone();
         Some(Report::parse(&active.cert[0])?.not_after)
+    }
+
+    pub(crate) fn status(&self) -> Option<CertificateStatus> {
+        let active = self.resolver.0.read().expect("no panic while held").clone();
+        first_to_expire(&active.cert, true)
     }
 
     /// Performs the server side of the handshake, with a timeout.

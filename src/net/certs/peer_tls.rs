@@ -17,11 +17,12 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::files;
 use crate::net::certs::files::PeerFiles;
 use crate::net::certs::host::{DOMAIN, host};
-use crate::net::certs::leaf::PeerCertificate;
+use crate::net::certs::leaf::{PeerCertificate, first_to_expire};
 use crate::net::certs::material::{Material, SharedMaterial};
 use crate::net::certs::tls::{HANDSHAKE_TIMEOUT, provider};
 use crate::net::certs::verify::Verifier;
@@ -153,6 +154,10 @@ impl PeerTls {
         let presented = stream.get_ref().1.peer_certificates();
         let leaf = presented.and_then(<[_]>::first).cloned();
         leaf.ok_or_else(|| io::Error::other("the peer presented no certificate"))
+    }
+
+    pub(crate) fn status(&self) -> Option<CertificateStatus> {
+        first_to_expire(&self.material().own()?.cert, false)
     }
 
     /// Returns whether this node has a certificate that is due for renewal.

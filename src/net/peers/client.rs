@@ -102,6 +102,11 @@ impl Peers {
         tls.is_some_and(|tls| tls.material().ca().iter().any(|trusted| **trusted == *ca))
     }
 
+    /// Returns the dates of this node's peer certificate, if it has one.
+    pub(crate) fn certificate_status(&self) -> Option<pb::CertificateStatus> {
+        self.inner.dialer.tls.as_ref()?.status()
+    }
+
     /// Records a peer's address from the membership. A changed address gets new connections.
     pub fn set_address(&self, node: NodeId, region: &RegionName, address: &str) {
         if node == self.identity().node() {

@@ -47,6 +47,7 @@ pub use gc::{BlobReferences, GcPause};
 pub use history::{DeletedTag, LegalHold};
 pub use images::{Copies, Image};
 pub use manifests::StoredManifest;
+pub(crate) use policies::AckPolicy;
 pub use recycle_bin::Binned;
 pub use referrers::Referrer;
 pub use restore::{RestorePlan, RestoreScope};

@@ -19,7 +19,47 @@ use crate::state::machine::placements;
 use crate::state::machine::reads::settings;
 use crate::state::query::view::View;
 
+/// What the policy of one prefix requires before a push is acknowledged.
+#[derive(Clone, Debug)]
+pub(crate) struct AckPolicy {
+    pub prefix: Prefix,
+    pub ack: usize,
+    /// The number of regions without which a push fails in the current cluster.
+    pub required: usize,
+    pub regions: Regions,
+    /// Whether the prefix sets `regions` itself.
+    pub sets_regions: bool,
+}
+
 impl View {
+    /// Returns the policy of `*`, and of each prefix that sets `ack`, `regions` or `on-unmet`.
+    pub(crate) fn ack_policies(&self) -> io::Result<Vec<AckPolicy>> {
+        let mut prefixes = vec![Prefix::All];
+        for (name, set) in self.policies()? {
+            let is_relevant =
+                set.ack.is_some() || set.regions.is_some() || set.accept_unmet.is_some();
+            let prefix = name.parse().map_err(invalid)?;
+            if is_relevant && prefix != Prefix::All {
+                prefixes.push(prefix);
+            }
+        }
+        let describe = |prefix: Prefix| {
+            let policy = self.policy(&prefix)?;
+            Ok(AckPolicy {
+                ack: policy.ack.value as usize,
+                required: if policy.accept_unmet.value {
+                    1
+                } else {
+                    self.needed_under(&prefix)?
+                },
+                sets_regions: policy.regions.from.as_deref() == Some(prefix.as_str()),
+                regions: policy.regions.value,
+                prefix,
+            })
+        };
+        prefixes.into_iter().map(describe).collect()
+    }
+
     /// Returns each prefix that has a policy and its own settings, in byte order.
     pub fn policies(&self) -> io::Result<Vec<(String, Settings)>> {
         let decode_policy = |(key, value): (Bytes, Bytes)| {

@@ -14,8 +14,8 @@ use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
 use crate::api::admin::regions::tolerance::{
     quorum_loss_reason, relay_loss_reason, removal_tolerance,
 };
-use crate::api::admin::status::{redacted_status, status};
-use crate::api::types::{Drain, Force, Region, RegionMember, Regions, Removal, Status};
+use crate::api::admin::status::gather;
+use crate::api::types::{Drain, Force, Region, RegionList, RegionMember, Removal, Status};
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::NodeInfo;
 
@@ -27,7 +27,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/regions", list, Access::Authenticated)
             .summary("List regions and their pending changes")
-            .response::<Regions>(),
+            .response::<RegionList>(),
         Route::get(REGION_PATH, show, Access::Authenticated)
             .summary("Get a region")
             .response::<RegionMember>()
@@ -42,14 +42,18 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Regions> {
-    let status = status_for(&api, &caller).await?;
+async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
+    let inputs = gather(&api, caller.is_global_admin()).await?;
+    let status = inputs.evaluate();
     let nodes = api.metadata.view().nodes()?;
     let mut regions = Vec::new();
     for region in &status.regions {
         regions.push(member(&api, &status, region, &nodes).await?);
     }
-    Ok(Json(Regions { regions }))
+    Ok(Json(RegionList {
+        regions,
+        pending_joins: inputs.pending_joins,
+    }))
 }
 
 async fn show(
@@ -57,7 +61,7 @@ async fn show(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<RegionMember> {
-    let status = status_for(&api, &caller).await?;
+    let status = gather(&api, caller.is_global_admin()).await?.evaluate();
     let nodes = api.metadata.view().nodes()?;
     let region = find(&status, &name)?;
     Ok(Json(member(&api, &status, region, &nodes).await?))
@@ -69,7 +73,7 @@ async fn preview_removal(
     Path(name): Path<String>,
     Query(Force { force }): Query<Force>,
 ) -> ApiResult<Removal> {
-    let status = status_for(&api, &caller).await?;
+    let status = gather(&api, caller.is_global_admin()).await?.evaluate();
     let nodes = api.metadata.view().nodes()?;
     let region = find(&status, &name)?;
     let member = member(&api, &status, region, &nodes).await?;
@@ -83,15 +87,6 @@ async fn preview_removal(
         lost_blobs,
         lost_bytes,
     }))
-}
-
-/// Returns the cluster status, redacted unless the caller has `*:admin`.
-async fn status_for(api: &Api, caller: &Caller) -> std::io::Result<Status> {
-    if caller.is_global_admin() {
-        status(api).await
-    } else {
-        redacted_status(api).await
-    }
 }
 
 fn find<'a>(status: &'a Status, name: &str) -> Result<&'a Region, ApiError> {

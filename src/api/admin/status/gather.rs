@@ -7,9 +7,9 @@ use crate::api::admin::call::{Api, node_statuses};
 use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::object_storage;
 use crate::api::admin::status::round_trips::RoundTrips;
-use crate::api::types::{StateHash, Status};
+use crate::api::types::{PendingJoin, StateHash, Status};
 use crate::consensus::RaftStatus;
-use crate::model::policy::Prefix;
+use crate::jobs::replication::rule_status;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 
@@ -19,15 +19,18 @@ const MAX_UNDER_REPLICATED_PUSHES: usize = 1000;
 
 /// Returns the full cluster status, for callers with `*:admin`.
 pub async fn status(api: &Api) -> io::Result<Status> {
-    Ok(gather(api).await?.evaluate())
+    Ok(gather(api, true).await?.evaluate())
 }
 
 /// Returns the status without upstream errors, which name other teams' registries and repositories,
 /// without the messages of object stores, which name cloud accounts and roles, without paths, and
 /// without the savings of deltas, which reveal how similar the layers of other teams are.
 pub(crate) async fn redacted_status(api: &Api) -> io::Result<Status> {
-    let mut inputs = gather(api).await?;
-    inputs.shows_paths = false;
+    Ok(gather(api, false).await?.evaluate())
+}
+
+fn redact(inputs: &mut StatusInputs) {
+    inputs.is_for_admin = false;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
         status.savings = None;
@@ -35,10 +38,10 @@ pub(crate) async fn redacted_status(api: &Api) -> io::Result<Status> {
             status.upstream_troubles = vec!["an upstream registry is failing".to_owned()];
         }
     }
-    Ok(inputs.evaluate())
 }
 
-async fn gather(api: &Api) -> io::Result<StatusInputs> {
+/// Collects the inputs of the status, which are redacted unless they are for a caller with `*:admin`.
+pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusInputs> {
     // Include recent writes through other regions, such as a policy change.
     api.metadata.refresh().await;
     let view = api.metadata.view();
@@ -49,12 +52,25 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
     let (statuses, _) = tokio::join!(node_statuses(api, &ids), leader_contact);
     let (statuses, raft) = (statuses?, api.metadata.status());
     let (index, hash) = view.state_hash()?;
-    let required_ack_regions = if view.policy(&Prefix::All)?.accept_unmet.value {
-        1
-    } else {
-        view.needed_under(&Prefix::All)?
-    };
-    Ok(StatusInputs {
+    let now_ms = api.metadata.wall_ms();
+    let rules = view.replication_rules()?;
+    let failing_rules = rules.iter().filter(|(name, rule)| {
+        let status = rule_status(name, rule, now_ms);
+        let is_paused = rule
+            .settings
+            .as_ref()
+            .is_some_and(|settings| settings.paused);
+        !is_paused && (status.has_failed || status.is_overdue)
+    });
+    let pending_joins = view
+        .pending_joins(now_ms)?
+        .into_iter()
+        .map(|token| PendingJoin {
+            role: token.role().into(),
+            has_certificate: !token.key_hash.is_empty(),
+            region: token.region,
+        });
+    let mut inputs = StatusInputs {
         local_id: api.peers.identity().node(),
         cluster: view.cluster()?,
         state_hash: StateHash {
@@ -67,7 +83,12 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
         under_replicated_pushes: view
             .under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?
             .len() as u64,
-        required_ack_regions,
+        policies: view.ack_policies()?,
+        has_upstreams: !view.upstreams()?.is_empty(),
+        pending_joins: pending_joins.collect(),
+        failing_rules: failing_rules.count(),
+        is_stale: api.metadata.check_fresh().is_err(),
+        now_ms,
         round_trips: RoundTrips::from_statuses(&statuses),
         profile: api.profile,
         preferred_leader: view.preferred_region()?.map(|region| region.to_string()),
@@ -76,11 +97,15 @@ async fn gather(api: &Api) -> io::Result<StatusInputs> {
         maintenance: view.maintenance()?.map(|(maintenance, _)| maintenance),
         clock_offsets_ms: api.peers.clocks_ahead(),
         peer_address: api.peers.identity().peer_address().to_owned(),
-        shows_paths: true,
+        is_for_admin: true,
         raft,
         nodes,
         statuses,
-    })
+    };
+    if !is_for_admin {
+        redact(&mut inputs);
+    }
+    Ok(inputs)
 }
 
 /// Adds the Raft members that have no node record in the local state yet.

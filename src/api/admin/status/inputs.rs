@@ -4,7 +4,7 @@
 //! Each region has one active node, and may have standbys that can take over from it. A draining
 //! region is about to leave the cluster and accepts no new replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::admin::call::{NodeStatuses, serving};
 use crate::api::admin::locations::region_location;
@@ -14,12 +14,14 @@ use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
     clocks, jobs, links, object_storage, replicas, rivals, tolerance, traffic, volumes,
 };
-use crate::api::types::{CANNOT_FOLLOW_LEADER, Node, Region, State, StateHash, Status, VolumeKind};
+use crate::api::types::{
+    CANNOT_FOLLOW_LEADER, Node, PendingJoin, Region, State, StateHash, Status, VolumeKind,
+};
 use crate::consensus::{Profile, RaftStatus};
-use crate::model::policy::{CopyRules, ReplicaRequirements};
+use crate::model::policy::{CopyRules, Prefix};
 use crate::model::proto::state::v1::MaintenanceRecord;
-use crate::model::topology::{NodeId, Role};
-use crate::state::query::{Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
+use crate::model::topology::{NodeId, RegionName, Role};
+use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
 /// All inputs of the cluster status, as seen from one node.
 pub struct StatusInputs {
@@ -39,8 +41,15 @@ pub struct StatusInputs {
     pub placement_rules: CopyRules,
     /// The number of pushes that are stored in fewer regions than required.
     pub under_replicated_pushes: u64,
-    /// The number of regions that must store a push under the cluster-wide policy.
-    pub required_ack_regions: usize,
+    /// The requirements of pushes, starting with the cluster-wide ones.
+    pub policies: Vec<AckPolicy>,
+    pub has_upstreams: bool,
+    pub pending_joins: Vec<PendingJoin>,
+    /// The number of replication rules whose last run failed or is overdue.
+    pub failing_rules: usize,
+    /// Whether no leader has recently confirmed that this node is up to date.
+    pub is_stale: bool,
+    pub now_ms: u64,
     pub round_trips: RoundTrips,
     pub profile: Profile,
     pub preferred_leader: Option<String>,
@@ -51,8 +60,8 @@ pub struct StatusInputs {
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The advertised peer address of this node.
     pub peer_address: String,
-    /// Whether the status may name directories on the nodes.
-    pub shows_paths: bool,
+    /// Whether the status may name directories on the nodes, and the prefixes of policies.
+    pub is_for_admin: bool,
 }
 
 /// The replica counts of one region.
@@ -60,10 +69,27 @@ pub struct StatusInputs {
 struct ReplicaCounts {
     blobs: u64,
     bytes: u64,
-    /// Blobs that the region may store but has no replica of.
+    /// Under-replicated blobs whose next replica the region could store.
     missing: u64,
     /// Blobs whose only replicas are in the region.
     sole: u64,
+}
+
+/// An offline learner is only a warning. The checks of policies and replicas report it if a guarantee
+/// depends on it.
+fn is_offline_learner(region: &Region) -> bool {
+    region.role == Role::Learner && region.state == State::Unreachable
+}
+
+/// Returns how many of the `working` regions the policy allows, if a push needs more.
+pub(crate) fn shortfall(policy: &AckPolicy, working: &BTreeSet<&RegionName>) -> Option<usize> {
+    let available = working
+        .iter()
+        .filter(|region| policy.regions.has(region))
+        .count();
+    // If any one region suffices, a push depends only on the region that receives it.
+    let depends_on_others = policy.required > 1 || policy.regions.named().is_some();
+    (depends_on_others && available < policy.required).then_some(available)
 }
 
 impl StatusInputs {
@@ -74,9 +100,21 @@ impl StatusInputs {
         let leader = self.raft.leader.filter(is_live);
         let writable = leader.is_some() && self.raft.writable;
         let mut reasons = self.reasons(&regions, leader, writable);
-        let unmet_ack = self.unmet_ack_reason(&regions).filter(|_| writable);
-        let writable = writable && unmet_ack.is_none();
-        reasons.extend(unmet_ack);
+        let findings = self.check_guarantees();
+        reasons.extend(findings.failures);
+        let working = self.storing_regions(&regions);
+        let unmet = self.policies.iter().filter(|_| writable);
+        let unmet: Vec<_> = unmet
+            .filter_map(|policy| Some((policy, shortfall(policy, &working)?)))
+            .collect();
+        let writable = writable
+            && !self.is_stale
+            && unmet.iter().all(|(policy, _)| policy.prefix != Prefix::All);
+        reasons.extend(
+            unmet
+                .iter()
+                .map(|(policy, available)| self.unmet_ack_reason(policy, *available)),
+        );
         let displaced = rivals::describe(&self.statuses, true, |id| self.name_of(id));
         let writable = writable && displaced.is_empty();
         reasons.extend(displaced);
@@ -88,6 +126,7 @@ impl StatusInputs {
         let cluster = self.cluster.as_ref();
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
         warnings.extend(broken_links.iter().map(links::warning));
+        warnings.extend(findings.warnings);
         for job in jobs::merge_jobs(&self.nodes, &self.statuses, leader).jobs {
             if let Some(warning) = jobs::warning(&job) {
                 warnings.push(warning);
@@ -123,26 +162,35 @@ impl StatusInputs {
         status.is_some_and(|status| !volumes::stalled(status).is_empty())
     }
 
-    /// Returns the reason if too few regions can store blobs for a push to be acknowledged.
-    fn unmet_ack_reason(&self, regions: &[Region]) -> Option<String> {
+    /// Returns the regions that can store the blobs of a push now.
+    pub fn storing_regions(&self, regions: &[Region]) -> BTreeSet<&RegionName> {
         let can_store = |node: &&NodeInfo| {
             node.keeps_blobs()
                 && !node.draining
-                && self.placement_rules.regions.has(&node.region)
                 && self.statuses.contains_key(&node.id)
                 && !self.is_stalled(node.id)
                 && !object_storage::blocks_pushes(regions, node)
         };
-        let available = self.nodes.iter().filter(can_store).count();
-        let required = self.required_ack_regions;
-        // If one region suffices, a push depends only on the region that receives it.
-        (required > 1 && available < required).then(|| {
-            format!(
-                "pushes are blocked: the cluster-wide `ack` policy requires {required} regions, but \
-                 only {available} can store blobs; restore a region, or accept fewer replicas with \
-                 `roadstead policy set '*' on-unmet=accept`"
-            )
-        })
+        let storing = self.nodes.iter().filter(can_store);
+        storing.map(|node| &node.region).collect()
+    }
+
+    fn unmet_ack_reason(&self, policy: &AckPolicy, available: usize) -> String {
+        let (prefix, required) = (self.prefix_name(policy), policy.required);
+        let subject = match policy.prefix {
+            Prefix::All => "pushes are blocked: the cluster-wide".to_owned(),
+            Prefix::Under(_) => format!("pushes to {prefix} are blocked: its"),
+        };
+        let remedy = match available {
+            0 => format!("allow other regions with `roadstead policy set '{prefix}' regions=…`"),
+            _ => format!(
+                "accept fewer replicas with `roadstead policy set '{prefix}' on-unmet=accept`"
+            ),
+        };
+        format!(
+            "{subject} `ack` policy requires {required} regions, but only {available} can store \
+             blobs; restore a region, or {remedy}"
+        )
     }
 
     fn failure_tolerance(&self, regions: &[Region]) -> usize {
@@ -189,17 +237,14 @@ impl StatusInputs {
                     .to_owned(),
             );
         }
-        for region in regions.iter().filter(|region| region.state != State::Up) {
+        let is_failure =
+            |region: &&Region| region.state != State::Up && !is_offline_learner(region);
+        for region in regions.iter().filter(is_failure) {
             reasons.push(format!("region {} is {}", region.name, region.state));
         }
         reasons.extend(regions.iter().flat_map(volumes::reasons));
         reasons.extend(regions.iter().filter_map(replicas::full_disk_reason));
         reasons.extend(regions.iter().flat_map(object_storage::reasons));
-        match self.under_replicated {
-            0 => {}
-            1 => reasons.push("1 blob is under-replicated".to_owned()),
-            n => reasons.push(format!("{n} blobs are under-replicated")),
-        }
         if self.under_replicated_pushes > 0 {
             let description = "push(es) stored in fewer regions than required";
             reasons.push(format!("{} {description}", self.under_replicated_pushes));
@@ -209,7 +254,11 @@ impl StatusInputs {
         }
         // The leader marks a node as `gone` after a long outage. The mark stays for a while after
         // the node becomes reachable again.
-        for node in self.nodes.iter().filter(|node| node.gone) {
+        for node in self
+            .nodes
+            .iter()
+            .filter(|node| node.gone && node.role != Role::Learner)
+        {
             reasons.push(format!(
                 "region {} was unreachable for too long, so its replicas no longer count and are \
                  being recreated in other regions",
@@ -298,7 +347,10 @@ impl StatusInputs {
         let stores = object_storage::warnings(regions, &self.nodes, &self.statuses);
         let combined = combined.chain(stores).chain(unreachable).chain(upstreams);
         let combined = combined.chain(regions.iter().flat_map(volumes::warnings));
-        let combined = combined.chain(maintenance).chain(pause);
+        let learners = regions.iter().filter(|region| is_offline_learner(region));
+        let learners =
+            learners.map(|region| format!("learner region {} is unreachable", region.name));
+        let combined = combined.chain(learners).chain(maintenance).chain(pause);
         let combined = combined.chain(rivals::describe(&self.statuses, false, name));
         combined.chain(self.test_override_warnings()).collect()
     }
@@ -395,11 +447,17 @@ impl StatusInputs {
     /// Counts the replicas that the metadata records for the nodes of one region.
     fn replica_counts(&self, infos: &[&NodeInfo]) -> ReplicaCounts {
         let is_in_region = |node: &NodeId| infos.iter().any(|info| info.id == *node);
-        let may_store = |requirements: &ReplicaRequirements| {
-            let may_store = |i: &&NodeInfo| {
-                i.keeps_blobs() && self.placement_rules.allows(requirements, &i.region)
-            };
-            infos.iter().any(may_store)
+        let is_needed_here = |placement: &Placement| {
+            let holders = self
+                .nodes
+                .iter()
+                .filter(|node| placement.holders.contains(&node.id));
+            let counted = holders.filter(|node| !node.gone && !node.draining);
+            let counted = counted.map(|node| node.region.clone()).collect();
+            let candidates = self
+                .placement_rules
+                .repair_candidates(&placement.wanted, &counted);
+            candidates.is_some_and(|candidates| candidates.contains(&infos[0].region))
         };
         let mut replica_counts = ReplicaCounts::default();
         for placement in &self.placements {
@@ -409,7 +467,7 @@ impl StatusInputs {
                 if placement.holders.iter().all(is_in_region) {
                     replica_counts.sole += placement.blobs;
                 }
-            } else if may_store(&placement.wanted) {
+            } else if is_needed_here(placement) {
                 replica_counts.missing += placement.blobs;
             }
         }
@@ -436,7 +494,7 @@ impl StatusInputs {
         };
         let mut stalled_volumes = status.map(volumes::stalled).unwrap_or_default();
         for volume in &mut stalled_volumes {
-            volume.directory.take_if(|_| !self.shows_paths);
+            volume.directory.take_if(|_| !self.is_for_admin);
         }
         Node {
             id: info.id.to_string(),

@@ -6,6 +6,7 @@
 mod catching_up;
 mod clocks;
 mod gather;
+mod guarantees;
 mod inputs;
 mod jobs;
 mod links;
@@ -19,6 +20,7 @@ mod tolerance;
 mod traffic;
 mod volumes;
 
-pub(crate) use gather::redacted_status;
 pub use gather::status;
+pub(crate) use gather::{gather, redacted_status};
+pub(crate) use inputs::{StatusInputs, shortfall};
 pub use jobs::merge_jobs;

@@ -9,16 +9,16 @@ use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::object_storage;
 use crate::api::admin::status::round_trips::RoundTrips;
 use crate::api::admin::status::tolerance::failure_tolerance;
-use crate::api::types::{State, StateHash, Status};
+use crate::api::types::{PendingJoin, State, StateHash, Status};
 use crate::consensus::{Profile, RaftStatus};
-use crate::model::policy::{CopyRules, ReplicaRequirements};
+use crate::model::policy::{CopyRules, Regions, ReplicaRequirements};
 use crate::model::proto::peer::v1::{
-    Health, NodeStatusResponse, PeerRoute, Rival, RoundTrip, StorageHealth, StoreOperationStatus,
-    StoreStatus,
+    CertificateStatus, Health, NodeStatusResponse, PeerRoute, Rival, RoundTrip, StorageHealth,
+    StoreOperationStatus, StoreStatus,
 };
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
-use crate::state::query::{NodeInfo, Placement};
+use crate::state::query::{AckPolicy, NodeInfo, Placement};
 
 fn info(id: u64, region: &str) -> NodeInfo {
     let peer = format!("127.0.0.1:501{id}");
@@ -36,7 +36,17 @@ pub fn voters(count: u64) -> Vec<NodeInfo> {
     (1..=count).map(|id| info(id, &format!("r{id}"))).collect()
 }
 
-fn placement(holders: &[u64], blobs: u64, bytes: u64) -> Placement {
+pub fn policy(prefix: &str, regions: &str) -> AckPolicy {
+    AckPolicy {
+        prefix: prefix.parse().unwrap(),
+        ack: 2,
+        required: 2,
+        regions: regions.parse().unwrap(),
+        sets_regions: regions != "*",
+    }
+}
+
+pub fn placement(holders: &[u64], blobs: u64, bytes: u64) -> Placement {
     Placement {
         holders: holders.iter().copied().map(NodeId).collect(),
         wanted: ReplicaRequirements::default(),
@@ -46,7 +56,7 @@ fn placement(holders: &[u64], blobs: u64, bytes: u64) -> Placement {
 }
 
 /// Returns r2's view of three regions that r1 leads, where only the `reachable` nodes respond.
-fn three_regions(reachable: &[u64]) -> StatusInputs {
+pub fn three_regions(reachable: &[u64]) -> StatusInputs {
     let response = |id: &u64| {
         let to_r1 = RoundTrip {
             node: 1,
@@ -82,9 +92,18 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         statuses,
         placements: vec![placement(&[1, 2, 3], 9, 900)],
         under_replicated: 0,
-        placement_rules: CopyRules::default(),
+        placement_rules: CopyRules {
+            copies: 3,
+            regions: Regions::Any,
+            data_regions: voters(3).into_iter().map(|node| node.region).collect(),
+        },
         under_replicated_pushes: 0,
-        required_ack_regions: 2,
+        policies: vec![policy("*", "*")],
+        has_upstreams: false,
+        pending_joins: Vec::new(),
+        failing_rules: 0,
+        is_stale: false,
+        now_ms: 0,
         profile: Profile::Local,
         preferred_leader: None,
         gc_pause: None,
@@ -92,7 +111,7 @@ fn three_regions(reachable: &[u64]) -> StatusInputs {
         maintenance: None,
         clock_offsets_ms: BTreeMap::new(),
         peer_address: "127.0.0.1:5012".to_owned(),
-        shows_paths: true,
+        is_for_admin: true,
     }
 }
 
@@ -447,7 +466,7 @@ fn pushes_are_blocked_if_too_few_regions_can_acknowledge() {
         reason.contains("requires 2 regions, but only 1 can"),
         "{reason}"
     );
-    inputs.required_ack_regions = 1;
+    inputs.policies[0].required = 1;
     assert!(inputs.evaluate().writable);
 }
 
@@ -467,7 +486,7 @@ fn stalled_node_does_not_claim_that_there_is_no_leader() {
 #[test]
 fn redacted_status_names_no_directory() {
     let mut inputs = with_stalled_blobs(3);
-    inputs.shows_paths = false;
+    inputs.is_for_admin = false;
     let status = inputs.evaluate();
     assert!(status.reasons[0].contains("r3 is stalled (node 0000000000000003)"));
     assert!(!serde_json::to_string(&status).unwrap().contains("/data"));
@@ -572,4 +591,168 @@ fn only_serving_replicas_reduce_the_cost_of_a_loss() {
         let (blobs, _) = inputs.serving().cost(&[placement(&holders, 1, 50)], &lost);
         assert_eq!(blobs == 1, is_lost, "{holders:?}");
     }
+}
+
+#[track_caller]
+fn assert_line(lines: &[String], text: &str) {
+    assert!(
+        lines.iter().any(|line| line.contains(text)),
+        "{text:?} in {lines:?}"
+    );
+}
+
+#[test]
+fn missing_replica_is_a_failure_only_without_progress() {
+    for (holders, is_stalled, is_healthy) in [
+        (&[1, 2][..], Some(false), true),
+        (&[1, 2], Some(true), false),
+        // The leader does not report its progress.
+        (&[1, 2], None, false),
+        (&[1], Some(false), false),
+    ] {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        inputs.placements.push(placement(holders, 1, 50));
+        inputs.under_replicated = 1;
+        inputs
+            .statuses
+            .get_mut(&NodeId(1))
+            .unwrap()
+            .is_repair_stalled = is_stalled;
+        let status = inputs.evaluate();
+        assert_eq!(status.healthy, is_healthy, "{status:?}");
+        assert_line(
+            &[status.reasons, status.warnings].concat(),
+            "1 blob is under-replicated",
+        );
+    }
+}
+
+/// Returns three voters and the learner r4, which responds if it is in `reachable`.
+pub fn with_learner(reachable: &[u64]) -> StatusInputs {
+    let mut inputs = three_regions(reachable);
+    inputs.nodes.push(NodeInfo {
+        role: Role::Learner,
+        ..info(4, "r4")
+    });
+    inputs
+        .placement_rules
+        .data_regions
+        .insert("r4".parse().unwrap());
+    inputs
+}
+
+#[test]
+fn offline_learner_is_a_failure_only_if_a_guarantee_needs_it() {
+    let mut inputs = with_learner(&[1, 2, 3]);
+    inputs.nodes[3].gone = true;
+    let status = inputs.evaluate();
+    assert!(
+        status.healthy && status.failure_tolerance == 1,
+        "{status:?}"
+    );
+    assert_eq!(status.warnings, ["learner region r4 is unreachable"]);
+
+    inputs.policies.push(policy("team", "r1,r4"));
+    let status = inputs.evaluate();
+    assert!(status.writable);
+    assert_line(&status.reasons, "pushes to team are blocked");
+    inputs.is_for_admin = false;
+    assert!(!inputs.evaluate().reasons.concat().contains("team"));
+
+    let mut inputs = with_learner(&[1, 2, 3]);
+    inputs.placements.push(placement(&[1, 4], 1, 50));
+    assert_line(
+        &inputs.evaluate().reasons,
+        "1 blob is available in fewer regions",
+    );
+}
+
+#[test]
+fn fully_replicated_blobs_are_missing_nowhere() {
+    let status = with_learner(&[1, 2, 3, 4]).evaluate();
+    assert!(
+        status
+            .regions
+            .iter()
+            .all(|region| region.blobs_missing == 0)
+    );
+}
+
+#[test]
+fn warns_about_policy_that_names_a_missing_region() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.policies.push(AckPolicy {
+        required: 1,
+        ..policy("team", "r2,r9")
+    });
+    let status = inputs.evaluate();
+    assert!(status.healthy);
+    assert_line(
+        &status.warnings,
+        "the policy of team names r9, which is not a member",
+    );
+}
+
+#[test]
+fn node_that_receives_no_log_is_not_healthy() {
+    let mut inputs = with_learner(&[1, 2, 3, 4]);
+    let route = |node| PeerRoute {
+        node,
+        relays: Vec::new(),
+    };
+    health_of(&mut inputs, 1).routes = vec![route(2), route(3)];
+    let expected = "the leader cannot connect to its peer address 127.0.0.1:5014";
+    let status = inputs.evaluate();
+    assert!(status.healthy);
+    assert_line(&status.warnings, expected);
+    inputs.local_id = NodeId(4);
+    assert_line(&inputs.evaluate().reasons, expected);
+
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.is_stale = true;
+    let status = inputs.evaluate();
+    assert!(!status.healthy && !status.writable);
+}
+
+#[test]
+fn certificate_warns_before_expiry_and_fails_after_it() {
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    for (lifetime, age, warnings, failures) in [
+        (365, 334, 0, 0),
+        (365, 336, 1, 0),
+        (365, 365, 0, 1),
+        (12, 9, 0, 0),
+        (12, 11, 1, 0),
+    ] {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        inputs.now_ms = age * DAY_MS;
+        inputs.statuses.get_mut(&NodeId(3)).unwrap().certificates = vec![CertificateStatus {
+            not_after_ms: lifetime * DAY_MS,
+            ..CertificateStatus::default()
+        }];
+        let status = inputs.evaluate();
+        assert_eq!(
+            (status.warnings.len(), status.reasons.len()),
+            (warnings, failures),
+            "{status:?}"
+        );
+    }
+}
+
+#[test]
+fn warns_about_pending_joins_and_failing_rules() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.failing_rules = 2;
+    inputs.pending_joins = vec![PendingJoin {
+        region: "r4".to_owned(),
+        role: Role::Voter,
+        has_certificate: true,
+    }];
+    let status = inputs.evaluate();
+    assert!(status.healthy);
+    assert_line(
+        &status.warnings,
+        "region r4 has not joined yet (its node has a certificate",
+    );
+    assert_line(&status.warnings, "2 replication rule(s) failed");
 }

@@ -1,0 +1,185 @@
+//! Checks whether the cluster currently meets its guarantees, and will keep meeting them. Performs
+//! no I/O.
+//!
+//! A broken guarantee is a failure. A condition that is expected to clear by itself, or that will
+//! break a guarantee only later, is a warning.
+
+use crate::api::admin::status::inputs::StatusInputs;
+use crate::model::policy::Prefix;
+use crate::model::topology::RegionName;
+use crate::state::query::{AckPolicy, NodeInfo};
+
+/// A certificate is reported from this long before it expires, or during the last sixth of a shorter
+/// lifetime. Automatic renewal usually happens when a third remains.
+const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3600 * 1000;
+
+/// The lines that the checks add to the status.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub failures: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, is_failure: bool, line: String) {
+        let lines = if is_failure {
+            &mut self.failures
+        } else {
+            &mut self.warnings
+        };
+        lines.push(line);
+    }
+}
+
+impl StatusInputs {
+    /// Returns the prefix of a policy, or a placeholder if the caller may not see other teams' names.
+    pub fn prefix_name<'a>(&self, policy: &'a AckPolicy) -> &'a str {
+        if self.is_for_admin || policy.prefix == Prefix::All {
+            policy.prefix.as_str()
+        } else {
+            "PREFIX"
+        }
+    }
+
+    pub(super) fn check_guarantees(&self) -> Findings {
+        let mut findings = Findings::default();
+        self.check_freshness(&mut findings);
+        self.check_replicas(&mut findings);
+        self.check_policies(&mut findings);
+        self.check_certificates(&mut findings);
+        for join in &self.pending_joins {
+            let (region, progress) = (&join.region, join.progress());
+            findings.warnings.push(format!(
+                "region {region} has not joined yet ({progress}); check its node's log, or run `roadstead region cancel-add {region}`"
+            ));
+        }
+        if self.failing_rules > 0 {
+            findings.warnings.push(format!(
+                "{} replication rule(s) failed or are overdue; see `roadstead transfers`",
+                self.failing_rules
+            ));
+        }
+        findings
+    }
+
+    /// Reports the nodes that respond but receive no Raft log.
+    fn check_freshness(&self, findings: &mut Findings) {
+        let Some(leader) = self.raft.leader.filter(|id| self.statuses.contains_key(id)) else {
+            return;
+        };
+        let routes = self.statuses[&leader]
+            .health
+            .as_ref()
+            .map(|health| &health.routes);
+        let responding = self
+            .nodes
+            .iter()
+            .filter(|node| self.statuses.contains_key(&node.id));
+        for node in responding.filter(|node| node.id != leader) {
+            let is_local = node.id == self.local_id;
+            if routes.is_some_and(|routes| routes.iter().all(|route| route.node != node.id.0)) {
+                let line = format!(
+                    "region {} receives no updates, because the leader cannot connect to its peer address {}; check the firewall and `peer.advertise`",
+                    node.region, node.peer
+                );
+                findings.add(is_local || node.role.votes(), line);
+            } else if is_local && self.is_stale {
+                let line = "this node is stale: no leader has confirmed that it is up to date";
+                findings.failures.push(line.to_owned());
+            }
+        }
+    }
+
+    /// Reports blobs that are less durable than an acknowledged push, and missing replicas.
+    fn check_replicas(&self, findings: &mut Findings) {
+        let leader = self
+            .raft
+            .leader
+            .and_then(|leader| self.statuses.get(&leader));
+        let is_stalled = leader.and_then(|status| status.is_repair_stalled);
+        let blobs = |count: u64| match count {
+            1 => "1 blob is".to_owned(),
+            count => format!("{count} blobs are"),
+        };
+        if self.under_replicated > 0 {
+            let progress = match is_stalled {
+                Some(false) => "; replication is in progress",
+                Some(true) => ", and replication has stopped progressing",
+                None => "",
+            };
+            let line = format!(
+                "{} under-replicated{progress}",
+                blobs(self.under_replicated)
+            );
+            findings.add(is_stalled != Some(false), line);
+        }
+        // A placement does not record its `ack`. The pull-through cache acknowledges one replica.
+        let lowest_ack = self.policies.iter().map(|policy| policy.ack).min();
+        let floor = lowest_ack.filter(|_| !self.has_upstreams).unwrap_or(1);
+        let (serving, rules) = (self.serving(), &self.placement_rules);
+        let exposed = self.placements.iter().filter(|placement| {
+            serving.replicas(placement) < floor.min(rules.target_replica_count(&placement.wanted))
+        });
+        let exposed: u64 = exposed.map(|placement| placement.blobs).sum();
+        if exposed > 0 {
+            findings.failures.push(format!(
+                "{} available in fewer regions than `ack` requires; see `roadstead risk`",
+                blobs(exposed)
+            ));
+        }
+    }
+
+    /// Warns about policies that name a region that is not a member.
+    fn check_policies(&self, findings: &mut Findings) {
+        let is_member = |name: &RegionName| {
+            self.nodes
+                .iter()
+                .any(|node: &NodeInfo| node.region == *name)
+        };
+        for policy in self.policies.iter().filter(|policy| policy.sets_regions) {
+            let named = policy.regions.named().into_iter().flatten();
+            let (members, missing): (Vec<_>, Vec<_>) = named.partition(|name| is_member(name));
+            if missing.is_empty() {
+                continue;
+            }
+            let missing: Vec<&str> = missing.into_iter().map(RegionName::as_str).collect();
+            let prefix = self.prefix_name(policy);
+            findings.warnings.push(format!(
+                "the policy of {prefix} names {}, which is not a member, so its images can be stored in only {} region(s) (ack={}); \
+                 add the region, or run `roadstead policy set '{prefix}' regions=…`",
+                missing.join(","),
+                members.len(),
+                policy.ack
+            ));
+        }
+    }
+
+    fn check_certificates(&self, findings: &mut Findings) {
+        for node in &self.nodes {
+            let status = self.statuses.get(&node.id);
+            for certificate in status.into_iter().flat_map(|status| &status.certificates) {
+                let lifetime_ms = certificate
+                    .not_after_ms
+                    .saturating_sub(certificate.not_before_ms);
+                let remaining_ms = certificate.not_after_ms.saturating_sub(self.now_ms);
+                let state = match remaining_ms {
+                    0 => "has expired, so new connections fail".to_owned(),
+                    ms if ms < CERTIFICATE_WARNING_MS.min(lifetime_ms / 6) => {
+                        format!("expires within {} h", ms.div_ceil(3_600_000))
+                    }
+                    _ => continue,
+                };
+                let kind = if certificate.is_for_clients {
+                    "registry"
+                } else {
+                    "peer"
+                };
+                let line = format!(
+                    "the {kind} certificate of region {} (node {}) {state}; replace its files, which the node reloads without a restart",
+                    node.region, node.id
+                );
+                findings.add(remaining_ms == 0, line);
+            }
+        }
+    }
+}
