@@ -5,11 +5,12 @@ use axum::extract::State;
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::drills::running::{MAX_OUTAGE_SECONDS, end, running};
-use crate::api::admin::status::status;
+use crate::api::admin::status::{StatusInputs, gather, shortfall};
 use crate::api::types;
-use crate::api::types::{Maintenance, MaintenanceRequest, Status};
+use crate::api::types::{Maintenance, MaintenanceRequest, Region, Status};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::query::AckPolicy;
 use crate::util::budget::Budget;
 
 const MAINTENANCE_PATH: &str = "/api/v1/maintenance";
@@ -53,7 +54,7 @@ async fn start(
     }
     let is_extension = running(&api)?.is_some_and(|current| current.region == request.region);
     if !is_extension {
-        check_other_regions(&status(&api).await?, &request.region)?;
+        check_other_regions(&gather(&api, true).await?, &request.region)?;
     }
     let start = pb::StartMaintenance {
         // The ID is fixed per region, so that a repeated request extends the maintenance.
@@ -76,19 +77,26 @@ async fn start(
 /// Fails if the cluster cannot spare `region` because of a failure elsewhere. This uses the live
 /// status, because the replicated state marks a region as gone only later, when its replicas are
 /// recreated.
-fn check_other_regions(status: &Status, region: &str) -> Result<(), ApiError> {
-    for other in status.regions.iter().filter(|other| other.name != region) {
-        let (problem, hint) = if other.active_node_state() == types::State::Unreachable {
-            let hint = "bring that region back online or remove it first";
-            ("is unreachable", hint)
-        } else if other.has_stalled_disk() {
+fn check_other_regions(inputs: &StatusInputs, region: &str) -> Result<(), ApiError> {
+    let status = inputs.evaluate();
+    let failed = status
+        .regions
+        .iter()
+        .find(|other| other.name != region && has_failed(other));
+    if let Some(failed) = failed
+        && let Some(danger) = danger_without(inputs, &status, region)
+    {
+        let (problem, hint) = if failed.has_stalled_disk() {
             ("has a stalled disk", "repair that region's disk first")
         } else {
-            continue;
+            (
+                "is unreachable",
+                "bring that region back online or remove it first",
+            )
         };
         let message = format!(
-            "region {} {problem}, and only one region can be out of service at a time",
-            other.name
+            "region {} {problem}, and without {region} {danger}",
+            failed.name
         );
         return Err(ApiError::conflict(message, hint));
     }
@@ -105,6 +113,52 @@ fn check_other_regions(status: &Status, region: &str) -> Result<(), ApiError> {
     }
 }
 
+fn has_failed(region: &Region) -> bool {
+    region.active_node_state() == types::State::Unreachable || region.has_stalled_disk()
+}
+
+/// Describes the guarantee that would break if `region` stopped in addition to the failed regions.
+fn danger_without(inputs: &StatusInputs, status: &Status, region: &str) -> Option<String> {
+    let voters = || status.regions.iter().filter(|other| other.role.votes());
+    let remaining = voters().filter(|other| other.name != region && !has_failed(other));
+    if remaining.count() <= voters().count() / 2 {
+        return Some("the other voters would have no quorum".to_owned());
+    }
+    let mut working = inputs.storing_regions(&status.regions);
+    working.retain(|other| other.as_str() != region);
+    let mut policies = inputs.policies.iter();
+    // A policy that allows none of the failed regions is as safe as in a healthy cluster.
+    let is_affected = |policy: &AckPolicy| {
+        let mut failed = status
+            .regions
+            .iter()
+            .filter(|other| other.name != region && has_failed(other));
+        failed.any(|other| {
+            other
+                .name
+                .parse()
+                .is_ok_and(|name| policy.regions.has(&name))
+        })
+    };
+    if let Some(policy) =
+        policies.find(|policy| is_affected(policy) && shortfall(policy, &working).is_some())
+    {
+        return Some(format!(
+            "pushes to {} could not meet their `ack` policy",
+            policy.prefix
+        ));
+    }
+    let in_region = inputs
+        .nodes
+        .iter()
+        .filter(|node| node.region.as_str() == region);
+    let stopped = in_region.map(|node| node.id).collect();
+    let mut shared = inputs.placements.clone();
+    shared.retain(|placement| placement.holders.len() > 1);
+    let (blobs, _) = inputs.serving().cost(&shared, &stopped);
+    (blobs > 0).then(|| format!("{blobs} blob(s) could not be pulled"))
+}
+
 async fn stop(State(api): State<Api>, caller: Caller) -> ApiResult<Option<Maintenance>> {
     caller.require_global_admin("maintenance-end")?;
     // A node with stale metadata would find no maintenance to end, and report success.
@@ -113,4 +167,26 @@ async fn stop(State(api): State<Api>, caller: Caller) -> ApiResult<Option<Mainte
         end(&caller, &current, None, "maintenance-end").await?;
     }
     Ok(Json(running(&api)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::admin::status::tests::{placement, policy, with_learner};
+
+    #[test]
+    fn failure_elsewhere_blocks_maintenance_only_if_a_guarantee_is_at_stake() {
+        let is_allowed = |inputs: &StatusInputs| check_other_regions(inputs, "r2").is_ok();
+        assert!(!is_allowed(&with_learner(&[1, 2, 4])), "the quorum");
+
+        let mut inputs = with_learner(&[1, 2, 3]);
+        inputs.policies.push(policy("eu", "r1,r2"));
+        assert!(is_allowed(&inputs));
+        inputs.policies.push(policy("team", "r1,r2,r4"));
+        assert!(!is_allowed(&inputs), "the ack policy");
+
+        let mut inputs = with_learner(&[1, 2, 3]);
+        inputs.placements.push(placement(&[2, 4], 1, 50));
+        assert!(!is_allowed(&inputs), "the last reachable replica");
+    }
 }
