@@ -48,12 +48,12 @@ pub struct Removal {
     pub member: RegionMember,
     #[serde(flatten)]
     pub tolerance: Tolerance,
-    /// The reason that the removal is refused: too few reachable voters would remain or, unless the removal is forced,
-    /// the region is the only relay of a broken link.
+    /// The reason that the removal is refused: too few reachable voters or no data region would remain or, unless the
+    /// removal is forced, a policy needs the region or it is the only relay of a broken link.
     pub refused: Option<String>,
     /// Conditions that block the removal. Wait for them to clear, or force the removal.
     pub waits_for: Vec<String>,
-    /// Number of referenced blobs that no other region stores, ignoring regions that are marked as down or being
+    /// Number of referenced blobs that no other region stores, ignoring regions that are down or being
     /// removed. A forced removal loses them.
     pub lost_blobs: u64,
     pub lost_bytes: u64,

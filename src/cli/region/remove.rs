@@ -7,6 +7,7 @@
 //! after a grace period. In the server's `Removal` plan, `waits_for` lists the conditions that
 //! still block the removal.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -75,7 +76,7 @@ async fn plan(client: &Client, region: &RegionName, force: bool) -> Result<Remov
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
     let (region, before) = (&args.region, plan(client, &args.region, args.force).await?);
     if let Some(reason) = &before.refused {
-        let next_step = "repair any broken links and recover the failed regions that `roadstead status` lists, or remove them first";
+        let next_step = "nothing was changed; resolve the cause, or check `roadstead status` for failed regions and broken links";
         return Err(Failure::refused(reason.clone(), next_step));
     }
     // List the tags that a forced removal would lose before changing anything.
@@ -94,7 +95,43 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     if args.dry_run {
         return show_result(region, &before, lost_tags, false, format);
     }
-    let deadline = Instant::now() + args.timeout;
+    let is_requested = Cell::new(before.member.removing);
+    let result = tokio::select! {
+        result = drain_and_remove(&args, client, &before, &is_requested) => result,
+        _ = tokio::signal::ctrl_c() => Err(Failure::other("the command was interrupted", "")),
+    };
+    let Err(failure) = result else {
+        return show_result(region, &before, lost_tags, true, format);
+    };
+    if failure.is_refused() && before.member.drain.is_none() {
+        let path = format!("/api/v1/regions/{region}/resume");
+        let resumed = client.call::<RegionChanged>(Method::POST, &path).await;
+        if resumed.is_ok() {
+            let next_step = format!("the drain was canceled, so {region} is in service as before");
+            return Err(failure.with_next_step(next_step));
+        }
+    }
+    Err(failure.with_next_step(if is_requested.get() {
+        format!(
+            "the removal may have started, and then finishes by itself and cannot be canceled; check with `roadstead region list` \
+             against another region, and if {region} is only draining, run this command again or `roadstead region resume {region}`"
+        )
+    } else {
+        format!(
+            "{region} is still a member, and a drain that has started continues; run this command again to finish the removal, or undo it with \
+             `roadstead region resume {region}`"
+        )
+    }))
+}
+
+/// Carries out the plan `before`. Sets `is_requested` while the removal may have started.
+async fn drain_and_remove(
+    args: &Args,
+    client: &Client,
+    before: &Removal,
+    is_requested: &Cell<bool>,
+) -> Result<(), Failure> {
+    let (region, deadline) = (&args.region, Instant::now() + args.timeout);
     if before.member.drain.is_none() {
         let is_reachable = before.member.region.state != State::Unreachable;
         let grace = if is_reachable && !args.force {
@@ -110,6 +147,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         if !args.force {
             wait_for_drain(client, region, deadline).await?;
         }
+        is_requested.set(true);
         let request = || client.call::<RegionChanged>(Method::DELETE, &path);
         let Err(failure) = retry_transient(deadline, request).await else {
             break;
@@ -118,6 +156,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         if !failure.is_transient() && is_removed(client, region, deadline).await? {
             break;
         }
+        is_requested.set(!failure.is_refused());
         // Another region may have failed or restarted since the drain finished, so that this
         // region's replicas are needed again. Retry unless the same rejection occurs twice.
         let is_new_rejection = failure.is_refused() && last_rejection.as_ref() != Some(&failure);
@@ -136,7 +175,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     progress.finish();
-    show_result(region, &before, lost_tags, true, format)
+    Ok(())
 }
 
 fn timed_out(region: &RegionName, reason: &str) -> Failure {
@@ -155,12 +194,7 @@ async fn is_removed(
     region: &RegionName,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    let members = client.poll("/api/v1/regions", deadline).await;
-    let members = members.map_err(|failure| {
-        failure.with_next_step(format!(
-            "a removed node shuts down; check whether {region} was removed with `roadstead region list --server URL`, using another region's address"
-        ))
-    })?;
+    let members = client.poll("/api/v1/regions", deadline).await?;
     Ok(is_absent(&members, region))
 }
 
@@ -174,8 +208,13 @@ fn is_absent(members: &Regions, region: &RegionName) -> bool {
 /// Waits up to 24 hours for the drain of `region` to finish.
 pub async fn wait_until_drained(client: &Client, region: &RegionName) -> Result<(), Failure> {
     const DRAIN_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-    let deadline = Instant::now() + DRAIN_TIMEOUT;
-    wait_for_drain(client, region, deadline).await
+    tokio::select! {
+        result = wait_for_drain(client, region, Instant::now() + DRAIN_TIMEOUT) => result,
+        _ = tokio::signal::ctrl_c() => Err(Failure::other(
+            format!("the command was interrupted, but the drain of {region} continues"),
+            format!("run it again to wait, or undo the drain with `roadstead region resume {region}`"),
+        )),
+    }
 }
 
 /// Polls until nothing blocks the removal of `region`, and shows the drain's progress. Fails if the

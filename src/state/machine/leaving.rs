@@ -120,6 +120,34 @@ impl Apply<'_> {
         Ok(Ok(DONE))
     }
 
+    /// Drains and removes a node, and returns the refusal that no amount of waiting would avoid.
+    /// For use in a dry run.
+    pub(crate) fn try_removal(
+        &mut self,
+        node: &NodeInfo,
+        forced: bool,
+    ) -> io::Result<Option<Refusal>> {
+        let (id, nodes) = (node.id.0, self.nodes()?);
+        if !node.draining
+            && let Err(refusal) = self.drain(&pb::Drain {
+                node: id,
+                grace_ms: 0,
+            })?
+        {
+            return Ok(Some(refusal));
+        }
+        let remove = pb::Remove {
+            node: id,
+            forced: true,
+            vouches_for_nothing: false,
+        };
+        let refusal = self.remove(&remove)?.err();
+        if refusal.is_some() || forced || node.removing > 0 || !node.keeps_blobs() {
+            return Ok(refusal);
+        }
+        Ok(self.check_policies_without(node.id, &nodes)?.err())
+    }
+
     fn check_removal(
         &self,
         id: NodeId,

@@ -49,6 +49,16 @@ impl View {
         Ok(self.tree.get(&keys::removed(id))?.is_some())
     }
 
+    /// Returns the reason if the state machine would refuse to remove `node` even after its drain.
+    pub(crate) fn check_removal(
+        &self,
+        node: &NodeInfo,
+        forced: bool,
+    ) -> io::Result<Option<String>> {
+        let refusal = self.dry_run(|apply| apply.try_removal(node, forced))?;
+        Ok(refusal.map(|refusal| refusal.shown().message))
+    }
+
     /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
     pub(crate) fn may_be_restored(&self) -> io::Result<bool> {
         let removed = self.tree.prefix_page(keys::REMOVED_NODES, None, 1)?;

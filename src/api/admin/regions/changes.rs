@@ -13,12 +13,12 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
+use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
 use crate::api::admin::regions::tolerance::{
-    push_capacity_warning, quorum_loss_reason, relay_loss_reason, standby_relay_loss_reason,
-    tolerance,
+    push_capacity_warning, quorum_loss_reason, standby_relay_loss_reason, tolerance,
 };
-use crate::api::admin::status::status;
-use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest, Status};
+use crate::api::admin::status::{gather, shortfall, status};
+use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest};
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -79,20 +79,6 @@ fn change_response(
     Ok(Json(RegionChanged { region, tolerance }))
 }
 
-/// Fails if no quorum would be reachable once `region` has `role`, or is removed if it is `None`.
-fn require_quorum_after(
-    status: &Status,
-    nodes: &[NodeInfo],
-    region: &str,
-    role: Option<Role>,
-) -> Result<(), ApiError> {
-    let hint = "recover the failed regions that `roadstead status` lists, or remove them first";
-    match quorum_loss_reason(status, nodes, region, role) {
-        None => Ok(()),
-        Some(reason) => Err(ApiError::conflict(reason, hint)),
-    }
-}
-
 async fn drain(
     State(api): State<Api>,
     caller: Caller,
@@ -119,7 +105,22 @@ async fn drain(
     let mut response = change_response(&view.nodes()?, name, Some(node.target_role()))?;
     let (data_regions, policy) = (view.data_regions()?, view.policy(&Prefix::All)?);
     let warning = push_capacity_warning(data_regions, view.needed_under(&Prefix::All)?, &policy);
-    response.0.tolerance.warnings.extend(warning);
+    let warnings = &mut response.0.tolerance.warnings;
+    warnings.extend(warning);
+    let active = view.regions_with_blobs()?;
+    for policy in view.ack_policies()? {
+        if policy
+            .regions
+            .named()
+            .is_some_and(|named| named.contains(&node.region))
+            && shortfall(&policy, &active.iter().collect()).is_some()
+        {
+            warnings.push(format!(
+                "pushes to {} wait and then fail during the drain, because too few of regions={} remain",
+                policy.prefix, policy.regions
+            ));
+        }
+    }
     Ok(response)
 }
 
@@ -145,8 +146,10 @@ async fn set_role(
     caller.require_global_admin("region-role")?;
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
-    if node.target_role() != role {
-        require_quorum_after(&status(&api).await?, &nodes, &name, Some(role))?;
+    if node.target_role() != role
+        && let Some(reason) = quorum_loss_reason(&status(&api).await?, &nodes, &name, Some(role))
+    {
+        return Err(ApiError::conflict(reason, QUORUM_HINT));
     }
     let set = Command::SetRole(pb::SetRole {
         node: node.id.0,
@@ -216,13 +219,11 @@ async fn remove(
     caller.require_global_admin("region-remove")?;
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
-    // `removing` is 0 until the removal has started.
-    if node.removing == 0 {
-        let status = status(&api).await?;
-        require_quorum_after(&status, &nodes, &name, None)?;
-        if let Some(reason) = relay_loss_reason(&status, &name).filter(|_| !force) {
-            return Err(ApiError::conflict(reason, "repair the link first"));
-        }
+    let inputs = gather(&api, true).await?;
+    let plan = plan_removal(&api, &inputs, &inputs.evaluate(), &name, force)?;
+    // The state machine gives its own refusals, which the commit records in the audit log.
+    if let Some(Obstacle::Outage(reason, hint)) = plan.obstacle {
+        return Err(ApiError::conflict(reason, hint));
     }
     let unfinished = unfinished_pushes(&api, &node).await;
     let remove = Command::Remove(pb::Remove {
@@ -244,5 +245,8 @@ async fn remove(
             .commit("region-remove", &name, standby.id, remove)
             .await?;
     }
-    change_response(&nodes, name, None)
+    Ok(Json(RegionChanged {
+        region: name,
+        tolerance: plan.tolerance,
+    }))
 }

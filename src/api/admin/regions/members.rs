@@ -11,12 +11,10 @@ use axum::extract::{Path, Query, State};
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
-use crate::api::admin::regions::tolerance::{
-    quorum_loss_reason, relay_loss_reason, removal_tolerance,
-};
+use crate::api::admin::regions::removal::{Obstacle, plan_removal};
 use crate::api::admin::status::gather;
 use crate::api::types::{Drain, Force, Region, RegionList, RegionMember, Removal, Status};
-use crate::model::topology::{NodeId, Role};
+use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
 
 const REGION_PATH: &str = "/api/v1/regions/{name}";
@@ -73,19 +71,18 @@ async fn preview_removal(
     Path(name): Path<String>,
     Query(Force { force }): Query<Force>,
 ) -> ApiResult<Removal> {
-    let status = gather(&api, caller.is_global_admin()).await?.evaluate();
-    let nodes = api.metadata.view().nodes()?;
-    let region = find(&status, &name)?;
-    let member = member(&api, &status, region, &nodes).await?;
-    let (lost_blobs, lost_bytes) = lost_by_removal(&api, &name, &nodes)?;
-    let relay_loss = relay_loss_reason(&status, &name).filter(|_| !force);
+    let inputs = gather(&api, caller.is_global_admin()).await?;
+    let (status, nodes) = (inputs.evaluate(), api.metadata.view().nodes()?);
+    let member = member(&api, &status, find(&status, &name)?, &nodes).await?;
+    let plan = plan_removal(&api, &inputs, &status, &name, force)?;
+    let reason = |(Obstacle::Outage(reason, _) | Obstacle::Rule(reason))| reason;
     Ok(Json(Removal {
-        refused: quorum_loss_reason(&status, &nodes, &name, None).or(relay_loss),
+        refused: plan.obstacle.map(reason),
         waits_for: removal_blockers(&member),
-        tolerance: removal_tolerance(&status, &nodes, &name),
+        tolerance: plan.tolerance,
         member,
-        lost_blobs,
-        lost_bytes,
+        lost_blobs: plan.lost.0,
+        lost_bytes: plan.lost.1,
     }))
 }
 
@@ -168,41 +165,10 @@ fn removal_blockers(member: &RegionMember) -> Vec<String> {
     blockers
 }
 
-/// Returns whether region `name` has a replica, and every other replica is on a node that the
-/// leader has declared unreachable (`gone`) or that is being removed. `holders` are the nodes that
-/// have a replica.
-fn is_last_holder(name: &str, holders: &[NodeId], nodes: &[NodeInfo]) -> bool {
-    let holders = || nodes.iter().filter(|node| holders.contains(&node.id));
-    let is_in_region = |node: &NodeInfo| node.region.as_str() == name;
-    holders().any(is_in_region)
-        && holders().all(|node| is_in_region(node) || node.gone || node.removing > 0)
-}
-
-/// Returns the number and size of the referenced blobs that would have no surviving replica.
-fn lost_by_removal(api: &Api, name: &str, nodes: &[NodeInfo]) -> io::Result<(u64, u64)> {
-    let placements = api.metadata.view().placements()?;
-    let lost = placements
-        .iter()
-        .filter(|placement| is_last_holder(name, &placement.holders, nodes));
-    Ok(lost.fold((0, 0), |(blobs, bytes), placement| {
-        (blobs + placement.blobs, bytes + placement.bytes)
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::admin::status::tests;
-
-    #[test]
-    fn replica_in_gone_region_does_not_count() {
-        let mut nodes = tests::voters(4);
-        nodes[2].gone = true;
-        nodes[3].removing = 7;
-        let is_lost = |ids: [u64; 2]| is_last_holder("r1", &ids.map(NodeId), &nodes);
-        assert!(is_lost([1, 3]) && is_lost([1, 4]));
-        assert!(!is_lost([1, 2]) && !is_lost([3, 4]));
-    }
 
     #[test]
     fn lists_removal_blockers() {

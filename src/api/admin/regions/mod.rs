@@ -8,5 +8,6 @@ pub mod members;
 mod node;
 pub mod preferred_leader;
 pub(crate) mod reclaim;
+mod removal;
 pub mod store;
 mod tolerance;

@@ -197,11 +197,13 @@ function Changes({ region, status, done }) {
 function Remove({ name, done }) {
   const [plan, setPlan] = useState();
   const [problem, setProblem] = useState();
-  useEffect(() => {
+  const load = () => {
+    setPlan();
+    setProblem();
     call('GET', `/regions/${name}/removal`).then(setPlan, setProblem);
-  }, [name]);
+  };
   const why = plan?.refused ?? (plan?.waits_for.length ? `Removal is blocked: ${list(plan.waits_for)}. Drain the region first.` : null);
-  return html`<${Action} danger label="Remove …" title="Permanently remove ${name}" typed=${name} done=${done}
+  return html`<${Action} danger label="Remove …" title="Permanently remove ${name}" typed=${name} done=${done} opened=${load}
     command="roadstead region remove ${name}" run=${() => call('DELETE', `/regions/${name}`).then(() => null)}>
     <p>The region leaves the cluster and its node shuts down. It can rejoin only as a new region.</p>
     <${Failure} problem=${problem} />

@@ -1,0 +1,154 @@
+//! Evaluates the removal of a region before anything changes. The preview, the console and the
+//! removal itself, forced or not, all use this plan.
+
+use std::collections::BTreeSet;
+
+use crate::api::admin::call::{Api, ApiError};
+use crate::api::admin::regions::node::member_node;
+use crate::api::admin::regions::tolerance::{
+    quorum_loss_reason, relay_loss_reason, removal_tolerance,
+};
+use crate::api::admin::status::StatusInputs;
+use crate::api::types::{Status, Tolerance};
+use crate::model::topology::NodeId;
+use crate::state::query::NodeInfo;
+
+/// A reason to refuse a removal.
+pub(super) enum Obstacle {
+    /// Depends on which nodes and links work, which the state machine does not know. Holds the
+    /// reason and the next step.
+    Outage(String, &'static str),
+    /// The state machine will refuse the removal for this reason.
+    Rule(String),
+}
+
+pub(super) struct RemovalPlan {
+    pub obstacle: Option<Obstacle>,
+    /// The effect on the quorum, with a warning for each setting that depends on the region.
+    pub tolerance: Tolerance,
+    /// The number and size of the blobs that no other serving region stores.
+    pub lost: (u64, u64),
+}
+
+pub(super) const QUORUM_HINT: &str =
+    "recover the failed regions that `roadstead status` lists, or remove them first";
+
+pub(super) fn plan_removal(
+    api: &Api,
+    inputs: &StatusInputs,
+    status: &Status,
+    name: &str,
+    force: bool,
+) -> Result<RemovalPlan, ApiError> {
+    let (node, view) = (member_node(api, name)?, api.metadata.view());
+    let nodes = view.nodes()?;
+    let obstacle = if node.removing > 0 {
+        None
+    } else if let Some(reason) = quorum_loss_reason(status, &nodes, name, None) {
+        Some(Obstacle::Outage(reason, QUORUM_HINT))
+    } else if let Some(reason) = relay_loss_reason(status, name).filter(|_| !force) {
+        Some(Obstacle::Outage(reason, "repair the link first"))
+    } else {
+        // The reason can name another team's prefix.
+        let redacted = || "a policy or the quorum depends on the region".to_owned();
+        let reason = view.check_removal(&node, force)?;
+        reason.map(|reason| {
+            Obstacle::Rule(if inputs.is_for_admin {
+                reason
+            } else {
+                redacted()
+            })
+        })
+    };
+    let mut tolerance = removal_tolerance(status, &nodes, name);
+    tolerance.warnings.extend(dependents(inputs, &node));
+    if api.peers.certificate_status().is_some()
+        && view.ca()?.is_none()
+        && !view.can_block_regions()?
+    {
+        tolerance.warnings.push(format!(
+            "the certificate of {name} can still join after the removal; to prevent that, run `roadstead upgrade finalize` first"
+        ));
+    }
+    let lost = inputs
+        .serving()
+        .cost(&inputs.placements, &BTreeSet::<NodeId>::from([node.id]));
+    Ok(RemovalPlan {
+        obstacle,
+        tolerance,
+        lost,
+    })
+}
+
+/// Describes the policies, pins and leader preference that refer to the region of `node`.
+fn dependents(inputs: &StatusInputs, node: &NodeInfo) -> Vec<String> {
+    let (name, mut warnings) = (&node.region, Vec::new());
+    for policy in &inputs.policies {
+        let Some(named) = policy.regions.named().filter(|named| named.contains(name)) else {
+            continue;
+        };
+        let others = inputs.placement_rules.data_regions.iter();
+        let left = others
+            .filter(|other| *other != name && named.contains(other))
+            .count();
+        let consequence = match left {
+            0 => "its pushes will fail".to_owned(),
+            _ if left < policy.ack => format!(
+                "its pushes will be stored in only {left} region(s), despite ack={}",
+                policy.ack
+            ),
+            _ if policy.sets_regions => format!("{left} region(s) will remain"),
+            _ => continue,
+        };
+        let prefix = inputs.prefix_name(policy);
+        warnings.push(format!(
+            "the policy of {prefix} names {name} (regions={}), and {consequence}; to use another region, run `roadstead policy set '{prefix}' regions=…`",
+            policy.regions
+        ));
+    }
+    // A pin is not recorded, except as a replica that no policy requires.
+    let extra = inputs.placements.iter().filter(|placement| {
+        let required = inputs
+            .placement_rules
+            .target_replica_count(&placement.wanted);
+        placement.holders.contains(&node.id) && placement.holders.len() > required && !node.draining
+    });
+    let extra: u64 = extra.map(|placement| placement.blobs).sum();
+    if extra > 0 {
+        warnings.push(format!(
+            "{extra} blob(s) in {name} have more replicas than their policy requires, as pinned images do; pins are not moved, so repeat `roadstead image pin` for a replacement"
+        ));
+    }
+    if inputs.preferred_leader.as_deref() == Some(name.as_str()) {
+        warnings.push(format!(
+            "{name} is the preferred leader; choose another with `roadstead region prefer`"
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::admin::status::tests::{placement, policy, with_learner};
+
+    #[test]
+    fn lists_the_settings_that_depend_on_a_region() {
+        let mut inputs = with_learner(&[1, 2, 3, 4]);
+        inputs
+            .policies
+            .extend([policy("team", "r2,r3"), policy("eu", "r1,r2")]);
+        inputs.placements.push(placement(&[1, 2, 3, 4], 5, 50));
+        inputs.preferred_leader = Some("r3".to_owned());
+        let warnings = dependents(&inputs, &inputs.nodes[2]);
+        let expected = [
+            "the policy of team names r3 (regions=r2,r3), and its pushes will be stored in only 1 region(s), despite ack=2",
+            "5 blob(s) in r3 have more replicas",
+            "r3 is the preferred leader",
+        ];
+        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+        for (warning, start) in warnings.iter().zip(expected) {
+            assert!(warning.starts_with(start), "{warning}");
+        }
+    }
+}
