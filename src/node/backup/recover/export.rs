@@ -7,43 +7,58 @@ use std::path::Path;
 use crate::blobs::relative_path;
 use crate::model::oci::Digest;
 use crate::node::backup::error::Error;
-use crate::node::backup::generations::list_generations;
+use crate::node::backup::generations::{Generation, list_generations};
 use crate::node::backup::manifest::{BLOBS_DIR, Manifest};
 use crate::node::backup::recover::collect::open_offline_store;
 use crate::node::backup::recover::files::refused;
 use crate::node::backup::store::Store;
 use crate::node::backup::writer::Writer;
-use crate::node::backup::{data_dir, directory};
+use crate::node::backup::{data_dir, directory, snapshot};
 
-/// Adds a generation to the backup in `out`, and returns its manifest. The caller must hold the
-/// data directory lock.
+/// Adds a generation to the backup in `out`, and returns its manifest. The generation has the
+/// newest metadata of this node and `out`. The caller must hold the data directory lock.
 pub(crate) async fn export(data_dir: &Path, out: &Path) -> Result<Manifest, Error> {
     let node = open_offline_store(&data_dir.join("meta")).await?;
-    let lineage = node.node().map_err(Error::io("read", data_dir))?.lineage;
+    let local = node.node().map_err(Error::io("read", data_dir))?;
     let store = Store::in_directory(out);
     let writer = Writer::open(&store).await?;
     let write = async {
         // Otherwise a later restore could select this state instead of the cluster's own backup.
         let generations = list_generations(&store).await?;
         let mut manifests = generations.iter().flat_map(|entry| &entry.manifest);
-        if manifests.any(|manifest| manifest.lineage != lineage) {
+        if manifests.any(|manifest| manifest.lineage != local.lineage) {
             let reason = format!("{store} contains a backup of another lineage");
             return Err(refused(reason, "export to a new directory"));
         }
         writer.wait_for_pruning(|| ()).await?;
-        let (work, snapshot) = (data_dir.join(data_dir::WORK_DIR), writer.temp_file());
+        let (work, metadata) = (data_dir.join(data_dir::WORK_DIR), writer.temp_file());
         let kv = data_dir::create_store(&work).await?;
-        let copy = async {
-            let exported = node.export(&kv, &work)?;
-            snapshot
-                .fill(directory::read(&exported.file.path).await?)
-                .await
+        // A node can have the blobs of a push whose log entry only another node received.
+        let is_newer = |entry: &&Generation| {
+            entry
+                .manifest
+                .as_ref()
+                .is_ok_and(|manifest| manifest.index > local.last.1)
         };
+        let (source, _download) = match generations.iter().rfind(is_newer) {
+            Some(newer) => snapshot::open(&store, newer, &work).await?,
+            None => {
+                let exported = node.export(&kv, &work);
+                (
+                    exported
+                        .map_err(Error::io("export the metadata in", data_dir))?
+                        .file
+                        .path,
+                    None,
+                )
+            }
+        };
+        let copy = async { metadata.fill(directory::read(&source).await?).await };
         copy.await
             .map_err(Error::io("export the metadata in", data_dir))?;
         data_dir::delete_store(kv, &work).await?;
 
-        let mut draft = writer.draft(snapshot).await?;
+        let mut draft = writer.draft(metadata).await?;
         let fetch = async |digest: &Digest| copy_blob(data_dir, digest, &writer).await;
         draft.manifest.missing = writer
             .copy_blobs(&draft, fetch, |error| error, |_| ())
