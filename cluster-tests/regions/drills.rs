@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, expect_success, json, output_text, roadstead, run_async};
+use crate::harness::proxy::Proxy;
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -256,4 +257,31 @@ async fn maintenance_transfers_leadership_and_fails_health_check() {
         (client.get("/healthz").await.unwrap().status() == 200).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn drill_fails_unless_the_shared_name_fails_over() {
+    let cluster = cluster().await;
+    let target = (cluster.leader().await + 1) % 3;
+    let stuck = Proxy::failing_over(&[cluster.registry(target)]).await;
+    let moved = Proxy::failing_over(&[cluster.registry((target + 1) % 3)]).await;
+    let [stuck_url, moved_url] =
+        [&stuck, &moved].map(|proxy| format!("http://{}", proxy.registry()));
+    let (region, servers) = (cluster.name(target), cluster.servers());
+    let args = format!(
+        "drill run region-down --region {region} --confirm {region} --for 15s -o json --server {stuck_url},{moved_url},{servers}"
+    );
+    let output = run_async(&args.split(' ').collect::<Vec<_>>()).await;
+    assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
+    let report = json(&output);
+    for (n, (url, fails_over)) in [(stuck_url, false), (moved_url, true)]
+        .into_iter()
+        .enumerate()
+    {
+        assert_eq!(report["regions"][2 + n]["region"], url, "{report}");
+        let check = &report["checks"][n];
+        assert_eq!(check["what"], format!("{url} fails over within 15.0 s"));
+        assert_eq!(check["ok"], fails_over, "{report}");
+    }
 }

@@ -101,6 +101,11 @@ impl Client {
         self
     }
 
+    pub fn with_http(mut self, http: reqwest::Client) -> Client {
+        self.http = http;
+        self
+    }
+
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
         self.timeout = timeout;
         self

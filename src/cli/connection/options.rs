@@ -71,6 +71,16 @@ impl Connection {
                 .collect(),
             explicit => vec![explicit; servers.len()],
         };
+        let http = build_http_client(self.http_builder()?)?;
+        Ok(Client::new(http, servers, credentials))
+    }
+
+    /// Builds an HTTP client that opens a new connection for each request.
+    pub fn unpooled_http(&self) -> Result<reqwest::Client, Failure> {
+        build_http_client(self.http_builder()?.pool_max_idle_per_host(0))
+    }
+
+    fn http_builder(&self) -> Result<reqwest::ClientBuilder, Failure> {
         let mut http = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(redirect::Policy::custom(check_redirect));
@@ -79,11 +89,11 @@ impl Connection {
             let certificates = reqwest::Certificate::from_pem_bundle(&pem)
                 .map_err(|error| Failure::file("read", path, &error))?;
             http = http.tls_certs_only(certificates);
-        } else if servers.iter().all(|url| url.starts_with("http://")) {
+        } else if self.servers()?.iter().all(|url| url.starts_with("http://")) {
             // Skip the system trust store, so that plain HTTP works on a machine without one.
             http = http.tls_certs_only([]);
         }
-        Ok(Client::new(build_http_client(http)?, servers, credentials))
+        Ok(http)
     }
 
     /// Returns the normalized `--server` URLs, or the default server if there are none.

@@ -65,7 +65,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let client = connection.open()?;
             let mut plan = plan(&client, &scenario.request()).await?;
             if plan.scenario.is_partial() {
-                let servers = execute::find_regions(&client).await.unwrap_or_default();
+                let (_, servers) = execute::find_servers(&client).await.unwrap_or_default();
                 let check = servers_check(&client, &servers, &plan).await?;
                 plan.checks.push(check);
             }

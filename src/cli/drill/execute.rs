@@ -20,14 +20,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{
     DrillCheck, DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillRequest, DrillStarted,
-    Drills, GoOn, Scenario, State, Status,
+    Drills, GoOn, RegionList, Scenario, State, Status,
 };
 use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::probe::{Measurements, Server, milliseconds};
-use crate::cli::drill::{probe, report};
+use crate::cli::drill::{probe, report, shared_name};
 use crate::cli::output::{Failure, Format, with_elapsed_time};
 use crate::cli::selftest::Image;
 use crate::cli::{output, selftest};
@@ -85,8 +85,12 @@ impl Timeline {
 
 /// Runs a drill and deletes its test images. Fails if the drill exceeds its limits.
 pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Result<(), Failure> {
-    let cluster_client = connection.open()?.quiet();
-    let servers = find_regions(&cluster_client).await?;
+    let cluster_client = connection.clone().open()?.quiet();
+    let (shared_names, servers) = find_servers(&cluster_client).await?;
+    // A client that reconnects follows a failover, whereas an open connection would not.
+    let shared_client = cluster_client
+        .clone()
+        .with_http(connection.unpooled_http()?);
     let cluster_client =
         cluster_client.filter_servers(|url| servers.iter().any(|server| server.url == url));
     let initial_plan = plan(&cluster_client, &args.scope.request()).await?;
@@ -130,6 +134,8 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
         client,
         servers,
         probed,
+        shared_client,
+        shared_names,
         path: format!("{DRILLS_PATH}/{}", started.id),
         started,
         timeline: Timeline {
@@ -167,17 +173,36 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     ))
 }
 
+/// Returns the shared names, and then the regional URLs, among the servers that respond.
+pub async fn find_servers(client: &Client) -> Result<(Vec<Server>, Vec<Server>), Failure> {
+    let servers = find_regions(client).await?;
+    let list: RegionList = client.get("/api/v1/regions").await?;
+    let node_count = |name: &str| {
+        let member = list
+            .regions
+            .iter()
+            .find(|member| member.region.name == name);
+        member.map_or(0, |member| member.region.nodes.len())
+    };
+    let (shared, regional) = shared_name::split(servers.clone(), &list.registry_urls, node_count);
+    // Without regional URLs, the drill is also controlled and measured through the shared names.
+    Ok(if regional.is_empty() {
+        (shared, servers)
+    } else {
+        (shared, regional)
+    })
+}
+
 /// Returns the servers that respond, with the region of each.
 ///
 /// Other servers are not probed. The preflight checks report whether their regions are up.
-pub async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
+async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
     let requests = client.servers().iter().map(|url| async move {
         let request = client.request(Method::GET, &format!("{url}/v2/"));
         let response = request.timeout(Duration::from_secs(10)).send().await.ok()?;
-        let region = response.headers().get("roadstead-region")?.to_str().ok()?;
         Some(Server {
             url: url.clone(),
-            region: region.to_owned(),
+            region: probe::region_of(&response)?,
         })
     });
     let servers: Vec<Server> = join_all(requests).await.into_iter().flatten().collect();
@@ -255,6 +280,8 @@ struct Drill<'a> {
     servers: Vec<Server>,
     /// The servers that are probed: those that are expected to accept pushes.
     probed: Vec<Server>,
+    shared_client: Client,
+    shared_names: Vec<Server>,
     started: DrillStarted,
     /// The API path of this drill.
     path: String,
@@ -280,10 +307,19 @@ impl Drill<'_> {
         })?;
         let stop = CancellationToken::new();
         let began = self.timeline.began;
+        let probe = |client, server, timeout| {
+            probe::probe_region(client, server, id, &self.image, began, timeout, &stop)
+        };
         let probes = self
             .probed
             .iter()
-            .map(|server| probe::probe_region(client, server, id, &self.image, began, &stop));
+            .map(|server| probe(client, server, Duration::MAX));
+        let shared = self.shared_names.iter();
+        let probes =
+            probes
+                .chain(shared.map(|server| {
+                    probe(&self.shared_client, server, shared_name::ATTEMPT_TIMEOUT)
+                }));
         let scenario = async {
             let fault = tokio::select! {
                 result = self.run_scenario() => result?,
@@ -303,10 +339,24 @@ impl Drill<'_> {
         let (measurements, fault) = tokio::try_join!(probing, scenario)?;
         let evaluation = async {
             let limit = self.args.max_write_outage;
-            let checks = match &self.partial {
+            let mut checks = match &self.partial {
                 Some(partial) => partial.evaluate(id, &fault, limit).await,
                 None => Vec::new(),
             };
+            let DrillPlan {
+                scenario, region, ..
+            } = &self.started.plan;
+            if *scenario != Scenario::LeaderMove && !scenario.affects_link() {
+                checks.extend(measurements[self.probed.len()..].iter().map(|shared| {
+                    shared_name::check_failover(
+                        &shared.server.url,
+                        &shared.attempts,
+                        region,
+                        &fault,
+                        limit,
+                    )
+                }));
+            }
             self.evaluate(&measurements, checks).await
         };
         let report =
@@ -462,7 +512,11 @@ impl Drill<'_> {
         let outages = regions.iter().map(|region| region.longest_outage_ms);
         let outage_ms = outages.max().unwrap_or(0);
         let limit_ms = milliseconds(self.args.max_write_outage);
-        let failed_pulls: u64 = regions.iter().map(|region| region.failed_pulls).sum();
+        // Pulls through a shared name fail until it has failed over.
+        let failed_pulls: u64 = regions[..self.probed.len()]
+            .iter()
+            .map(|region| region.failed_pulls)
+            .sum();
         let lost = missing.len();
         if digests.is_empty() {
             problems.push("no push was acknowledged during the drill".to_owned());

@@ -9,5 +9,6 @@ mod partial;
 mod plan;
 mod probe;
 mod report;
+mod shared_name;
 
 pub use command::{Command, run};

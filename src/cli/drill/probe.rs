@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode, header};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::DrillRegion;
@@ -30,12 +30,19 @@ pub struct Server {
     pub region: String,
 }
 
+/// One push of a probe.
+pub struct Attempt {
+    pub started: Instant,
+    /// The region that acknowledged the push, or `None` if it failed.
+    pub served_by: Option<String>,
+}
+
 /// The results of probing one region.
 pub struct Measurements {
     pub server: Server,
+    pub attempts: Vec<Attempt>,
     /// The digest of each acknowledged push, with its time since the start of the drill.
     pub acknowledged: Vec<(Duration, String)>,
-    pub failed_pushes: u64,
     pub pulls: u64,
     pub failed_pulls: u64,
     /// When probing ended, relative to the start of the drill.
@@ -49,39 +56,43 @@ pub async fn probe_region(
     drill_id: &str,
     image: &Image,
     began: Instant,
+    attempt_timeout: Duration,
     stop: &CancellationToken,
 ) -> Measurements {
     let pushing = async {
-        let (mut acknowledged, mut failed) = (Vec::new(), 0);
+        let (mut acknowledged, mut attempts) = (Vec::new(), Vec::new());
         for n in 0u64.. {
             let manifest = manifest(&format!("{drill_id} {} {n}", server.region));
-            match push(client, &server.url, &manifest).await {
-                Ok(()) => acknowledged.push((began.elapsed(), manifest.digest)),
-                Err(_) => failed += 1,
+            let started = Instant::now();
+            let pushed = timeout(attempt_timeout, push(client, &server.url, &manifest)).await;
+            let served_by = pushed.ok().and_then(Result::ok);
+            if served_by.is_some() {
+                acknowledged.push((began.elapsed(), manifest.digest));
             }
+            attempts.push(Attempt { started, served_by });
             if sleep_or_stop(stop).await {
                 break;
             }
         }
-        (acknowledged, failed)
+        (acknowledged, attempts)
     };
     let pulling = async {
         let (mut pulls, mut failed) = (0, 0);
         loop {
             pulls += 1;
-            let pulled = selftest::pull(client, &server.url, drill_id, image).await;
-            failed += u64::from(pulled.is_err());
+            let pulled = selftest::pull(client, &server.url, drill_id, image);
+            failed += u64::from(!matches!(timeout(attempt_timeout, pulled).await, Ok(Ok(_))));
             if sleep_or_stop(stop).await {
                 break;
             }
         }
         (pulls, failed)
     };
-    let ((acknowledged, failed_pushes), (pulls, failed_pulls)) = tokio::join!(pushing, pulling);
+    let ((acknowledged, attempts), (pulls, failed_pulls)) = tokio::join!(pushing, pulling);
     Measurements {
         server: server.clone(),
+        attempts,
         acknowledged,
-        failed_pushes,
         pulls,
         failed_pulls,
         ended: began.elapsed(),
@@ -112,14 +123,20 @@ fn url(server: &str, reference: &str) -> String {
     format!("{server}/v2/{}/manifests/{reference}", selftest::REPOSITORY)
 }
 
-async fn push(client: &Client, server: &str, manifest: &Content) -> Result<(), String> {
+/// Returns the region that acknowledged the push.
+async fn push(client: &Client, server: &str, manifest: &Content) -> Result<String, String> {
     let put = client
         .request(Method::PUT, &url(server, &manifest.digest))
         .header(header::CONTENT_TYPE, INDEX_MEDIA_TYPE)
         .body(manifest.bytes.clone());
-    selftest::expect_status(put, StatusCode::CREATED)
-        .await
-        .map(drop)
+    let response = selftest::expect_status(put, StatusCode::CREATED).await?;
+    Ok(region_of(&response).unwrap_or_default())
+}
+
+/// Returns the region that sent `response`.
+pub fn region_of(response: &reqwest::Response) -> Option<String> {
+    let region = response.headers().get("roadstead-region")?;
+    region.to_str().ok().map(str::to_owned)
 }
 
 /// Returns the digests that `server` does not have, or the reason that the check failed.
@@ -166,7 +183,7 @@ impl Measurements {
         DrillRegion {
             region: self.server.region.clone(),
             pushes: self.acknowledged.len() as u64,
-            failed_pushes: self.failed_pushes,
+            failed_pushes: (self.attempts.len() - self.acknowledged.len()) as u64,
             longest_outage_ms: milliseconds(self.longest_outage()),
             pulls: self.pulls,
             failed_pulls: self.failed_pulls,
@@ -193,7 +210,7 @@ mod tests {
                     region: "r1".to_owned(),
                 },
                 acknowledged: acknowledged.iter().map(at).collect(),
-                failed_pushes: 0,
+                attempts: Vec::new(),
                 pulls: 0,
                 failed_pulls: 0,
                 ended: Duration::from_secs(ended),

@@ -4,6 +4,7 @@
 //! unfinished pushes must end. These consist of uploads in progress and of "links", which are
 //! uploaded blobs that no manifest references yet.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use axum::Json;
@@ -48,8 +49,16 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
     for region in &status.regions {
         regions.push(member(&api, &status, region, &nodes).await?);
     }
+    let mut registry_urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for node in nodes.iter().filter(|_| inputs.is_for_admin) {
+        if let Some(status) = inputs.statuses.get(&node.id) {
+            let urls = registry_urls.entry(node.region.to_string()).or_default();
+            urls.extend(status.registry_urls.iter().cloned());
+        }
+    }
     Ok(Json(RegionList {
         regions,
+        registry_urls,
         pending_joins: inputs.pending_joins,
     }))
 }
