@@ -189,13 +189,12 @@ fn serve_command(
     advertise: &str,
 ) -> Option<Vec<String>> {
     let token = invitation.token.as_deref()?;
-    // Listen on the advertised address if it is an IP address, and on all interfaces otherwise.
+    // Behind NAT, the advertised address does not belong to the machine.
+    let port = advertise.rsplit_once(':').map_or("5010", |(_, port)| port);
     let peer_listen = match advertise.parse::<SocketAddr>() {
-        Ok(address) => address.to_string(),
-        Err(_) => {
-            let port = advertise.rsplit_once(':').map_or("5010", |(_, port)| port);
-            format!("0.0.0.0:{port}")
-        }
+        Ok(address) if address.ip().is_loopback() => address.to_string(),
+        Ok(SocketAddr::V6(_)) => format!("[::]:{port}"),
+        _ => format!("0.0.0.0:{port}"),
     };
     let role = invitation.role.to_string();
     let mut command = vec![
@@ -263,6 +262,8 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
             )
         }
         Some(command) => {
+            text += "\nThe command below runs in the foreground. To run the node as a service, with `external_urls`, `trusted_proxies` \
+                     and an ops address, follow \"Add a region\" in docs/operate/regions.md.\n";
             text += &match role {
                 Role::Standby => format!(
                     "\nThe join token below is valid for {hours} h and admits any number of nodes to {region}. Keep it secret. \
@@ -322,9 +323,20 @@ mod tests {
         assert_eq!(
             with_ip.join(" "),
             "roadstead serve --data-dir /d --region r2 --role voter --raft-profile global \
-             --registry-listen 0.0.0.0:5000 --peer-listen 192.0.2.2:5010 --peer-advertise \
+             --registry-listen 0.0.0.0:5000 --peer-listen 0.0.0.0:5010 --peer-advertise \
              192.0.2.2:5010 --join 192.0.2.1:5010 --join-token rsj_t"
         );
+        for (advertise, listen) in [
+            ("[2001:db8::2]:7", "[::]:7"),
+            ("127.0.0.2:7", "127.0.0.2:7"),
+        ] {
+            let command = serve_command(&invitation(Some("t")), "/d", advertise).unwrap();
+            assert!(
+                command
+                    .join(" ")
+                    .contains(&format!("--peer-listen {listen} "))
+            );
+        }
         let with_host_name = serve_command(&invitation(Some("t")), "/d", "r2.example:7")
             .unwrap()
             .join(" ");
