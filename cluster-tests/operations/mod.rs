@@ -4,6 +4,7 @@ mod apply;
 mod backup;
 mod dev_command;
 mod docs;
+mod health;
 mod jobs;
 mod metrics;
 mod operator;

@@ -405,7 +405,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::SigningKey(command) => {
             Box::pin(audit::run_signing_key(command, connection.open()?, format))
         }
-        Command::Status(args) => Box::pin(status::run(args, connection.open()?, format)),
+        Command::Status(args) => Box::pin(status::run(args, connection, format)),
         Command::Jobs => Box::pin(jobs::run(connection.open()?, format)),
         Command::Image(command) => Box::pin(image::run(command, connection.open()?, format)),
         Command::Repo(command) => Box::pin(repo::run(command, connection.open()?, format)),

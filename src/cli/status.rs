@@ -4,6 +4,7 @@
 //! scrubs, which check the integrity of stored blobs.
 
 use std::cmp::Reverse;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,9 +12,10 @@ use tokio::time::Instant;
 use crate::api::types::{
     CANNOT_FOLLOW_LEADER, ObjectStorage, Region, Repair, State, Status, Traffic,
 };
-use crate::cli::connection::Client;
+use crate::cli::connection::{Client, Connection};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::net::server::admin_socket::socket_path;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,8 +48,17 @@ pub struct Args {
     traffic: bool,
 }
 
-pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
-    let client = client.with_timeout(REQUEST_TIMEOUT);
+pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(), Failure> {
+    let deadline = Instant::now() + args.timeout;
+    // A node that is starting has no socket yet.
+    let is_missing = |dir: &PathBuf| matches!(socket_path(dir).try_exists(), Ok(false));
+    while args.wait_healthy
+        && connection.data_dir.as_ref().is_some_and(is_missing)
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
     if !args.wait_healthy {
         let status: Status = client.get("/api/v1/status").await?;
         if let (true, Format::Table) = (args.round_trips, format) {
@@ -64,7 +75,6 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
             Err(unhealthy("the cluster is not healthy", &status))
         };
     }
-    let deadline = Instant::now() + args.timeout;
     let is_ready = |status: &Status| {
         status.healthy
             && status.under_replicated_blobs == 0
