@@ -101,11 +101,12 @@ pub async fn with_elapsed_time<T>(label: &str, work: impl Future<Output = T>) ->
     }
 }
 
-/// Estimates the time left. Returns `None` until the remaining amount has decreased.
+/// Estimates the time left. Returns `None` until a tenth is complete, because some callers count
+/// only whole blobs, and a small one says nothing about the rate.
 fn eta(initial: u64, remaining: u64, elapsed: Duration) -> Option<Duration> {
     let completed = initial
         .checked_sub(remaining)
-        .filter(|completed| *completed > 0)?;
+        .filter(|completed| *completed > initial / 10)?;
     let rate = completed as f64 / elapsed.as_secs_f64().max(0.001);
     Some(Duration::from_secs_f64(remaining as f64 / rate))
 }
@@ -127,6 +128,7 @@ mod tests {
     fn estimates_time_left_from_average_rate() {
         let second = Duration::from_secs(1);
         assert_eq!(eta(100, 100, second), None);
+        assert_eq!(eta(12_000_000, 11_999_900, 60 * second), None);
         assert_eq!(eta(100, 75, second), Some(3 * second));
         assert_eq!(eta(100, 120, second), None, "the remaining amount grew");
         assert_eq!(seconds(Duration::from_secs(119)), "119 s");
