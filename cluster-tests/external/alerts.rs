@@ -177,8 +177,9 @@ async fn alerts_fire_during_outage_and_clear_on_recovery() {
     prometheus
         .wait_until_firing(&["RoadsteadRegionDown", "RoadsteadNoPushes"])
         .await;
-    cluster.run(1);
-    cluster.run(2);
+    cluster.kill(0);
+    prometheus.wait_until_firing(&["RoadsteadDown"]).await;
+    (0..3).for_each(|i| cluster.run(i));
     prometheus.wait_until_cleared().await;
 }
 
@@ -211,6 +212,10 @@ fn job_alerts_fire_for_lasting_problems_and_clear_after_a_failover() {
 fn check_rules(test: &str) {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("rules.yaml"), rule_file()).unwrap();
+    // Without any running node, `RoadsteadDown` would fire.
+    let with_node =
+        "  input_series:\n  - {series: 'roadstead_writable{c=\"other\"}', values: 1x5000}\n";
+    let test = test.replace("  input_series:\n", with_node);
     std::fs::write(dir.path().join("test.yaml"), test).unwrap();
     let output = Command::new("promtool")
         .args(["test", "rules", "test.yaml"])

@@ -47,6 +47,13 @@ alerts:
     annotations:
       summary: This region may be serving stale tags
       description: The region cannot reach the leader. It serves its local data and reports the staleness in each response.
+  - alert: RoadsteadDown
+    expr: absent(roadstead_writable)
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: Prometheus cannot scrape any Roadstead node
+      description: Every node is down or unreachable, so no other alert can fire. Run `roadstead status` and read the nodes' logs.
   - alert: RoadsteadRegionDown
     expr: roadstead_region_up == 0
     for: 2m
