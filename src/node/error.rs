@@ -202,13 +202,15 @@ impl NodeError {
 
     /// Returns whether the error is caused by the configuration rather than by a machine failure.
     pub fn is_refusal(&self) -> bool {
+        if let NodeError::Listen(error) = self {
+            return !error.may_be_temporary();
+        }
         matches!(
             self,
             NodeError::InUse { .. }
                 | NodeError::Identity(
                     IdentityError::OtherRegion { .. } | IdentityError::Removed { .. },
                 )
-                | NodeError::Listen(_)
                 | NodeError::Outside
                 | NodeError::ClusterExists { .. }
                 | NodeError::Certificate(_)

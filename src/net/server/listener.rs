@@ -36,6 +36,13 @@ pub struct ListenError {
     source: io::Error,
 }
 
+impl ListenError {
+    /// Returns whether the machine lacks the address, which a network that is starting may still add.
+    pub(crate) fn may_be_temporary(&self) -> bool {
+        self.source.kind() == io::ErrorKind::AddrNotAvailable
+    }
+}
+
 /// Binds `address`. Called before the node starts, so that a bad address fails early.
 pub async fn bind(name: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
     TcpListener::bind(address)
