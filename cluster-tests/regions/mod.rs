@@ -3,5 +3,6 @@
 mod drills;
 mod membership;
 mod membership_churn;
+mod operator;
 mod recover;
 mod region_loss;

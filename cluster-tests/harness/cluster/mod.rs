@@ -293,7 +293,6 @@ impl Cluster {
     }
 
     /// Sets the `--role` and `--join` options of node `i`, from its next start on.
-    #[allow(dead_code, reason = "the external tests use it")]
     pub fn set_join(&mut self, i: usize, role: &'static str, addresses: Vec<String>) {
         (self.nodes[i].role, self.nodes[i].join) = (role, Some(addresses));
     }
