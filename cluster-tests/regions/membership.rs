@@ -414,3 +414,37 @@ async fn unreachable_joiner_is_rejected_with_reason() {
     cluster.wait_ready(TIMEOUT).await;
     run_ok(&cluster, "status --wait-healthy --regions 2 --timeout 60s");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_evaluates_policies_before_it_changes_anything() {
+    let mut cluster = Cluster::start(3).await;
+    let run = |cluster: &Cluster, args: &str| {
+        let output =
+            crate::harness::commands::roadstead(cluster, &args.split(' ').collect::<Vec<_>>());
+        (
+            output.status.code(),
+            crate::harness::commands::output_text(&output),
+        )
+    };
+    assert_eq!(run(&cluster, "policy set team regions=r2,r3").0, Some(0));
+    for args in ["region remove r3 --dry-run", "region remove r3"] {
+        let (code, text) = run(&cluster, args);
+        assert!(code == Some(2) && text.contains("team"), "{text}");
+        assert_eq!(
+            cluster.status(0).await.unwrap()["regions"][2]["state"],
+            "up"
+        );
+    }
+    cluster.kill(2);
+    cluster.leader().await;
+    let (code, text) = run(&cluster, "region remove r3 --force");
+    assert!(
+        code == Some(0) && text.contains("the policy of team names r3"),
+        "{text}"
+    );
+    let (_, text) = run(&cluster, "status");
+    assert!(
+        text.contains("the policy of team names r3, which is not a member"),
+        "{text}"
+    );
+}

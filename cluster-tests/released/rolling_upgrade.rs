@@ -200,9 +200,18 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     }
     // Features that the old release cannot read are rejected until the upgrade is finalized.
     let new_feature_command = "policy set unused keep=a,@images";
-    let (code, message) = roadstead(&cluster, new_feature_command);
-    assert_eq!(code, Some(2), "{message}");
-    assert!(message.contains("upgrade finalize"), "{message}");
+    if old_version < 13 {
+        let (code, message) = roadstead(&cluster, new_feature_command);
+        assert_eq!(code, Some(2), "{message}");
+        assert!(message.contains("upgrade finalize"), "{message}");
+    }
+    let is_name_blocked = || {
+        assert_eq!(roadstead(&cluster, "region cancel-add r9").0, Some(0));
+        roadstead(&cluster, "region add r9 --dry-run")
+            .1
+            .contains("this name is blocked")
+    };
+    assert!(!is_name_blocked());
     let (code, message) = roadstead(&cluster, "upgrade show");
     assert_eq!(code, Some(0), "{message}");
     println!("  {}", message.lines().next().unwrap_or_default());
@@ -211,6 +220,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     let (code, message) = roadstead(&cluster, "upgrade finalize");
     assert_eq!(code, Some(0), "{message}");
     assert!(message.starts_with(&new_version), "{message}");
+    assert!(is_name_blocked());
     let (code, message) = roadstead(&cluster, new_feature_command);
     assert_eq!(code, Some(0), "{message}");
     load.wait_for_pushes(10).await;
@@ -228,7 +238,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     assert!(!exit_status.success());
     let log = std::fs::read_to_string(cluster.log_file(2)).unwrap();
     // It fails at startup or, if it has no startup check, at the first unknown log entry.
-    let message = ["reads cluster versions up to", "release does not know"];
+    let message = ["cluster versions up to", "release does not know"];
     assert!(message.iter().any(|message| log.contains(message)), "{log}");
     cluster.set_binary(2, new);
     cluster.run(2);

@@ -2,6 +2,7 @@
 
 mod cert_rotation;
 pub mod machines;
+mod revocation;
 
 use std::path::Path;
 use std::time::Duration;
