@@ -2,9 +2,10 @@
 //! machine, and each `text` block is compared with the output of the block before it.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::images::run;
+use crate::harness::images::{run, run_checked};
 use crate::harness::wait::eventually;
 use crate::joining::machines::Machines;
 
@@ -25,8 +26,11 @@ const BOOTSTRAP: &str = "roadstead serve --bootstrap --region r1 --data-dir /var
     --registry-listen 0.0.0.0:5000 --peer-listen 192.0.2.1:5010";
 const LOGIN: &str =
     "echo \"$ROADSTEAD_ADMIN_PASSWORD\" | roadstead login --user admin --password-stdin";
-/// Removed from commands, because the test machines serve clients over plain HTTP.
-const TLS_OPTIONS: &str = " --registry-cert registry.crt --registry-key registry.key";
+/// Removed from configurations, because the test machines serve clients over plain HTTP.
+const TLS_SETTINGS: &str =
+    "cert = \"/etc/roadstead/registry.crt\"\nkey = \"/etc/roadstead/registry.key\"\n";
+/// Stands for the user and group `roadstead`.
+const SERVICE_USER: &str = "65534";
 
 /// A step of the scenario.
 #[derive(Debug)]
@@ -71,10 +75,19 @@ fn steps(page: &str) -> Vec<Step> {
     steps
 }
 
-/// Returns the commands in a block, joining lines that end with a backslash.
+/// Returns the commands in a block. A command includes its continuation lines and here-document.
 fn commands(block: &[String]) -> Vec<String> {
     let joined = block.join("\n").replace("\\\n", " ");
-    joined.lines().map(normalize_whitespace).collect()
+    let (mut commands, mut lines) = (Vec::new(), joined.lines());
+    while let Some(line) = lines.next() {
+        let mut command = normalize_whitespace(line);
+        if line.ends_with("<<'END'") {
+            let document: Vec<&str> = lines.by_ref().take_while(|line| *line != "END").collect();
+            command = format!("{command}\n{}\nEND", document.join("\n"));
+        }
+        commands.push(command);
+    }
+    commands
 }
 
 fn normalize_whitespace(text: &str) -> String {
@@ -110,6 +123,8 @@ struct Scenario {
     machines: Machines,
     printed: String,
     command: Vec<String>,
+    /// The arguments with which each machine last started its node.
+    started_with: [Vec<String>; MACHINES],
 }
 
 impl Scenario {
@@ -118,20 +133,57 @@ impl Scenario {
             machines: Machines::new(MACHINES, &[("ROADSTEAD_DRILLS__ENABLED", "true")]),
             printed: String::new(),
             command: Vec::new(),
+            started_with: Default::default(),
         }
     }
 
     /// Adapts a documented command to the test's addresses, directories and plain HTTP.
     fn localize(&self, i: usize, line: &str) -> String {
-        let line = line.replace(TLS_OPTIONS, "").replace("https://", "http://");
-        let mut line = line.replace(
-            "/var/lib/roadstead",
-            &self.machines.data_dir(i).display().to_string(),
-        );
+        let data_dir = self.machines.data_dir(i).display().to_string();
+        let mut line = line
+            .trim_start_matches("sudo ")
+            .replace(TLS_SETTINGS, "")
+            .replace("https://", "http://")
+            .replace("-o roadstead", &format!("-o {SERVICE_USER}"))
+            .replace("-g roadstead", &format!("-g {SERVICE_USER}"))
+            .replace("/etc/roadstead/", &format!("{data_dir}-etc-"))
+            .replace("/var/lib/roadstead", &data_dir);
         for n in 0..MACHINES {
             line = line.replace(&format!("192.0.2.{}", n + 1), &self.machines.ip(n));
+            line = line.replace(
+                &format!("r{}.registry.example.com", n + 1),
+                &self.machines.ip(n),
+            );
         }
-        line
+        line.replace("registry.example.com", &self.machines.ip(0))
+    }
+
+    /// Stands in for systemd. The nodes run as root, so a stop gives their files to the service
+    /// user, and a start checks that they still belong to it.
+    async fn systemctl(&mut self, i: usize, action: &str) {
+        let dir = self.machines.data_dir(i);
+        if action == "stop" {
+            self.machines.stop(i);
+            run_checked(Command::new("chown").args(["-R", SERVICE_USER]).arg(dir));
+            return;
+        }
+        if dir.exists() {
+            let foreign =
+                run_checked(
+                    Command::new("find")
+                        .arg(dir)
+                        .args(["!", "-uid", SERVICE_USER]),
+                );
+            assert_eq!(foreign, "", "the service cannot open these files");
+        }
+        let config = self.localize(i, "/etc/roadstead/roadstead.toml");
+        let mut words = self.started_with[i].clone();
+        words.retain(|word| word != "--bootstrap");
+        if action != "start" {
+            words = ["serve", "--config", &config].map(str::to_owned).to_vec();
+        }
+        self.machines.reset(i);
+        self.serve(i, &words).await;
     }
 
     fn servers(&self) -> String {
@@ -143,6 +195,7 @@ impl Scenario {
 
     async fn serve(&mut self, i: usize, words: &[String]) {
         self.machines.start(i, words);
+        self.started_with[i] = words.to_vec();
         eventually("the node is a cluster member", TIMEOUT, || async {
             let log = self.machines.log(i);
             let has_admin = log.contains("created the initial admin account");
@@ -217,7 +270,11 @@ impl Scenario {
             let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
             return self.serve(i, &words).await;
         }
+        if let Some(rest) = line.strip_prefix("systemctl ") {
+            return self.systemctl(i, rest.trim_end_matches(" roadstead")).await;
+        }
         let mut shell = self.machines.shell(i, &line);
+        shell.current_dir(self.machines.dir());
         shell.env("ROADSTEAD_SERVER", self.servers());
         let output = tokio::task::spawn_blocking(move || run(&mut shell))
             .await
@@ -254,9 +311,7 @@ impl Scenario {
             }
             ["copy", path, "from", from, "to", to] => {
                 let [from, to] = [from, to].map(|region| self.localize(machine(region), path));
-                let copied = std::process::Command::new("cp")
-                    .args(["-a", &from, &to])
-                    .status();
+                let copied = Command::new("cp").args(["-a", &from, &to]).status();
                 assert!(copied.unwrap().success(), "{from} to {to}");
             }
             ["kill", region] => self.machines.kill(machine(region)),
