@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::types::{
-    CANNOT_FOLLOW_LEADER, ObjectStorage, Region, Repair, State, Status, Traffic,
+    CANNOT_FOLLOW_LEADER, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair, State, Status,
+    Traffic,
 };
 use crate::cli::connection::{Client, Connection};
 use crate::cli::output;
@@ -75,10 +76,15 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             Err(unhealthy("the cluster is not healthy", &status))
         };
     }
+    let is_replicated = |status: &Status| {
+        let is_recounting = status
+            .warnings
+            .iter()
+            .any(|line| line == POLICY_IS_BEING_APPLIED);
+        status.under_replicated_blobs == 0 && !is_recounting
+    };
     let is_ready = |status: &Status| {
-        status.healthy
-            && status.under_replicated_blobs == 0
-            && Some(regions_up(status)) >= args.regions
+        status.healthy && is_replicated(status) && Some(regions_up(status)) >= args.regions
     };
     let status = loop {
         let result = fetch_status(&client, deadline).await;
@@ -95,10 +101,10 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         return Ok(());
     }
     let timeout = args.timeout;
-    Err(if status.healthy && status.under_replicated_blobs > 0 {
+    Err(if status.healthy && !is_replicated(&status) {
         Failure::other(
             format!(
-                "timed out after {timeout:?} with {} blob(s) still under-replicated",
+                "timed out after {timeout:?} with at least {} blob(s) still under-replicated",
                 status.under_replicated_blobs
             ),
             "replication is in progress; wait again with a longer `--timeout`",

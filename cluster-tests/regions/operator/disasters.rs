@@ -169,6 +169,8 @@ impl Site {
                 Some(2)
             );
         }
+        let warnings = self.settle().await["warnings"].to_string();
+        assert!(warnings.contains("a recovery excluded"), "{warnings}");
     }
 
     pub async fn undo(&mut self) {

@@ -103,13 +103,15 @@ impl Gate {
         let node = match checked {
             Ok(node) => node,
             Err(mismatch) => {
+                let rejection = self.rejection_for(&view, request, &mismatch)?;
+                let is_excluded = matches!(rejection, Rejection::Removed(_));
                 if let Mismatch::Lineage { found, .. } = &mismatch
-                    && let Some((node, rival)) = envelope::claim(request.headers())
+                    && let Some((node, rival)) = envelope::claim(request.headers(), is_excluded)
                     && may_belong_to(&view, wire.as_ref(), found)?
                 {
                     self.peers.record_claim(node, rival);
                 }
-                return Err(self.rejection_for(&view, request, &mismatch)?);
+                return Err(rejection);
             }
         };
         if view.is_removed(node)? {

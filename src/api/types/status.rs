@@ -12,6 +12,9 @@ use crate::model::topology::Role;
 pub(crate) const CANNOT_FOLLOW_LEADER: &str = "this node cannot follow the leader because its \
     metadata volume is stalled; use another region for pushes and for the current status";
 
+/// The entry of [`Status::warnings`] that says that `under_replicated_blobs` is not final.
+pub(crate) const POLICY_IS_BEING_APPLIED: &str = "a changed policy is still being applied to existing images, so more blobs may be under-replicated";
+
 /// The cluster status. Response of `GET /api/v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {

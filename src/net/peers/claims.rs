@@ -11,6 +11,8 @@ use crate::model::topology::NodeId;
 
 /// How long a claim counts. A rival repeats it about twice a second.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
+/// An excluded node calls only until it is told to stop, which an operator must still get to see.
+const EXCLUSION_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The claims that this node has received.
 #[derive(Default)]
@@ -24,7 +26,10 @@ impl Claims {
     /// Returns the claims that have not expired.
     pub fn current(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Instant, pb::Rival)>> {
         let mut received = self.received.lock().expect("no panic while held");
-        received.retain(|_, (at, _)| at.elapsed() < CLAIM_LIFETIME);
+        received.retain(|_, (at, rival)| {
+            at.elapsed() < CLAIM_LIFETIME
+                || (rival.is_excluded && at.elapsed() < EXCLUSION_LIFETIME)
+        });
         received
     }
 }

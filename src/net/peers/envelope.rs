@@ -141,11 +141,13 @@ pub(super) fn claim_header(has_quorum: bool) -> (HeaderName, HeaderValue) {
     (CLAIM_HEADER, HeaderValue::from(u16::from(has_quorum)))
 }
 
-/// Returns the caller and its claim to this node's address, if the call is one.
-pub(crate) fn claim(headers: &HeaderMap) -> Option<(NodeId, Rival)> {
+/// Returns the caller and its claim to this node's address, if the call is one. Every call of a
+/// node that a recovery excluded counts as one.
+pub(crate) fn claim(headers: &HeaderMap, is_excluded: bool) -> Option<(NodeId, Rival)> {
     let rival = Rival {
-        has_quorum: headers.get(CLAIM_HEADER)? == "1",
+        has_quorum: !is_excluded && headers.get(CLAIM_HEADER)? == "1",
         address: header_text(headers, &ADDRESS_HEADER),
+        is_excluded,
     };
     Some((header_text(headers, &FROM_HEADER).parse().ok()?, rival))
 }

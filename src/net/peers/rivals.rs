@@ -19,14 +19,19 @@ const FIRST_CLAIM_DELAY: Duration = Duration::from_secs(3);
 const MAX_RIVALS: usize = 64;
 
 impl Peers {
-    /// Sends a claim to the address of each member whose last ping was rejected.
-    pub(crate) async fn claim_addresses(&self, has_quorum: bool) {
+    /// Returns the addresses of the members whose last ping was rejected.
+    pub(crate) fn rejecting_addresses(&self) -> Vec<String> {
         let address = |node: NodeId| {
             self.link(node, |link| {
                 link.is_rejecting.then(|| link.address().to_owned())
             })?
         };
-        let addresses: Vec<String> = self.by_distance().into_iter().filter_map(address).collect();
+        self.by_distance().into_iter().filter_map(address).collect()
+    }
+
+    /// Sends a claim to each address that rejects this node.
+    pub(crate) async fn claim_addresses(&self, has_quorum: bool) {
+        let addresses = self.rejecting_addresses();
         if !self.isolation().is_active() && !*self.removed().borrow() {
             join_all(
                 addresses
@@ -40,7 +45,7 @@ impl Peers {
     pub(crate) fn record_claim(&self, node: NodeId, rival: pb::Rival) {
         let mut claims = self.inner.claims.current();
         let previous = claims.get(&node).map(|(_, previous)| previous);
-        if previous.is_none() && claims.len() >= MAX_RIVALS {
+        if previous.map_or(claims.len() >= MAX_RIVALS, |previous| previous.is_excluded) {
             return;
         }
         if previous != Some(&rival) {

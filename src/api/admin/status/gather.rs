@@ -70,6 +70,8 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
             has_certificate: !token.key_hash.is_empty(),
             region: token.region,
         });
+    // Read before the counts, which are complete only once it is over.
+    let is_recounting = view.copies_walk()?.is_some();
     let mut inputs = StatusInputs {
         local_id: api.peers.identity().node(),
         cluster: view.cluster()?,
@@ -84,6 +86,8 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
             .under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?
             .len() as u64,
         policies: view.ack_policies()?,
+        is_recounting,
+        rejecting_addresses: api.peers.rejecting_addresses(),
         has_upstreams: !view.upstreams()?.is_empty(),
         pending_joins: pending_joins.collect(),
         failing_rules: failing_rules.count(),

@@ -5,9 +5,10 @@
 //! break a guarantee only later, is a warning.
 
 use crate::api::admin::status::inputs::StatusInputs;
+use crate::api::types::POLICY_IS_BEING_APPLIED;
 use crate::model::policy::Prefix;
 use crate::model::topology::RegionName;
-use crate::state::query::{AckPolicy, NodeInfo};
+use crate::state::query::AckPolicy;
 
 /// A certificate is reported from this long before it expires, or during the last sixth of a shorter
 /// lifetime. Automatic renewal usually happens when a third remains.
@@ -51,6 +52,11 @@ impl StatusInputs {
             let (region, progress) = (&join.region, join.progress());
             findings.warnings.push(format!(
                 "region {region} has not joined yet ({progress}); check its node's log, or run `roadstead region cancel-add {region}`"
+            ));
+        }
+        for address in &self.rejecting_addresses {
+            findings.warnings.push(format!(
+                "the node at {address} rejects the calls to the member with that address; if it was restored from a backup, it is a second cluster, so stop it"
             ));
         }
         if self.failing_rules > 0 {
@@ -129,16 +135,25 @@ impl StatusInputs {
         }
     }
 
-    /// Warns about policies that name a region that is not a member.
+    /// Warns about settings that name a region that is not a member, or are not in effect yet.
     fn check_policies(&self, findings: &mut Findings) {
-        let is_member = |name: &RegionName| {
-            self.nodes
-                .iter()
-                .any(|node: &NodeInfo| node.region == *name)
-        };
+        let is_member = |name: &str| self.nodes.iter().any(|node| node.region.as_str() == name);
+        if self.is_recounting {
+            findings.warnings.push(POLICY_IS_BEING_APPLIED.to_owned());
+        }
+        if let Some(name) = self
+            .preferred_leader
+            .as_ref()
+            .filter(|name| !is_member(name))
+        {
+            findings.warnings.push(format!(
+                "the preferred leader {name} is not a member; choose another with `roadstead region prefer`"
+            ));
+        }
         for policy in self.policies.iter().filter(|policy| policy.sets_regions) {
             let named = policy.regions.named().into_iter().flatten();
-            let (members, missing): (Vec<_>, Vec<_>) = named.partition(|name| is_member(name));
+            let (members, missing): (Vec<_>, Vec<_>) =
+                named.partition(|name| is_member(name.as_str()));
             if missing.is_empty() {
                 continue;
             }

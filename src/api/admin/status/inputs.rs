@@ -43,6 +43,10 @@ pub struct StatusInputs {
     pub under_replicated_pushes: u64,
     /// The requirements of pushes, starting with the cluster-wide ones.
     pub policies: Vec<AckPolicy>,
+    /// Whether a changed policy has not been applied to all existing blobs yet.
+    pub is_recounting: bool,
+    /// The addresses of members at which some node rejects this node's calls.
+    pub rejecting_addresses: Vec<String>,
     pub has_upstreams: bool,
     pub pending_joins: Vec<PendingJoin>,
     /// The number of replication rules whose last run failed or is overdue.
@@ -352,6 +356,7 @@ impl StatusInputs {
             learners.map(|region| format!("learner region {} is unreachable", region.name));
         let combined = combined.chain(learners).chain(maintenance).chain(pause);
         let combined = combined.chain(rivals::describe(&self.statuses, false, name));
+        let combined = combined.chain(rivals::describe_excluded(&self.statuses));
         combined.chain(self.test_override_warnings()).collect()
     }
 

@@ -14,7 +14,7 @@ pub(super) fn describe(
     let mut lines = Vec::new();
     for (id, status) in statuses {
         let rivals = status.health.iter().flat_map(|health| &health.rivals);
-        let rivals = rivals.filter(|rival| rival.has_quorum == has_quorum);
+        let rivals = rivals.filter(|rival| rival.has_quorum == has_quorum && !rival.is_excluded);
         let addresses: BTreeSet<&str> = rivals.map(|rival| rival.address.as_str()).collect();
         let (addresses, region) = (Vec::from_iter(addresses).join(", "), name(*id));
         if addresses.is_empty() {
@@ -34,4 +34,19 @@ pub(super) fn describe(
         });
     }
     lines
+}
+
+/// Describes the nodes that returned after a recovery had excluded them.
+pub(super) fn describe_excluded(statuses: &NodeStatuses) -> Option<String> {
+    let reports = statuses.values().flat_map(|status| &status.health);
+    let rivals = reports.flat_map(|health| &health.rivals);
+    let excluded = rivals.filter(|rival| rival.is_excluded);
+    let addresses: BTreeSet<&str> = excluded.map(|rival| rival.address.as_str()).collect();
+    (!addresses.is_empty()).then(|| {
+        format!(
+            "nodes that a recovery excluded ({}) returned in the last 24 hours and were stopped; they may \
+             have pushes that this cluster lacks, so run `roadstead recover export` before you erase them",
+            Vec::from_iter(addresses).join(", ")
+        )
+    })
 }

@@ -99,6 +99,8 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         },
         under_replicated_pushes: 0,
         policies: vec![policy("*", "*")],
+        is_recounting: false,
+        rejecting_addresses: Vec::new(),
         has_upstreams: false,
         pending_joins: Vec::new(),
         failing_rules: 0,
@@ -559,6 +561,7 @@ fn rival_is_a_failure_only_with_a_quorum() {
         health_of(&mut inputs, 3).rivals = vec![Rival {
             address,
             has_quorum,
+            is_excluded: false,
         }];
         let status = inputs.evaluate();
         assert_eq!(
@@ -735,6 +738,28 @@ fn certificate_warns_before_expiry_and_fails_after_it() {
             (status.warnings.len(), status.reasons.len()),
             (warnings, failures),
             "{status:?}"
+        );
+    }
+}
+
+#[test]
+fn warns_about_a_recount_a_rejecting_address_and_a_removed_preferred_leader() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.is_recounting = true;
+    inputs.rejecting_addresses = vec!["192.0.2.3:5010".to_owned()];
+    inputs.preferred_leader = Some("r9".to_owned());
+    let status = inputs.evaluate();
+    assert!(status.healthy);
+    let expected = [
+        "a changed policy",
+        "the node at 192.0.2.3:5010",
+        "the preferred leader r9",
+    ];
+    assert_eq!(status.warnings.len(), expected.len());
+    for start in expected {
+        assert!(
+            status.warnings.iter().any(|line| line.starts_with(start)),
+            "{start}"
         );
     }
 }
