@@ -117,6 +117,9 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let plan = plan(&client, &request).await?;
     if format == Format::Table {
         output::print(&format!("{}\n", report::plan(&plan)))?;
+        if stops_pushes && shared_names.is_empty() {
+            output::print(shared_name::NONE_RECOGNIZED)?;
+        }
     }
     check_preflight(&plan)?;
     check_confirmed(args, &plan)?;

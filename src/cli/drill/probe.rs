@@ -19,6 +19,7 @@ use crate::cli::{output, selftest};
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for checking whether a region has a manifest.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(40);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Marks the manifests that probes push.
 pub const ANNOTATION: &str = "roadstead.drill";
 const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
@@ -146,7 +147,8 @@ pub async fn missing<'a>(
     digests: &[&'a str],
 ) -> Result<Vec<&'a str>, String> {
     let mut missing = Vec::new();
-    for digest in digests {
+    let (mut remaining, deadline) = (digests, Instant::now() + VERIFY_TIMEOUT);
+    while let [digest, rest @ ..] = remaining {
         let head = client.request(Method::HEAD, &url(&server.url, digest));
         let head = head
             .header(header::ACCEPT, INDEX_MEDIA_TYPE)
@@ -158,8 +160,14 @@ pub async fn missing<'a>(
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => missing.push(*digest),
+            // A region that has just returned may not have reached the leader yet.
+            StatusCode::SERVICE_UNAVAILABLE if Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
             other => return Err(other.to_string()),
         }
+        remaining = rest;
     }
     Ok(missing)
 }

@@ -11,6 +11,8 @@ use crate::api::types::DrillCheck;
 use crate::cli::drill::probe::{Attempt, Server, milliseconds};
 use crate::cli::drill::report::format_seconds;
 
+pub const NONE_RECOGNIZED: &str = "note: the failover of a shared host name is not measured; to measure it, \
+    put it first in `--server`, followed by the URL of every region\n\n";
 /// A request to a shared name is given up after this time, because it may have reached the region
 /// that is down.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
