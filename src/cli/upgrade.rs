@@ -53,7 +53,7 @@ fn render(upgrade: &Upgrade) -> String {
                 "\nall nodes support cluster version {version}; run `roadstead upgrade finalize` to enable it\n"
             )
         }
-        None if upgrade.obstacles.is_empty() => text += "\nnothing to finalize\n",
+        None if upgrade.obstacles.is_empty() => text += "\nthe upgrade is finalized\n",
         None => text += "\n",
     }
     text
@@ -83,7 +83,7 @@ mod tests {
             "{text}"
         );
         upgrade.can_raise_to = None;
-        assert!(render(&upgrade).ends_with("nothing to finalize\n"));
+        assert!(render(&upgrade).ends_with("the upgrade is finalized\n"));
         upgrade.obstacles = vec!["region r1 does not answer".to_owned()];
         let text = render(&upgrade);
         assert!(text.contains("cannot finalize yet: region r1"), "{text}");

@@ -160,11 +160,22 @@ pub struct JoinInvitation {
     pub tolerance: Tolerance,
 }
 
-/// The number of revoked join tokens. Response of `DELETE /api/v1/regions/NAME/join-token`.
+/// The number of revoked join tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Cancelled {
     pub region: String,
     pub tokens: usize,
+}
+
+/// Response of `DELETE /api/v1/regions/NAME/join-token`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Cancelled")]
+pub(crate) struct CanceledJoin {
+    #[serde(flatten)]
+    pub revoked: Cancelled,
+    /// Whether certificates from the operator's CA can no longer join under the name.
+    #[serde(default)]
+    pub is_blocked: bool,
 }
 
 /// A region's location: a city, a region of a major cloud provider, or `LATITUDE,LONGITUDE`.

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use reqwest::Method;
 
 use crate::api::types::{
-    Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
+    CanceledJoin, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
 };
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
@@ -176,9 +176,15 @@ async fn set_on_unmet(client: &Client, on_unmet: OnUnmet) -> Result<(), Failure>
 /// Revokes the join tokens for `region`.
 pub async fn cancel(region: &RegionName, client: &Client, format: Format) -> Result<(), Failure> {
     let path = format!("/api/v1/regions/{region}/join-token");
-    let canceled: Cancelled = client.call(Method::DELETE, &path).await?;
+    let canceled: CanceledJoin = client.call(Method::DELETE, &path).await?;
     format.show(&canceled, |canceled| {
-        format!("Join tokens revoked for {region}: {}\n", canceled.tokens)
+        let name = if canceled.is_blocked {
+            format!("blocked until you run `roadstead region add {region}`")
+        } else {
+            "not blocked, because it is a member or the cluster version is below 14".to_owned()
+        };
+        let tokens = canceled.revoked.tokens;
+        format!("Join tokens revoked for {region}: {tokens}\nFor certificates from your own CA, {region} is {name}.\n")
     })
 }
 

@@ -14,7 +14,9 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS};
+use crate::api::types::{
+    CanceledJoin, Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS,
+};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{RegionName, Role};
@@ -33,7 +35,7 @@ pub fn routes() -> Vec<Route> {
             .errors(&[409]),
         Route::delete(JOIN_TOKEN_PATH, cancel, Access::GlobalAdmin)
             .summary("Cancel a region's pending joins and revoke its standby tokens")
-            .response::<Cancelled>()
+            .response::<CanceledJoin>()
             .path_param("name", "Region name", "r9"),
     ]
 }
@@ -125,18 +127,21 @@ async fn cancel(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<Cancelled> {
+) -> ApiResult<CanceledJoin> {
     caller.require_global_admin("region-add-cancel")?;
     let tokens = revoke_all(&api, &caller, &name).await?;
-    if let Ok(region) = name.parse::<RegionName>()
-        && active_node(&api, &name)?.is_none()
-        && api.metadata.view().can_block_regions()?
-    {
-        set_blocked(&caller, "region-add-cancel", &region, true).await?;
+    let can_block =
+        active_node(&api, &name)?.is_none() && api.metadata.view().can_block_regions()?;
+    let blocked = name.parse::<RegionName>().ok().filter(|_| can_block);
+    if let Some(region) = &blocked {
+        set_blocked(&caller, "region-add-cancel", region, true).await?;
     }
-    Ok(Json(Cancelled {
-        region: name,
-        tokens,
+    Ok(Json(CanceledJoin {
+        revoked: Cancelled {
+            region: name,
+            tokens,
+        },
+        is_blocked: blocked.is_some(),
     }))
 }
 
