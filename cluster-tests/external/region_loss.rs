@@ -87,18 +87,26 @@ async fn lose_regions(mut cluster: Cluster, rounds: usize) {
             failures.pushes_failed += 1;
         }
         let survivors: Vec<usize> = (0..3).filter(|i| *i != lost).collect();
-        for survivor in &survivors {
-            pull_and_compare(&cluster.registry(*survivor), &name, image, &mut failures);
-        }
         let next = format!("loss/round{round}:v2");
-        let push = images::skopeo_push(images::busybox(), &cluster.registry(survivors[0]), &next);
-        slowest_write = slowest_write.max(killed.elapsed());
+        let registry = cluster.registry(survivors[0]);
+        // The push runs beside the pulls, so that their duration does not count as an outage.
+        let (push, outage) = std::thread::scope(|scope| {
+            let pushing = scope.spawn(|| {
+                let push = images::skopeo_push(images::busybox(), &registry, &next);
+                (push, killed.elapsed())
+            });
+            for survivor in &survivors {
+                pull_and_compare(&cluster.registry(*survivor), &name, image, &mut failures);
+            }
+            pushing.join().unwrap()
+        });
+        slowest_write = slowest_write.max(outage);
         if !push.status.success() {
             eprintln!("push {next}: {}", String::from_utf8_lossy(&push.stderr));
             failures.pushes_failed += 1;
         }
         assert!(
-            killed.elapsed() < Duration::from_secs(60),
+            outage < Duration::from_secs(60),
             "no push within the minute"
         );
         for survivor in survivors {
