@@ -11,7 +11,7 @@ use crate::model::topology::NodeId;
 
 /// How long a claim counts. A rival repeats it about twice a second.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
-/// An excluded node calls only until it is told to stop, which an operator must still get to see.
+/// How long an excluded node is reported. It stops after its first call, so its claim is not renewed.
 const EXCLUSION_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// The claims that this node has received.
