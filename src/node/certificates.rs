@@ -255,6 +255,7 @@ impl Prepared {
                 tracing::error!(why = %reason, "failed to renew this node's unusable certificate");
                 return Err(error);
             }
+            metadata.peers().reconnect();
             tracing::warn!(%error, "renewed this node's certificate because it was unusable");
         }
         tls.watch(store.files(), true, tasks);

@@ -133,6 +133,13 @@ impl Peers {
         links.get(&node).map(read)
     }
 
+    /// Replaces all connections to peers. A peer knows this node only by the certificate that it
+    /// presented when the connection was opened.
+    pub(crate) fn reconnect(&self) {
+        let mut links = self.inner.links.write().expect("no panic while held");
+        links.values_mut().for_each(Link::reconnect);
+    }
+
     /// Calls `update` on the link to `node`. Returns `None` if the node is unknown.
     pub(super) fn update_link<T>(
         &self,

@@ -126,6 +126,12 @@ impl Link {
         self.use_route(Route::default());
     }
 
+    /// Closes all connections to the peer. Later calls open new ones.
+    pub(super) fn reconnect(&mut self) {
+        self.route.close();
+        self.use_route(Route::default());
+    }
+
     /// Returns whether the current route has stopped responding.
     pub fn has_route_failed(&self) -> bool {
         let timeout = if self.route.received_within(RESPONSIVE_TIMEOUT) {

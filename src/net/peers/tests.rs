@@ -86,6 +86,31 @@ async fn sorts_other_nodes_by_distance() {
     tasks.stop_and_wait().await;
 }
 
+#[tokio::test]
+async fn reconnect_replaces_open_connections() {
+    let tasks = Tasks::new();
+    let peers = peers(&tasks);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    peers.set_address(PEER, &"r2".parse().unwrap(), &address);
+    // The pings open three connections. Without `reconnect`, they last until a keepalive fails.
+    let mut old = Vec::new();
+    for _ in 0..3 {
+        old.push(listener.accept().await.unwrap().0);
+    }
+    peers.reconnect();
+    let replaced = async {
+        for stream in &mut old {
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        }
+        listener.accept().await.unwrap();
+    };
+    let keepalive_interval = Duration::from_secs(10);
+    let replaced = tokio::time::timeout(keepalive_interval, replaced).await;
+    replaced.expect("new connections");
+    tasks.stop_and_wait().await;
+}
+
 /// Returns a client whose only peer sends `response` to a blob request and then stays silent.
 fn peers_with_stalling_peer(response: &'static [u8], tasks: &Tasks) -> Peers {
     let server_tasks = tasks.clone();
