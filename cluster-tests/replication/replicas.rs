@@ -284,12 +284,24 @@ async fn inventory_detects_and_repairs_missing_file() {
     let missing = "roadstead_inventory_differences_total{kind=\"missing\"}";
     assert_eq!(cluster.metric(1, missing).await, 0.0);
     let file = blob_file(&cluster, 1, image.blobs[1].0.hex());
-    std::fs::remove_file(&file).unwrap();
-    eventually("the file is restored", TIMEOUT, || async {
-        (file.exists() && cluster.metric(1, missing).await == 1.0).then_some(())
-    })
-    .await;
-    cluster.wait_healthy(TIMEOUT).await;
+    let inventories = || {
+        let log = std::fs::read_to_string(cluster.log_file(1)).unwrap();
+        log.matches("compared local blob files").count()
+    };
+    // A late request from a peer can notice the loss first, and leave the inventory nothing to find.
+    for _ in 0..3 {
+        std::fs::remove_file(&file).unwrap();
+        let is_restored = || async { file.exists().then_some(()) };
+        eventually("the file is restored", TIMEOUT, is_restored).await;
+        let before = inventories();
+        let has_ended = || async { (inventories() > before).then_some(()) };
+        eventually("an inventory has ended", TIMEOUT, has_ended).await;
+        cluster.wait_healthy(TIMEOUT).await;
+        if cluster.metric(1, missing).await > 0.0 {
+            break;
+        }
+    }
+    assert_eq!(cluster.metric(1, missing).await, 1.0);
     let repaired: f64 = {
         let mut sum = 0.0;
         for from in ["r1", "r3"] {
