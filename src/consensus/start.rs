@@ -165,6 +165,7 @@ impl Metadata {
         tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
+            tasks.spawn_until_stop(node.log.clone().keep_committed_written());
             tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender));
         }
 

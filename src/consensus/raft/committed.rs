@@ -1,9 +1,9 @@
 //! Records the last log entry known to be committed, in `DATA_DIR/meta/committed`. At startup, the
 //! node applies its log up to that entry even if no peer is reachable.
 //!
-//! The file never claims more than was committed. It is written at most ten times a second and is
-//! never synced, because that would delay the log's own syncs. It may therefore lag after a crash,
-//! and be empty after a power cut.
+//! The file never claims more than was committed. It is written ten times a second while the index
+//! changes, and is never synced, because that would delay the log's own syncs. It may therefore lag
+//! by one interval after a crash, and be empty after a power cut.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use crate::util::disk_io::may_block;
 const FILE_NAME: &str = "committed";
 /// The entry's term, node and index, and a CRC-32 of all three, in little-endian order.
 const RECORD_LEN: usize = 28;
-const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 fn encode(id: &pb::LogId) -> [u8; RECORD_LEN] {
     let mut bytes = [0; RECORD_LEN];
@@ -53,6 +53,8 @@ pub struct CommittedFile {
 #[derive(Default)]
 struct State {
     id: Option<pb::LogId>,
+    /// Whether the file lacks `id`.
+    is_pending: bool,
     written_at: Option<Instant>,
 }
 
@@ -68,7 +70,7 @@ impl CommittedFile {
         let id = read.filter(Result::is_ok).and_then(|_| decode(&bytes));
         let state = Mutex::new(State {
             id,
-            written_at: None,
+            ..State::default()
         });
         Ok(CommittedFile { file, state })
     }
@@ -85,7 +87,7 @@ impl CommittedFile {
     /// Updates the log ID, and writes the file unless it was written very recently.
     pub fn set(&self, id: pb::LogId) -> io::Result<()> {
         let mut state = self.state();
-        state.id = Some(id);
+        (state.id, state.is_pending) = (Some(id), true);
         if state
             .written_at
             .is_none_or(|at| at.elapsed() >= WRITE_INTERVAL)
@@ -96,17 +98,18 @@ impl CommittedFile {
         }
     }
 
-    /// Writes the latest log ID regardless of the write interval.
+    /// Writes the latest log ID if [`Self::set`] has skipped it.
     pub fn flush(&self) -> io::Result<()> {
         self.write(&mut self.state())
     }
 
     fn write(&self, state: &mut State) -> io::Result<()> {
         state.written_at = Some(Instant::now());
-        match (&self.file, &state.id) {
-            (Some(file), Some(id)) => may_block(|| file.write_all_at(&encode(id), 0)),
-            _ => Ok(()),
+        if let (Some(file), Some(id), true) = (&self.file, &state.id, state.is_pending) {
+            may_block(|| file.write_all_at(&encode(id), 0))?;
         }
+        state.is_pending = false;
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use proptest::prelude::{any, proptest};
 use prost::Message;
 
 use crate::consensus::open::open_store;
+use crate::consensus::raft::committed::{CommittedFile, WRITE_INTERVAL};
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::{SnapshotOf, TypeConfig, entry_from_pb, entry_to_pb};
 use crate::consensus::snapshot::file::SnapshotFile;
@@ -585,4 +586,18 @@ async fn clean_stop_records_commit_index_for_a_downgrade() {
     let committed = kv.tree("raft_meta").unwrap().get(b"committed").unwrap();
     let expected = entry_at(0).id.unwrap().encode_to_vec();
     assert_eq!(committed.unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_commit_of_a_burst_reaches_its_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_kv, mut log, _machine) = start(dir.path()).await;
+    for index in 0..3 {
+        let entry = entry_from_pb(entry_at(index)).unwrap();
+        log.save_committed(Some(entry.log_id)).await.unwrap();
+    }
+    let writer = log.clone().keep_committed_written();
+    let _ = tokio::time::timeout(WRITE_INTERVAL * 3 / 2, writer).await;
+    let recorded = CommittedFile::open(Some(dir.path())).unwrap().get();
+    assert_eq!(recorded, entry_at(2).id);
 }
