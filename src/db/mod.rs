@@ -2,4 +2,5 @@
 
 pub(crate) mod decode;
 pub mod kv;
+pub(crate) mod set_aside;
 pub(crate) mod wal;

@@ -5,17 +5,17 @@
 
 use std::io;
 use std::ops::Bound;
+use std::path::Path;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::consensus::error::StartError;
-use crate::db::kv;
 use crate::db::kv::batch::Batch;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
 use crate::db::wal::files;
 use crate::db::wal::group_commit::OnSynced;
+use crate::db::wal::survey::Survey;
 
 const DIRECTORY: &str = "log";
 const TREE: &str = "raft_log";
@@ -27,19 +27,18 @@ pub enum Log {
 }
 
 impl Log {
-    /// Opens the log that belongs to `kv`. `from` is the index of the first entry to retain.
-    pub fn open(kv: &Kv, from: u64) -> Result<Log, StartError> {
-        let Some(dir) = kv.directory() else {
-            return Ok(Log::Memory(MemoryLog::open(kv)?));
-        };
-        match files::SegmentedLog::open(&dir.join(DIRECTORY), from) {
-            Ok(files) => Ok(Log::Files(files)),
-            Err(files::OpenError::Io(error)) => Err(StartError::Io(error)),
-            Err(files::OpenError::Damaged { what }) => {
-                let path = dir.to_owned();
-                Err(StartError::Kv(kv::OpenError::Damaged { path, what }))
-            }
-        }
+    /// Verifies the log files of the store in `dir` without changing them.
+    pub fn survey(dir: &Path) -> io::Result<Survey> {
+        Survey::read(&dir.join(DIRECTORY))
+    }
+
+    /// Opens the log that belongs to `kv`, whose files `survey` describes if it is on disk. `from`
+    /// is the index of the first entry to retain.
+    pub fn open(kv: &Kv, survey: Option<Survey>, from: u64) -> io::Result<Log> {
+        Ok(match survey.zip(kv.directory()) {
+            Some((survey, dir)) => Log::Files(files::SegmentedLog::open(survey, from, dir)?),
+            None => Log::Memory(MemoryLog::open(kv)?),
+        })
     }
 
     /// Returns the last entry, or `None` if the log is empty.

@@ -37,6 +37,7 @@ use crate::db::kv::error::OpenError;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
 use crate::db::wal::acknowledged::AcknowledgedFile;
+use crate::db::wal::survey::Survey;
 use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::may_block;
 use crate::util::durability;
@@ -92,41 +93,73 @@ fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
     entry_from_pb(decode::<pb::Entry>("log entry", bytes)?)
 }
 
-impl LogStore {
-    /// Opens the log. Fails if it ends before an entry or vote that this node acknowledged.
-    pub fn open(kv: &Kv) -> Result<LogStore, StartError> {
-        let meta = kv.tree("raft_meta")?;
-        let purged = read_log_id(&meta, PURGED_KEY)?;
+/// The log and vote as they were found, before any file is changed.
+pub(crate) struct FoundLog {
+    kv: Kv,
+    /// `None` for an in-memory store.
+    survey: Option<Survey>,
+    acknowledged: AcknowledgedFile,
+}
+
+impl FoundLog {
+    /// Fails if the vote is older than one that this node acknowledged.
+    pub fn read(kv: &Kv) -> Result<FoundLog, StartError> {
+        let found = FoundLog {
+            kv: kv.clone(),
+            survey: kv.directory().map(Log::survey).transpose()?,
+            acknowledged: AcknowledgedFile::open(kv.directory())?,
+        };
+        let term = read_vote(&kv.tree("raft_meta")?)?.map_or(0, |vote| vote.leader_id.term);
+        let acknowledged = found.acknowledged.get().vote_term;
+        if term < acknowledged {
+            let what =
+                format!("the vote has term {term}, but this node acknowledged term {acknowledged}");
+            return Err(found.damaged(what));
+        }
+        Ok(found)
+    }
+
+    pub fn damaged(&self, what: String) -> StartError {
+        let dir = self.kv.directory().unwrap_or(Path::new(""));
+        OpenError::damaged(dir, what).into()
+    }
+
+    /// Fails unless every acknowledged entry from `from` on is readable.
+    pub fn check(&self, from: u64) -> Result<(), StartError> {
+        let acknowledged = self.acknowledged.get().last_index;
+        let checked = self
+            .survey
+            .as_ref()
+            .map(|survey| survey.check(from, acknowledged));
+        checked.unwrap_or(Ok(())).map_err(|what| self.damaged(what))
+    }
+
+    /// Cleans up after a crash, and opens the log from its purge position on. Changes nothing if an
+    /// acknowledged entry is unreadable.
+    pub fn open(self) -> Result<LogStore, StartError> {
+        let (kv, meta) = (&self.kv, self.kv.tree("raft_meta")?);
+        let from = next_index(read_log_id(&meta, PURGED_KEY)?);
+        self.check(from)?;
         let store = LogStore {
             kv: kv.clone(),
-            log: Arc::new(Log::open(kv, next_index(purged))?),
+            log: Arc::new(Log::open(kv, self.survey, from)?),
             meta,
             extent: LogExtent::default(),
-            acknowledged: Arc::new(AcknowledgedFile::open(kv.directory())?),
+            acknowledged: Arc::new(self.acknowledged),
             committed: Arc::new(CommittedFile::open(kv.directory())?),
             synced: watch::Sender::new(None),
         };
         store.update_size()?;
         let last = store.last()?.map_or(0, |id| id.index);
         store.extent.last.store(last, Ordering::Release);
-        store.check_acknowledged(last)?;
         Ok(store)
     }
+}
 
-    fn check_acknowledged(&self, last: u64) -> Result<(), StartError> {
-        let acknowledged = self.acknowledged.get();
-        let vote_term = self.vote()?.map_or(0, |vote| vote.leader_id.term);
-        if last >= acknowledged.last_index && vote_term >= acknowledged.vote_term {
-            return Ok(());
-        }
-        Err(StartError::Kv(OpenError::Damaged {
-            path: self.kv.directory().unwrap_or(Path::new("")).to_owned(),
-            what: format!(
-                "the log ends at entry {last} in term {vote_term}, but this node acknowledged \
-                 entry {} and term {}",
-                acknowledged.last_index, acknowledged.vote_term
-            ),
-        }))
+impl LogStore {
+    /// Opens the log. Fails if it ends before an entry or vote that this node acknowledged.
+    pub fn open(kv: &Kv) -> Result<LogStore, StartError> {
+        FoundLog::read(kv)?.open()
     }
 
     pub fn extent(&self) -> LogExtent {
@@ -193,10 +226,7 @@ impl LogStore {
     }
 
     pub fn vote(&self) -> io::Result<Option<Vote>> {
-        match self.meta.get(VOTE_KEY)? {
-            Some(bytes) => Ok(Some(vote_from_pb(&decode::<pb::Vote>("vote", &bytes)?))),
-            None => Ok(None),
-        }
+        read_vote(&self.meta)
     }
 
     /// Returns the entries in `start..end` that fit `max_bytes`, and at least one if there are any.
@@ -242,6 +272,11 @@ pub fn initialize_after(kv: &Kv, last: pb::LogId, vote: pb::Vote) -> io::Result<
 pub fn purged(kv: &Kv) -> io::Result<Option<u64>> {
     let purged = read_log_id(&kv.tree("raft_meta")?, PURGED_KEY)?;
     Ok(purged.map(|id| id.index))
+}
+
+fn read_vote(meta: &Tree) -> io::Result<Option<Vote>> {
+    let vote = |bytes: Bytes| Ok(vote_from_pb(&decode::<pb::Vote>("vote", &bytes)?));
+    meta.get(VOTE_KEY)?.map(vote).transpose()
 }
 
 fn read_log_id(meta: &Tree, key: &[u8]) -> io::Result<Option<LogId>> {

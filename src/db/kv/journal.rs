@@ -29,10 +29,11 @@ use crate::db::kv::engine;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::scan::KeyRange;
 use crate::db::kv::unloaded::{SHARDED_TREE, Unloaded, shard_of};
+use crate::db::set_aside;
 use crate::db::wal::acknowledged::{AcknowledgedFile, Epoch};
-use crate::db::wal::files;
 use crate::db::wal::files::SegmentedLog;
 use crate::db::wal::group_commit::OnSynced;
+use crate::db::wal::survey::Survey;
 use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::WriterThread;
 use crate::util::durability;
@@ -227,18 +228,14 @@ impl Journal {
 
     fn open_dir(store: &Path, dir: &Path) -> Result<Journal, OpenError> {
         let io_error = |source| OpenError::io(store, source);
-        let files = SegmentedLog::open_all(dir).map_err(|error| match error {
-            files::OpenError::Damaged { what } => OpenError::damaged(store, what),
-            files::OpenError::Io(source) => io_error(source),
-        })?;
+        std::fs::create_dir_all(dir).map_err(io_error)?;
+        let survey = Survey::read(dir).map_err(io_error)?;
         let synced = AcknowledgedFile::open(Some(dir)).map_err(io_error)?;
-        let (next, last_synced) = (files.next_index().unwrap_or(1), synced.get().last_index);
-        if last_synced >= next {
-            let reason = format!(
-                "the local journal ends before entry {next}, but entry {last_synced} was synced"
-            );
-            return Err(OpenError::damaged(store, reason));
-        }
+        let from = survey.runs().next().map_or(0, |run| run.first);
+        let checked = survey.check(from, synced.get().last_index);
+        checked.map_err(|what| OpenError::damaged(store, what))?;
+        let files = SegmentedLog::open(survey, from, store).map_err(io_error)?;
+        let next = files.next_index().unwrap_or(1);
         let writer = Writer {
             checkpoint_bytes: 0,
             bytes_since_checkpoint: files.bytes(),
@@ -266,7 +263,9 @@ impl Journal {
         if dir.exists() {
             std::fs::rename(&dir, &temp_dir).map_err(io_error)?;
             durability::sync_dir(store).map_err(io_error)?;
-            remove_dir_if_exists(&temp_dir).map_err(io_error)?;
+            for file in std::fs::read_dir(&temp_dir).map_err(io_error)?.flatten() {
+                set_aside::move_file(store, &file.path()).map_err(io_error)?;
+            }
         }
         let journal = Journal::open_dir(store, &temp_dir)?;
         journal

@@ -13,7 +13,8 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use bytes::Bytes;
 
 use crate::db::wal::group_commit::{GroupCommit, OnSynced};
-use crate::db::wal::segment::{Segment, parse_first_index};
+use crate::db::wal::segment::Segment;
+use crate::db::wal::survey::Survey;
 use crate::util::disk_io::may_block;
 use crate::util::durability;
 
@@ -38,71 +39,25 @@ struct Retained {
     segments: Vec<Segment>,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// An entry is corrupt or missing. `what` names the file and the problem.
-    #[error("{what}")]
-    Damaged { what: String },
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
 impl SegmentedLog {
-    /// Opens the log and cleans up after a crash. `from` is the index of the first entry to retain.
-    pub fn open(dir: &Path, from: u64) -> Result<SegmentedLog, OpenError> {
-        SegmentedLog::open_with(dir, from, SEGMENT_BYTES)
-    }
-
-    /// Opens the log and retains every stored entry.
-    pub fn open_all(dir: &Path) -> Result<SegmentedLog, OpenError> {
-        std::fs::create_dir_all(dir)?;
-        SegmentedLog::open(dir, first_indexes(dir)?.first().copied().unwrap_or(0))
+    /// Cleans up and opens a log that has passed [`Survey::check`]. `from` is the index of the first
+    /// entry to retain, and `store` is the directory of the store that the log belongs to.
+    pub fn open(survey: Survey, from: u64, store: &Path) -> io::Result<SegmentedLog> {
+        SegmentedLog::open_with(survey, from, store, SEGMENT_BYTES)
     }
 
     /// Like [`open`](Self::open), with a custom segment size.
-    pub fn open_with(dir: &Path, from: u64, segment_bytes: u64) -> Result<SegmentedLog, OpenError> {
-        std::fs::create_dir_all(dir)?;
-        // Syncing files is useless unless their directory's own entry is durable too.
-        if let Some(parent) = dir.parent() {
-            durability::sync_dir(parent)?;
+    pub fn open_with(
+        survey: Survey,
+        from: u64,
+        store: &Path,
+        segment_bytes: u64,
+    ) -> io::Result<SegmentedLog> {
+        let dir = survey.dir().to_owned();
+        let mut segments = survey.clean_up(from, store)?;
+        if let Some(last) = segments.last_mut() {
+            last.preallocate(segment_bytes);
         }
-        let first_indexes = first_indexes(dir)?;
-        let mut segments: Vec<Segment> = Vec::new();
-        for (position, first_index) in first_indexes.iter().enumerate() {
-            let is_last = position + 1 == first_indexes.len();
-            let (mut segment, is_torn) = Segment::open(dir, *first_index)?;
-            let damaged = |reason: &str| OpenError::Damaged {
-                what: format!("log file {}: {reason}", segment.path().display()),
-            };
-            if is_torn && !is_last {
-                return Err(damaged("an entry is corrupt"));
-            }
-            if segment.next_index() <= from {
-                segment.remove()?;
-                continue;
-            }
-            let expected = match segments.last() {
-                Some(previous) => previous.next_index(),
-                None => segment.first.min(from),
-            };
-            if segment.first != expected {
-                return Err(damaged(&format!(
-                    "entries starting at {expected} are missing"
-                )));
-            }
-            if is_torn {
-                tracing::warn!(
-                    path = %segment.path().display(), next = segment.next_index(),
-                    "truncating a partially written entry at the end of the log"
-                );
-            }
-            if is_last {
-                segment.truncate(segment.next_index())?;
-                segment.preallocate(segment_bytes);
-            }
-            segments.push(segment);
-        }
-        durability::sync_dir(dir)?;
         let retained = Arc::new(RwLock::new(Retained { from, segments }));
         let synced = retained.clone();
         // Only the last segment needs a sync: `append` syncs a full one before starting the next.
@@ -111,7 +66,7 @@ impl SegmentedLog {
             last.map_or(Ok(()), |file| file.sync_data())
         })?;
         Ok(SegmentedLog {
-            dir: dir.to_owned(),
+            dir,
             segment_bytes,
             retained,
             syncs,
@@ -241,16 +196,6 @@ impl SegmentedLog {
     fn sync_dir(&self) {
         durability::sync_dir(&self.dir).unwrap_or_else(|error| abort_on_sync_error(&error));
     }
-}
-
-/// Returns the first index of each segment in `dir`, sorted.
-fn first_indexes(dir: &Path) -> io::Result<Vec<u64>> {
-    let mut first_indexes = Vec::new();
-    for file in std::fs::read_dir(dir)? {
-        first_indexes.extend(file?.file_name().to_str().and_then(parse_first_index));
-    }
-    first_indexes.sort_unstable();
-    Ok(first_indexes)
 }
 
 /// Deletes the entries at and after `from`, starting with the last segment.

@@ -8,5 +8,6 @@ pub(crate) mod acknowledged;
 pub(crate) mod files;
 pub(crate) mod group_commit;
 pub(crate) mod segment;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;

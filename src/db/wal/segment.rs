@@ -5,12 +5,12 @@
 //! and then the bytes. The file is padded with zeros, because a write that does not extend a file
 //! syncs without a metadata update, in two thirds of the time.
 //!
-//! Opening a segment keeps the frames before the first invalid one. The caller truncates the rest
-//! before appending, so that a stale frame can never follow a newer one.
+//! Corruption divides a file into several *runs* of valid frames, each of which is opened as a
+//! [`Segment`] of its own. The caller truncates the file after the run that it appends to, so that
+//! a stale frame can never follow a newer one.
 
 use std::fs::File;
 use std::io;
-use std::io::{BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const PADDING_STEP: u64 = 1 << 20;
 const MAX_ENTRY_LEN: usize = 1 << 28;
 const SUFFIX: &str = ".log";
 
-/// An open segment file and the offsets of its frames.
+/// An open segment file and the offsets of a run of its frames.
 pub struct Segment {
     /// The index of the first entry.
     pub first: u64,
@@ -59,6 +59,50 @@ fn parse_header(header: [u8; HEADER_LEN]) -> (usize, u32) {
     (length as usize, u32::from_le_bytes([e, f, g, h]))
 }
 
+/// Returns the entry and checksum of the frame at the start of `bytes`, if its length is possible.
+fn split_frame(bytes: &[u8]) -> Option<(&[u8], u32)> {
+    let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;
+    let (length, checksum) = parse_header(*header);
+    Some((
+        rest.get(..length).filter(|entry| !entry.is_empty())?,
+        checksum,
+    ))
+}
+
+/// Returns the length of `bytes` without its trailing zeros.
+fn unpadded_len(mut bytes: &[u8]) -> usize {
+    while let Some(rest) = bytes
+        .strip_suffix(&[0; 256])
+        .or_else(|| bytes.strip_suffix(&[0]))
+    {
+        bytes = rest;
+    }
+    bytes.len()
+}
+
+/// Returns the offset and index of the first valid frame after the invalid one, which is at `start`
+/// and has the index `invalid`. A frame's checksum reveals its index.
+fn find_next_frame(bytes: &[u8], start: usize, invalid: u64) -> Option<(usize, u64)> {
+    let used = unpadded_len(bytes);
+    (start + HEADER_LEN..used).find_map(|offset| {
+        let (entry, checksum) = split_frame(&bytes[offset..])?;
+        let mut payload = crc32fast::Hasher::new();
+        payload.update(entry);
+        let max_skipped = ((offset - start) / (HEADER_LEN + 1)) as u64;
+        let matches = |index: &u64| {
+            let mut hasher = crc32fast::Hasher::new();
+            hasher.update(&index.to_le_bytes());
+            hasher.combine(&payload);
+            hasher.finalize() == checksum
+        };
+        // Trying many indexes is slow, and matches by chance, so another frame must confirm those.
+        let end = offset + HEADER_LEN + entry.len();
+        let is_plausible = end >= used || split_frame(&bytes[end..]).is_some();
+        let tries = if is_plausible { max_skipped } else { 1 };
+        Some((offset, (invalid + 1..=invalid + tries).find(matches)?))
+    })
+}
+
 /// Returns the index of a segment's first entry, or `None` if `name` is not a segment's file name.
 pub fn parse_first_index(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
@@ -83,43 +127,40 @@ impl Segment {
         })
     }
 
-    /// Opens a segment and verifies its frames. Also returns whether the segment is torn, meaning
-    /// that something other than padding follows the last valid frame.
-    pub fn open(dir: &Path, first: u64) -> io::Result<(Segment, bool)> {
+    /// Verifies the frames of a file without changing it, and returns its runs in order. The first
+    /// run starts at the index `first`, and may be empty.
+    pub fn open_runs(dir: &Path, first: u64) -> io::Result<Vec<Segment>> {
         let path = dir.join(format!("{first:020}{SUFFIX}"));
-        let file = File::options().read(true).write(true).open(&path)?;
-        let (mut offsets, mut end) = (Vec::new(), 0);
-        let mut reader = BufReader::with_capacity(1 << 20, &file);
-        let mut entry = Vec::new();
-        let is_torn = loop {
-            let mut header = [0; HEADER_LEN];
-            if !try_read_exact(&mut reader, &mut header)? {
-                // The file ends within a header, which is either padding or a partial write.
-                break header != [0; HEADER_LEN];
+        let file = Arc::new(File::options().read(true).write(true).open(&path)?);
+        let bytes = read_from(&file, 0)?;
+        let (mut runs, mut next) = (Vec::new(), Some((0, first)));
+        while let Some((mut end, first)) = next {
+            let mut offsets = Vec::new();
+            while let Some((entry, checksum)) = split_frame(&bytes[end..])
+                && crc(first + offsets.len() as u64, entry) == checksum
+            {
+                offsets.push(end as u64);
+                end += HEADER_LEN + entry.len();
             }
-            let (length, checksum) = parse_header(header);
-            if length == 0 || length > MAX_ENTRY_LEN {
-                break header != [0; HEADER_LEN];
-            }
-            entry.resize(length, 0);
-            let index = first + offsets.len() as u64;
-            if !try_read_exact(&mut reader, &mut entry)? || crc(index, &entry) != checksum {
-                break true;
-            }
-            offsets.push(end);
-            end += (HEADER_LEN + length) as u64;
-        };
-        drop(reader);
-        let segment = Segment {
-            first,
-            file: Arc::new(file),
-            path,
-            offsets,
-            end,
-            file_len: end,
-            preallocated_at: None,
-        };
-        Ok((segment, is_torn))
+            next = find_next_frame(&bytes, end, first + offsets.len() as u64);
+            runs.push(Segment {
+                first,
+                file: file.clone(),
+                path: path.clone(),
+                offsets,
+                end: end as u64,
+                file_len: end as u64,
+                preallocated_at: None,
+            });
+        }
+        Ok(runs)
+    }
+
+    /// Returns what follows this run in its file, without the padding.
+    pub fn tail(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = read_from(&self.file, self.end)?;
+        bytes.truncate(unpadded_len(&bytes));
+        Ok(bytes)
     }
 
     /// Returns the index of the next entry to be appended.
@@ -233,9 +274,12 @@ impl Segment {
         self.file.sync_all()
     }
 
-    /// Deletes the file.
+    /// Deletes the file, if it still exists.
     pub fn remove(&self) -> io::Result<()> {
-        std::fs::remove_file(&self.path)
+        match std::fs::remove_file(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -243,11 +287,10 @@ impl Segment {
     }
 }
 
-/// Fills `buffer`. Returns `false` if the file ends first.
-fn try_read_exact(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
-    match reader.read_exact(buffer) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
-        Err(error) => Err(error),
-    }
+/// Reads `file` from `offset` to its end.
+fn read_from(file: &File, offset: u64) -> io::Result<Vec<u8>> {
+    let len = file.metadata()?.len().saturating_sub(offset);
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, offset)?;
+    Ok(bytes)
 }

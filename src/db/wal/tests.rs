@@ -10,13 +10,20 @@ use bytes::Bytes;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
 use proptest::prop_oneof;
 
-use crate::db::wal::files::{OpenError, SegmentedLog};
+use crate::db::wal::files::SegmentedLog;
+use crate::db::wal::survey::Survey;
 
 /// A small segment size, so that each test has several segments.
 const SEGMENT_BYTES: u64 = 500;
 
+fn open_with(dir: &Path, from: u64, segment_bytes: u64) -> Result<SegmentedLog, String> {
+    let (survey, store) = (Survey::read(dir).unwrap(), tempfile::tempdir().unwrap());
+    survey.check(from, 0)?;
+    Ok(SegmentedLog::open_with(survey, from, store.path(), segment_bytes).unwrap())
+}
+
 fn open(dir: &Path, from: u64) -> SegmentedLog {
-    SegmentedLog::open_with(dir, from, SEGMENT_BYTES).unwrap()
+    open_with(dir, from, SEGMENT_BYTES).unwrap()
 }
 
 fn sync(log: &SegmentedLog) {
@@ -162,14 +169,13 @@ fn never_returns_entry_corrupted_before_open() {
             let mut flipped = original.clone();
             flipped[offset] ^= 0x10;
             std::fs::write(path, &flipped).unwrap();
-            match SegmentedLog::open_with(dir.path(), 0, SEGMENT_BYTES) {
+            match open_with(dir.path(), 0, SEGMENT_BYTES) {
                 Ok(log) => {
                     assert_eq!(number, files.len() - 1, "only the last segment may be torn");
                     let found = log.read(0, u64::MAX, usize::MAX).unwrap();
                     assert!(intact.starts_with(&found));
                 }
-                Err(OpenError::Damaged { what }) => assert!(what.contains("log file"), "{what}"),
-                Err(OpenError::Io(error)) => panic!("{error}"),
+                Err(what) => assert!(what.contains("log file"), "{what}"),
             }
             std::fs::write(path, &original).unwrap();
         }
@@ -196,8 +202,8 @@ fn missing_segment_is_damage() {
     fill(&open(dir.path(), 0), 30);
     let files = file_names(dir.path());
     std::fs::remove_file(&files[1]).unwrap();
-    let opened = SegmentedLog::open_with(dir.path(), 0, SEGMENT_BYTES);
-    assert!(matches!(opened, Err(OpenError::Damaged { .. })));
+    let opened = open_with(dir.path(), 0, SEGMENT_BYTES);
+    assert!(opened.is_err());
     // A missing segment is harmless if all of its entries were purged.
     std::fs::remove_file(&files[0]).unwrap();
     let first = open(dir.path(), 25).read(25, 26, usize::MAX).unwrap();
@@ -223,7 +229,7 @@ fn always_preallocates_space() {
         let last = file_names(dir.path()).pop().unwrap().metadata().unwrap();
         last.blocks() * 512 >= last.len() + PREALLOCATED
     };
-    let log = SegmentedLog::open_with(dir.path(), 0, PREALLOCATED).unwrap();
+    let log = open_with(dir.path(), 0, PREALLOCATED).unwrap();
     for index in 0..10 {
         log.append(index, &[entry(index, 1, 700_000)]).unwrap();
         assert!(is_preallocated(), "after entry {index}");
@@ -233,6 +239,51 @@ fn always_preallocates_space() {
         assert!(is_preallocated(), "without entry {from}");
     }
     drop(log);
-    SegmentedLog::open_with(dir.path(), 0, PREALLOCATED).unwrap();
+    open_with(dir.path(), 0, PREALLOCATED).unwrap();
     assert!(is_preallocated(), "after a start");
+}
+
+proptest! {
+    #![proptest_config(proptest::prelude::ProptestConfig { cases: 64, ..Default::default() })]
+
+    /// Each frame has 57 bytes.
+    #[test]
+    fn corruption_costs_only_the_entries_that_it_touches(start in 0usize..1000, len in 1usize..300, noise in any::<u8>()) {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&open_with(dir.path(), 0, 1 << 20).unwrap(), 30);
+        let path = file_names(dir.path()).pop().unwrap();
+        let intact = std::fs::read(&path).unwrap();
+        let mut bytes = intact[..2000].to_vec();
+        bytes[start..start + len].fill(noise);
+        std::fs::write(&path, &bytes).unwrap();
+        let is_intact = |index: &u64| {
+            let frame = *index as usize * 57..(*index as usize + 1) * 57;
+            bytes[frame.clone()] == intact[frame]
+        };
+        let survey = Survey::read(dir.path()).unwrap();
+        let found: Vec<u64> = survey.runs().flat_map(|run| run.first..run.next_index()).collect();
+        prop_assert_eq!(&found, &(0..30).filter(is_intact).collect::<Vec<_>>());
+        prop_assert_eq!(survey.check(0, 29).is_ok(), found.len() == 30);
+        prop_assert_eq!(&std::fs::read(&path).unwrap(), &bytes);
+
+        // Once those entries are purged, the rest of the segment is used, also after an append.
+        let from = ((start + len).div_ceil(57)) as u64;
+        prop_assert_eq!(survey.check(from, 29), Ok(()));
+        open(dir.path(), from).append(30, &[entry(30, 1, 40)]).unwrap();
+        let expected: Vec<_> = (from..31).map(|index| entry(index, 1, 40)).collect();
+        prop_assert_eq!(open(dir.path(), from).read(0, 99, usize::MAX).unwrap(), expected);
+    }
+}
+
+#[test]
+fn torn_tail_is_set_aside() {
+    let store = tempfile::tempdir().unwrap();
+    let dir = store.path().join("log");
+    fill(&open(&dir, 0), 2);
+    let path = file_names(&dir).pop().unwrap();
+    let bytes = std::fs::read(&path).unwrap();
+    std::fs::write(&path, &bytes[..100]).unwrap();
+    SegmentedLog::open(Survey::read(&dir).unwrap(), 0, store.path()).unwrap();
+    let saved = file_names(&store.path().join("damaged")).pop().unwrap();
+    assert_eq!(std::fs::read(saved).unwrap(), bytes[57..100]);
 }
