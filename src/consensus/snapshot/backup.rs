@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::consensus::error::Error;
 use crate::consensus::node::{RaftNode, STALLED};
 use crate::consensus::read::ReadPath;
-use crate::consensus::snapshot::{file, free_space};
+use crate::consensus::snapshot::free_space;
 use crate::state::query::view::View;
 
 /// How often a backup checks for its snapshot and triggers it again. A build that was already
@@ -76,26 +76,18 @@ async fn wait_for_snapshot(
 
 /// Opens the latest snapshot and returns it with its index, if it covers `min_index`.
 async fn open_snapshot(node: &RaftNode, min_index: u64) -> io::Result<Option<(File, u64)>> {
-    let dir = node.snapshot_dir.clone();
-    let open = move || {
-        let Some(newest) = file::list(&dir)?.into_iter().next() else {
-            return Ok(None);
-        };
-        let index = match file::Reader::open(&newest) {
-            Ok(reader) => reader.header.applied.and_then(|applied| applied.last),
-            // A newer snapshot has just replaced it.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let index = index.unwrap_or_default().index;
-        if index < min_index {
-            return Ok(None);
-        }
-        match File::open(&newest.path) {
-            Ok(file) => Ok(Some((file, index))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+    let Some((applied, current)) = node.state.store().current() else {
+        return Ok(None);
+    };
+    let index = applied.last.unwrap_or_default().index;
+    if index < min_index {
+        return Ok(None);
+    }
+    let open = move || match File::open(&current.path) {
+        Ok(file) => Ok(Some((file, index))),
+        // A newer snapshot has just replaced it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
     };
     let opened = node.tasks.spawn_blocking(open).await;
     opened.map_err(io::Error::other)?

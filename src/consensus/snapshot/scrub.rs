@@ -1,4 +1,4 @@
-//! Verifies the snapshot in the background, and repairs it from its parity.
+//! Verifies the snapshot in the background, and repairs it from its parity or writes it again.
 //!
 //! Most of the state is rarely read, so corruption could otherwise accumulate until it is beyond
 //! repair.
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::consensus::node::RaftNode;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::db::kv::layered::sidecar::Checked;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -23,6 +24,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// when the node stops.
 pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>, sender: Arc<SnapshotSender>) {
     let (mut next_group, mut due_at, mut has_failed) = (0, Instant::now(), false);
+    let mut was_lost = false;
     loop {
         if sender.take_rejection() {
             due_at = Instant::now();
@@ -33,6 +35,14 @@ pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>, sender: Arc<SnapshotSend
             return;
         }
         let store = node.state.store().clone();
+        if may_block(|| store.is_snapshot_lost()) {
+            if !std::mem::replace(&mut was_lost, true) {
+                tracing::warn!("the metadata snapshot was deleted or truncated; writing a new one");
+            }
+            let _ = node.raft.trigger().snapshot().await;
+        } else {
+            was_lost = false;
+        }
         match blocking(move || store.scrub(group)).await {
             Ok(Some(Checked::Intact)) => next_group += 1,
             Ok(Some(Checked::End)) if group.is_some() => {

@@ -22,8 +22,8 @@ use tokio::sync::{broadcast, watch};
 use crate::consensus::raft::types::{
     LogId, SnapshotMeta, SnapshotOf, StoredMembership, TypeConfig, applied_from_pb, entry_to_pb,
 };
-use crate::consensus::snapshot::file::{Reader, SnapshotFile};
-use crate::consensus::snapshot::{file, free_space};
+use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::build::{SnapshotBuilder, to_raft_snapshot};
 use crate::consensus::state_machine::handle::{AppliedEvent, Progress, StateHandle};
 use crate::consensus::state_machine::hashes::RecentHashes;
@@ -225,17 +225,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf>> {
-        for file in may_block(|| file::list(self.store.snapshots()))? {
-            match Reader::open(&file) {
-                Ok(reader) => {
-                    let applied = reader.header.applied.unwrap_or_default();
-                    return to_raft_snapshot(&applied, file).map(Some);
-                }
-                Err(error) => {
-                    tracing::warn!(path = %file.path.display(), %error, "failed to read a snapshot; skipping it");
-                }
-            }
-        }
-        Ok(None)
+        // The file is not read, because openraft treats an error or a missing snapshot as fatal.
+        let current = self.store.current();
+        current
+            .map(|(applied, file)| to_raft_snapshot(&applied, file))
+            .transpose()
     }
 }

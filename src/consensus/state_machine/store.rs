@@ -27,6 +27,8 @@ pub struct StateStore {
     snapshots: PathBuf,
     /// Locked while the layers or the snapshot files change, which includes a whole build.
     layered: Mutex<LayeredTree>,
+    /// The base file and its last entry. Never locked during disk access.
+    current: Mutex<Option<(pb::Applied, SnapshotFile)>>,
     /// The number of reasons to cancel builds: a waiting installation, or the seal.
     cancellations: AtomicUsize,
     changed_bytes: Arc<AtomicU64>,
@@ -47,11 +49,11 @@ impl StateStore {
     pub fn open(kv: &Kv, snapshots: &Path) -> io::Result<StateStore> {
         std::fs::create_dir_all(snapshots)?;
         legacy::save_state(kv, snapshots)?;
-        let (mut base, mut base_index, mut unreadable) = (None, None, Vec::new());
+        let (mut base, mut current, mut unreadable) = (None, None, Vec::new());
         for file in file::list(snapshots)? {
             match indexed::open(&file, &file.sidecar()) {
                 Ok(opened) => {
-                    (base, base_index) = (Some(opened), index_of(&applied_of(&file)?));
+                    (base, current) = (Some(opened), Some((applied_of(&file)?, file)));
                     break;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -67,6 +69,7 @@ impl StateStore {
             snapshots: snapshots.to_owned(),
             changed_bytes: layered.changed_bytes(),
             layered: Mutex::new(layered),
+            current: Mutex::new(current),
             cancellations: AtomicUsize::new(0),
         };
         let (applied, purged) = (last_applied(&store.tree)?, purged(kv)?);
@@ -80,7 +83,7 @@ impl StateStore {
         receive::sweep(snapshots, &applied)?;
         file::keep_newest(snapshots, true)?;
         // openraft purges the log up to a state that is ahead of it, even without a snapshot.
-        if base_index < purged {
+        if store.snapshot_index() < purged {
             store.freeze()?;
             store.build_snapshot()?;
         }
@@ -93,6 +96,30 @@ impl StateStore {
 
     pub fn snapshots(&self) -> &Path {
         &self.snapshots
+    }
+
+    /// Returns the snapshot that the state is based on, and its last entry, without reading it.
+    pub fn current(&self) -> Option<(pb::Applied, SnapshotFile)> {
+        self.current.lock().expect("no panic while held").clone()
+    }
+
+    /// Returns the index of the last entry that the snapshot covers.
+    pub fn snapshot_index(&self) -> Option<u64> {
+        self.current().and_then(|(applied, _)| index_of(&applied))
+    }
+
+    /// Records that `file` has become the base, and deletes the previous snapshot.
+    fn set_current(&self, applied: pb::Applied, file: SnapshotFile) -> io::Result<()> {
+        *self.current.lock().expect("no panic while held") = Some((applied, file));
+        file::keep_newest(&self.snapshots, false)
+    }
+
+    /// Returns whether the snapshot's files were deleted or resized. They are still open, so a new
+    /// snapshot can usually replace them.
+    pub fn is_snapshot_lost(&self) -> bool {
+        self.layered
+            .try_lock()
+            .is_ok_and(|layered| layered.is_base_lost())
     }
 
     /// Returns the approximate size of the changes since the last freeze or start.
@@ -125,7 +152,7 @@ impl StateStore {
         let (applied, built) =
             content::write_merged(&self.snapshots, layers, || self.is_canceled())?;
         layered.replace_frozen(IndexedFile::open(&built.path, &built.sidecar())?)?;
-        file::keep_newest(&self.snapshots, false)?;
+        self.set_current(applied.clone(), built.clone())?;
         Ok((applied, built))
     }
 
@@ -144,7 +171,7 @@ impl StateStore {
         std::fs::rename(sidecar, installed.sidecar())?;
         file::adopt(&self.snapshots, received, &applied)?;
         layered.replace_all(IndexedFile::open(&installed.path, &installed.sidecar())?)?;
-        file::keep_newest(&self.snapshots, false)
+        self.set_current(applied, installed)
     }
 
     /// Repairs the corruption that a read has found in the snapshot, and then checks one of its
@@ -156,6 +183,11 @@ impl StateStore {
 
     /// Cancels all builds, and lets the next start reuse the state without replaying the log.
     pub fn seal(&self) -> io::Result<()> {
+        if self.is_snapshot_lost()
+            && let Err(error) = self.freeze().and_then(|()| self.build_snapshot())
+        {
+            tracing::warn!(%error, "failed to replace the missing metadata snapshot");
+        }
         self.cancellations.fetch_add(1, Ordering::Relaxed);
         self.lock().seal()
     }

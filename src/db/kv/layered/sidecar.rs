@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::io::Write;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -187,6 +187,13 @@ impl IndexedFile {
 
     fn group_count(&self) -> u64 {
         self.len.div_ceil(GROUP_BYTES as u64)
+    }
+
+    /// Returns whether something else has deleted or resized the file, or deleted its sidecar.
+    pub fn is_lost(&self) -> bool {
+        let (file, sidecar) = (self.file.metadata(), self.sidecar.metadata());
+        file.is_ok_and(|file| file.nlink() == 0 || file.len() != self.len)
+            || sidecar.is_ok_and(|sidecar| sidecar.nlink() == 0)
     }
 
     /// Returns whether the first and last groups match the sidecar. They contain the file's header

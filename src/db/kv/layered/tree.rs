@@ -161,6 +161,14 @@ impl LayeredTree {
         base.map_or(Ok(Checked::End), |base| base.scrub(group))
     }
 
+    /// Returns whether the base file must be written again to survive a restart.
+    pub fn is_base_lost(&self) -> bool {
+        self.layers
+            .base
+            .as_ref()
+            .is_some_and(|base| base.file.is_lost())
+    }
+
     /// Flushes and seals the layers. Later writes stay in memory, so that the seal remains valid.
     pub fn seal(&self) -> io::Result<()> {
         self.buffered.hold_writes(usize::MAX)?;
