@@ -30,6 +30,8 @@ const SNAPSHOT_BYTES: u64 = 48 << 20;
 const MAX_SNAPSHOT_ENTRIES: u64 = 100_000;
 /// The size of the state changes that triggers a snapshot. A small entry can change many keys.
 const MAX_CHANGED_BYTES: u64 = 128 << 20;
+/// A running transfer postpones a snapshot until the log or the changes have grown by this much.
+const MAX_POSTPONED_BYTES: u64 = 256 << 20;
 
 /// Up to this size, the log is retained even for members that are unreachable.
 const SOFT_RETENTION_BYTES: u64 = 1 << 30;
@@ -88,7 +90,7 @@ impl SnapshotPolicy {
         let entries = log.applied.saturating_sub(log.snapshot.unwrap_or(0));
         let bytes = log.retained_bytes - self.covered;
         // A newer snapshot would allow no purge, and an interrupted transfer could not resume.
-        if log.is_sending && log.retained_bytes < MAX_RETENTION_BYTES - SOFT_RETENTION_BYTES {
+        if log.is_sending && bytes.max(log.changed_bytes) < MAX_POSTPONED_BYTES {
             return false;
         }
         (entries >= self.entries && bytes >= log.snapshot_bytes)
@@ -324,15 +326,14 @@ mod tests {
         let mut policy = policy();
         let mut log = LogStats {
             applied: 90_000,
-            snapshot: Some(5_000),
-            retained_bytes: MAX_RETENTION_BYTES - SOFT_RETENTION_BYTES - 1,
+            retained_bytes: MAX_POSTPONED_BYTES - 1,
             is_sending: true,
             ..LogStats::default()
         };
         assert!(!policy.check_snapshot_due(&log));
         log.retained_bytes += 1;
         assert!(policy.check_snapshot_due(&log));
-        log.retained_bytes = SOFT_RETENTION_BYTES;
+        log.retained_bytes = SNAPSHOT_BYTES;
         log.is_sending = false;
         assert!(policy.check_snapshot_due(&log));
     }

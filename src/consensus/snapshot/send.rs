@@ -32,7 +32,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for querying the resume offset. The receiver may have to stop an older stream first.
 const RESUME_QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// A transfer counts as active for this long after its last activity, which covers a retry.
+/// A transfer counts as active for this long after its last chunk, which covers a retry.
 const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
 
 /// The delay per chunk while the round-trip time is doubled. It limits the transfer to 1 MiB/s.
@@ -71,7 +71,7 @@ impl SnapshotSender {
         }
     }
 
-    /// Returns whether a transfer is running or about to be retried.
+    /// Returns whether a transfer has recently made progress. An attempt to reach a node is none.
     pub fn is_active(&self) -> bool {
         let last_activity = *self.last_activity.lock().expect("no panic while held");
         last_activity.is_some_and(|at| at.elapsed() < ACTIVITY_WINDOW)
@@ -95,7 +95,6 @@ impl SnapshotSender {
         mut start: pb::SnapshotStart,
         file: SnapshotFile,
     ) -> Result<pb::SnapshotResponse, SendError> {
-        self.record_activity();
         // Open it now, because a newer snapshot may replace it during the transfer.
         let mut opened = tokio::fs::File::open(&file.path).await?;
         let identify = tokio::task::spawn_blocking(move || file::identify(&file));
@@ -234,6 +233,33 @@ impl Congestion {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::topology::Role;
+    use crate::net::peers::{Connector, Identity};
+    use crate::util::tasks::Tasks;
+
+    #[tokio::test]
+    async fn attempt_to_reach_a_node_is_no_progress() {
+        let (tasks, file) = (Tasks::new(), tempfile::NamedTempFile::new().unwrap());
+        let identity = Identity::new(
+            NodeId(1),
+            "r1".parse().unwrap(),
+            Role::Voter,
+            1,
+            String::new(),
+            None,
+        );
+        let peers = Peers::new(identity, Connector::tcp(None), None, None, &tasks).unwrap();
+        let sender = Arc::new(SnapshotSender::new(0, Metrics::new()));
+        let file = SnapshotFile {
+            path: file.path().to_owned(),
+        };
+        let sent = sender
+            .clone()
+            .send(&peers, NodeId(2), Default::default(), file)
+            .await;
+        assert!(matches!(sent, Err(SendError::Peer(_))));
+        assert!(!sender.is_active());
+    }
 
     #[test]
     fn throttles_until_doubled_round_trip_becomes_baseline() {
