@@ -33,6 +33,7 @@ pub mod offline;
 mod open;
 pub(crate) mod raft;
 mod read;
+pub(crate) mod repair;
 pub(crate) mod snapshot;
 mod stall;
 mod start;

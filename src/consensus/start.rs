@@ -24,12 +24,13 @@ use crate::consensus::membership::join::Admission;
 use crate::consensus::membership::{bootstrap, identity};
 use crate::consensus::node::{Raft, RaftNode};
 use crate::consensus::raft::compaction::Compactor;
-use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::network::Network;
 use crate::consensus::raft::server::RaftServer;
 use crate::consensus::raft::timing::Timing;
 use crate::consensus::raft::watch::watch_raft;
 use crate::consensus::read::ReadPath;
+use crate::consensus::repair;
+use crate::consensus::repair::{MissingSnapshot, Opened, Stores};
 use crate::consensus::snapshot::scrub::scrub_snapshot;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::consensus::snapshot::server::SnapshotServer;
@@ -74,12 +75,32 @@ impl Metadata {
     /// Opens the log and the state machine, and starts Raft and its background loops. Does not wait
     /// for a leader. A new node stays idle until it bootstraps or joins a cluster.
     pub async fn start(parts: Parts) -> Result<Metadata, StartError> {
-        Metadata::start_with(parts, Arc::default()).await
+        let opened = Metadata::open_stores(&parts.kv, &parts.snapshots, &parts.tasks).await?;
+        let stores = opened.map_err(MissingSnapshot::into_error)?;
+        Metadata::start_with(parts, stores, Arc::default()).await
     }
 
-    /// Like [`Self::start`], but with the given timers and limits instead of the defaults.
+    /// Opens and repairs the log and the state. That can be slow, so on disk it runs on a blocking
+    /// thread and does not stall `/livez`.
+    pub(crate) async fn open_stores(
+        kv: &Kv,
+        snapshots: &Path,
+        tasks: &Tasks,
+    ) -> Result<Opened, StartError> {
+        if kv.directory().is_none() {
+            return repair::open(kv, snapshots);
+        }
+        let (kv, snapshots) = (kv.clone(), snapshots.to_owned());
+        let opened = tasks
+            .spawn_blocking(move || repair::open(&kv, &snapshots))
+            .await;
+        opened.map_err(io::Error::other)?
+    }
+
+    /// Like [`Self::start`], but with open stores, and with the given timers and limits.
     pub(crate) async fn start_with(
         parts: Parts,
+        Stores { log, state }: Stores,
         tuning: Arc<Tuning>,
     ) -> Result<Metadata, StartError> {
         let Parts {
@@ -95,9 +116,7 @@ impl Metadata {
         } = parts;
         let raft_config =
             raft_config(timing).map_err(|error| StartError::Raft(error.to_string()))?;
-        let log = LogStore::open(&kv)?;
-        let machine = open_state_machine(&kv, &snapshots, &metrics, &tasks).await;
-        let machine = machine.map_err(|error| to_start_error(&kv, error))?;
+        let machine = StateMachine::new(&kv, state, metrics.clone())?;
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
@@ -254,36 +273,6 @@ impl Metadata {
         if let Err(error) = flushed.and(node.kv.sync().await) {
             tracing::warn!(%error, "failed to sync the metadata store");
         }
-    }
-}
-
-/// Opens the state machine. Indexing its snapshot can be slow, so on disk this runs on a
-/// blocking thread and does not stall `/livez`.
-async fn open_state_machine(
-    kv: &Kv,
-    snapshots: &Path,
-    metrics: &Metrics,
-    tasks: &Tasks,
-) -> io::Result<StateMachine> {
-    let metrics = metrics.clone();
-    match kv {
-        Kv::Disk(_) => {
-            let (kv, snapshots) = (kv.clone(), snapshots.to_owned());
-            let open = move || StateMachine::open(&kv, &snapshots, metrics);
-            let opened = tasks.spawn_blocking(open).await;
-            opened.map_err(io::Error::other)?
-        }
-        Kv::Memory(_) => StateMachine::open(kv, snapshots, metrics),
-    }
-}
-
-/// Converts a read error, and reports invalid data as a damaged store.
-fn to_start_error(kv: &Kv, error: io::Error) -> StartError {
-    match (error.kind(), kv.directory()) {
-        (io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof, Some(path)) => {
-            StartError::Kv(OpenError::damaged(path, error.to_string()))
-        }
-        _ => StartError::Io(error),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::auth::{Login, ReverseProxies};
 use crate::cluster::gauges::Gauges;
 use crate::cluster::{gauges, join_audit, latency, membership, replication, under_replicated};
 use crate::consensus::membership::identity::IdentityError;
-use crate::consensus::{Metadata, SNAPSHOTS};
+use crate::consensus::{Metadata, SNAPSHOTS, StartError};
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
 use crate::jobs::{gc, replication as replication_rules, scanning, webhooks};
 use crate::model::proto::peer::v1::StorageHealth;
@@ -133,7 +133,14 @@ impl Node {
         };
         let member = Member::start_with(member_config, parts, tuning).await;
         // If the store is corrupt, report that instead, because it tells the operator what to do.
-        let member = member.map_err(|error| kv.corruption().map_or(error, NodeError::Store))?;
+        let member = match member.map_err(|error| kv.corruption().map_or(error, NodeError::Store)) {
+            Err(error @ NodeError::Metadata(StartError::Kv(_))) if kv.was_closed_cleanly() => {
+                // The index may have entries that the log has lost, so it must stay usable.
+                let _ = kv.close().await;
+                return Err(error);
+            }
+            member => member?,
+        };
         drop(kv);
         let (metadata, peers) = (member.metadata(), member.peers());
         // Allow failover drills, which cut this node off from its peers for a limited time.

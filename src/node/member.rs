@@ -16,6 +16,7 @@ pub use crate::compat::aliases::node_member::*;
 use crate::consensus;
 use crate::consensus::Metadata;
 use crate::consensus::membership::identity;
+use crate::consensus::repair::MissingSnapshot;
 use crate::db::kv::Kv;
 use crate::model::topology::{RegionName, Role};
 use crate::net::certs::PeerTls;
@@ -98,6 +99,9 @@ impl Member {
             tasks,
             certificates,
         } = parts;
+        // First, so that a start that is refused writes nothing.
+        let opened = Metadata::open_stores(&kv, &snapshots, &tasks).await?;
+        let stores = opened.map_err(MissingSnapshot::into_error)?;
         let identity =
             identity::load_or_create(&kv, config.region, config.role, config.peer_address).await?;
         let prepared = certificates.prepare_with(&identity, &kv, &config.entrance, &tasks, &tuning);
@@ -122,7 +126,7 @@ impl Member {
             metrics,
             tasks: tasks.clone(),
         };
-        let metadata = Metadata::start_with(parts, tuning).await?;
+        let metadata = Metadata::start_with(parts, stores, tuning).await?;
         prepared.start_renewal(&metadata, &tasks)?;
         Ok(Member {
             join_mode: config.entrance,

@@ -2,7 +2,7 @@
 //!
 //! The export applies the node's whole log, as if the node were elected now. That includes entries
 //! that were never committed, because the survivors cannot tell them from committed ones. The store
-//! is not modified, apart from crash recovery when it is opened. As at startup, a store that has
+//! is not modified, apart from the repairs when it is opened. As at startup, a store that has
 //! lost acknowledged entries is rejected (A18).
 
 use std::io;
@@ -10,9 +10,11 @@ use std::path::Path;
 
 use crate::consensus::error::StartError;
 use crate::consensus::membership::identity;
-use crate::consensus::open::{SNAPSHOTS, to_open_error};
+use crate::consensus::open::SNAPSHOTS;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::entry_to_pb;
+use crate::consensus::repair;
+use crate::consensus::repair::{MissingSnapshot, Stores};
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::state_machine::store::StateStore;
@@ -88,9 +90,8 @@ impl OfflineStore {
         };
         let dir = kv.directory();
         let dir = dir.ok_or_else(|| io::Error::other("the metadata store is not on disk"))?;
-        let log = LogStore::open(&kv)?;
-        let state = StateStore::open(&kv, &dir.join(SNAPSHOTS));
-        let state = state.map_err(|error| StartError::Kv(to_open_error(dir, error)))?;
+        let opened = repair::open(&kv, &dir.join(SNAPSHOTS))?;
+        let Stores { log, state } = opened.map_err(MissingSnapshot::into_error)?;
         Ok(Some(OfflineStore {
             log,
             state,

@@ -134,6 +134,29 @@ impl FoundLog {
         checked.unwrap_or(Ok(())).map_err(|what| self.damaged(what))
     }
 
+    /// Returns whether the node has ever stored an entry.
+    pub fn was_used(&self) -> bool {
+        self.acknowledged.get().last_index > 0
+    }
+
+    /// Returns the first index at or after `from` whose entry is corrupt or absent.
+    pub fn end_after(&self, from: u64) -> u64 {
+        self.survey
+            .as_ref()
+            .map_or(from, |survey| survey.end_after(from))
+    }
+
+    /// Durably moves the purge position to `last`, which a snapshot must cover.
+    pub fn skip_to(&self, last: pb::LogId) -> io::Result<()> {
+        self.kv
+            .tree("raft_meta")?
+            .put(PURGED_KEY, last.encode_to_vec())?;
+        let (done, synced) = std::sync::mpsc::sync_channel(1);
+        self.kv
+            .sync_then(Box::new(move |result| drop(done.send(result))));
+        synced.recv().map_err(io::Error::other)?
+    }
+
     /// Cleans up after a crash, and opens the log from its purge position on. Changes nothing if an
     /// acknowledged entry is unreadable.
     pub fn open(self) -> Result<LogStore, StartError> {

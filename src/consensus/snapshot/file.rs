@@ -21,6 +21,7 @@ use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::Pair;
 use crate::db::kv::layered::block::{push_pair, take_pair};
 use crate::db::kv::layered::sidecar::SidecarWriter;
+use crate::db::set_aside;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::util::durability;
@@ -378,6 +379,29 @@ pub fn identify(file: &SnapshotFile) -> io::Result<peer::SnapshotId> {
         digest: Bytes::copy_from_slice(&digest.finalize()),
         length,
     })
+}
+
+/// Moves the snapshots that are newer than `valid`, and therefore corrupt, out of `dir`.
+pub(crate) fn set_aside_newer(dir: &Path, valid: Option<&SnapshotFile>) -> io::Result<()> {
+    let mut newer = list(dir)?
+        .into_iter()
+        .take_while(|file| Some(file) != valid);
+    newer.try_for_each(|file| set_aside::move_file(dir.parent().unwrap_or(dir), &file.path))
+}
+
+/// Returns the snapshots in `dir` of which only the sidecar exists. Leaves out received ones, whose
+/// names are longer.
+pub(super) fn deleted(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
+    let name_len = name(&pb::Applied::default()).len();
+    let sidecars = paths_with_extension(dir, SIDECAR_EXTENSION)?.into_iter();
+    let paths = sidecars.map(|sidecar| sidecar.with_extension("snap"));
+    let is_deleted = |path: &PathBuf| {
+        path.file_stem().is_some_and(|stem| stem.len() == name_len) && !path.exists()
+    };
+    Ok(paths
+        .filter(is_deleted)
+        .map(|path| SnapshotFile { path })
+        .collect())
 }
 
 /// Deletes all snapshots but the newest, and the sidecars without a snapshot. With `sweep`, also

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::snapshot::{content, file};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
 use crate::util::durability;
 
@@ -30,4 +30,17 @@ pub fn open(file: &SnapshotFile, sidecar: &Path) -> io::Result<IndexedFile> {
         content::index(file, sidecar)?;
     }
     IndexedFile::open(&file.path, sidecar)
+}
+
+/// Restores a deleted snapshot in `dir` from its sidecar, whose parity holds all of a small one.
+pub fn restore_deleted(dir: &Path) -> io::Result<Option<(IndexedFile, SnapshotFile)>> {
+    for file in file::deleted(dir)? {
+        std::fs::File::create_new(&file.path)?;
+        if let Ok(opened) = open(&file, &file.sidecar()) {
+            durability::sync_dir(dir)?;
+            return Ok(Some((opened, file)));
+        }
+        std::fs::remove_file(&file.path)?;
+    }
+    Ok(None)
 }

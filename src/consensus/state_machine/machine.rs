@@ -66,7 +66,11 @@ fn is_tick(entry: &pb::Entry) -> bool {
 impl StateMachine {
     /// Opens the state. After a crash, it is that of the newest snapshot.
     pub fn open(kv: &Kv, snapshots: &Path, metrics: Metrics) -> io::Result<StateMachine> {
-        let store = Arc::new(StateStore::open(kv, snapshots)?);
+        StateMachine::new(kv, StateStore::open(kv, snapshots)?, metrics)
+    }
+
+    pub(crate) fn new(kv: &Kv, store: StateStore, metrics: Metrics) -> io::Result<StateMachine> {
+        let store = Arc::new(store);
         let (applied, _) = state_hash(store.tree())?;
         metrics
             .applied_index

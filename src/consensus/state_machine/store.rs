@@ -42,52 +42,70 @@ fn index_of(applied: &pb::Applied) -> Option<u64> {
     applied.last.map(|last| last.index)
 }
 
+/// Describes a store whose snapshot is missing or corrupt, although its log is purged.
+pub fn uncovered_message(purged: u64) -> String {
+    format!("no snapshot covers the purged log entries up to entry {purged}")
+}
+
+/// Opens the newest snapshot that is valid or can be repaired.
+fn open_newest(dir: &Path) -> io::Result<Option<(IndexedFile, SnapshotFile)>> {
+    for file in file::list(dir)? {
+        match indexed::open(&file, &file.sidecar()) {
+            Ok(opened) => return Ok(Some((opened, file))),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                tracing::warn!(path = %file.path.display(), %error, "failed to read a snapshot; skipping it");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    indexed::restore_deleted(dir)
+}
+
 impl StateStore {
     /// Opens the state as it was sealed, or else as of the newest valid snapshot, and deletes the
     /// files that a crash left behind. Fails with `InvalidData` if the log does not continue from
     /// that state.
     pub fn open(kv: &Kv, snapshots: &Path) -> io::Result<StateStore> {
+        let store = StateStore::inspect(kv, snapshots)?;
+        store.clean_up(kv)?;
+        Ok(store)
+    }
+
+    /// The first half of [`Self::open`]. Repairs a snapshot from its parity, but removes no file.
+    pub fn inspect(kv: &Kv, snapshots: &Path) -> io::Result<StateStore> {
         std::fs::create_dir_all(snapshots)?;
         legacy::save_state(kv, snapshots)?;
-        let (mut base, mut current, mut unreadable) = (None, None, Vec::new());
-        for file in file::list(snapshots)? {
-            match indexed::open(&file, &file.sidecar()) {
-                Ok(opened) => {
-                    (base, current) = (Some(opened), Some((applied_of(&file)?, file)));
-                    break;
-                }
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(path = %file.path.display(), %error, "failed to read a snapshot; skipping it");
-                    unreadable.push(file.path);
-                }
-                Err(error) => return Err(error),
-            }
-        }
+        let (base, file) = open_newest(snapshots)?.unzip();
+        let current = file
+            .map(|file| io::Result::Ok((applied_of(&file)?, file)))
+            .transpose()?;
         let layered = LayeredTree::open(kv, base, keys::SMALL_KINDS)?;
-        let store = StateStore {
+        Ok(StateStore {
             tree: layered.handle(),
             snapshots: snapshots.to_owned(),
             changed_bytes: layered.changed_bytes(),
             layered: Mutex::new(layered),
             current: Mutex::new(current),
             cancellations: AtomicUsize::new(0),
-        };
-        let (applied, purged) = (last_applied(&store.tree)?, purged(kv)?);
+        })
+    }
+
+    /// The second half of [`Self::open`].
+    pub fn clean_up(&self, kv: &Kv) -> io::Result<()> {
+        let (applied, purged) = (last_applied(&self.tree)?, purged(kv)?);
         if let Some(index) = purged.filter(|_| index_of(&applied) < purged) {
-            return Err(invalid(format!(
-                "no snapshot covers the purged log entries up to entry {index}"
-            )));
+            return Err(invalid(uncovered_message(index)));
         }
-        // openraft would try to install a corrupt snapshot that is ahead of the state.
-        unreadable.iter().try_for_each(std::fs::remove_file)?;
-        receive::sweep(snapshots, &applied)?;
-        file::keep_newest(snapshots, true)?;
+        let base = self.current().map(|(_, file)| file);
+        file::set_aside_newer(&self.snapshots, base.as_ref())?;
+        receive::sweep(&self.snapshots, &applied)?;
+        file::keep_newest(&self.snapshots, true)?;
         // openraft purges the log up to a state that is ahead of it, even without a snapshot.
-        if store.snapshot_index() < purged {
-            store.freeze()?;
-            store.build_snapshot()?;
+        if self.snapshot_index() < purged {
+            self.freeze()?;
+            self.build_snapshot()?;
         }
-        Ok(store)
+        Ok(())
     }
 
     pub fn tree(&self) -> &Tree {

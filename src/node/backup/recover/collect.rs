@@ -140,7 +140,12 @@ pub(super) async fn open_if_member(meta: &Path) -> Result<Option<OfflineStore>, 
     let opened =
         tokio::task::spawn_blocking(move || consensus::open_store(&dir, data_dir::CACHE_MIB)).await;
     let kv = opened.map_err(|error| Error::io("open", meta)(io::Error::other(error)))??;
-    Ok(OfflineStore::open(kv)?)
+    let opened = OfflineStore::open(kv.clone());
+    if opened.is_err() {
+        // The index may have entries that the log has lost, so it must stay usable.
+        let _ = kv.close().await;
+    }
+    Ok(opened?)
 }
 
 /// Returns the digest and size of each blob that survives with the node.
