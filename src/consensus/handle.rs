@@ -8,6 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::Stream;
 use tokio::sync::{broadcast, watch};
 
 use crate::consensus::error::{Error, WriteError};
@@ -21,6 +23,7 @@ use crate::consensus::raft::server::RaftServer;
 use crate::consensus::read::{Read, ReadPath};
 use crate::consensus::snapshot::backup;
 use crate::consensus::snapshot::backup::OpenSnapshot;
+use crate::consensus::snapshot::send::SnapshotSender;
 use crate::consensus::snapshot::server::SnapshotServer;
 use crate::consensus::state_machine::handle::AppliedEvent;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
@@ -30,6 +33,8 @@ use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::outcome::Result as Outcome;
+use crate::model::topology::NodeId;
+use crate::net::peers::snapshots::SnapshotQuery;
 use crate::net::peers::{Identity, Peers};
 use crate::state::machine::deletion_plan::DeletionPlan;
 use crate::state::query::view::View;
@@ -38,6 +43,9 @@ use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, ScannerMetrics};
 use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
+
+/// How long a member's request waits for a new snapshot. The member repeats it after that.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
 
 /// A handle to this node's replica of the Raft-replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -58,6 +66,7 @@ pub(super) struct Components {
     pub compactor: Arc<Compactor>,
     pub raft_server: RaftServer,
     pub snapshot_server: Arc<SnapshotServer>,
+    pub snapshot_sender: Arc<SnapshotSender>,
 }
 
 /// Reads.
@@ -108,6 +117,26 @@ impl Metadata {
     /// marked as stale if the leader cannot confirm that the state is up to date.
     pub async fn take_snapshot(&self, timeout: Duration) -> Result<OpenSnapshot, Error> {
         backup::take_snapshot(&self.inner.node, &self.inner.reads, timeout).await
+    }
+
+    /// Returns the identifier and content of a snapshot for the member `to`, which has lost its own.
+    /// Needs no leader, because a snapshot contains only committed entries.
+    pub(crate) async fn send_snapshot(
+        &self,
+        to: NodeId,
+        query: &SnapshotQuery,
+    ) -> Result<(String, impl Stream<Item = Bytes> + Send + use<>), Error> {
+        let (node, sender) = (&self.inner.node, self.inner.snapshot_sender.clone());
+        let deadline = tokio::time::Instant::now() + SNAPSHOT_WAIT;
+        let snapshot = backup::wait_for_snapshot(node, query.covers, deadline).await?;
+        let file = format!("{}-{}-{}", node.id(), snapshot.index, snapshot.length);
+        let offset = if file == query.file { query.offset } else { 0 };
+        Ok((
+            file,
+            sender
+                .stream(node.peers.clone(), to, snapshot.file, offset)
+                .await?,
+        ))
     }
 
     /// Subscribes to the index of the last applied log entry.

@@ -185,7 +185,7 @@ impl Metadata {
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
             tasks.spawn_until_stop(node.log.clone().keep_committed_written());
-            tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender));
+            tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender.clone()));
         }
 
         let inner = share(Components {
@@ -200,6 +200,7 @@ impl Metadata {
                 leader: leader.clone(),
             },
             snapshot_server: Arc::new(SnapshotServer::new(node.clone())),
+            snapshot_sender,
             node,
             local,
             leader_role: leader,

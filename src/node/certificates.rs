@@ -229,6 +229,11 @@ fn read_token(source: JoinTokenSource, identity: &Identity) -> Result<JoinToken,
 }
 
 impl Prepared {
+    /// Returns whether peers reject the node until its certificate is renewed.
+    pub(super) fn needs_renewal(&self) -> bool {
+        self.renewal_reason.is_some()
+    }
+
     /// Exchanges the join token for the node's first certificate. Does nothing without a token.
     pub async fn enroll(
         &mut self,

@@ -15,8 +15,9 @@ use crate::cluster::repair::Repair;
 pub use crate::compat::aliases::node_member::*;
 use crate::consensus;
 use crate::consensus::Metadata;
-use crate::consensus::membership::identity;
+use crate::consensus::membership::{identity, known_members};
 use crate::consensus::repair::MissingSnapshot;
+use crate::consensus::snapshot::fetch;
 use crate::db::kv::Kv;
 use crate::model::topology::{RegionName, Role};
 use crate::net::certs::PeerTls;
@@ -101,7 +102,18 @@ impl Member {
         } = parts;
         // First, so that a start that is refused writes nothing.
         let opened = Metadata::open_stores(&kv, &snapshots, &tasks).await?;
-        let stores = opened.map_err(MissingSnapshot::into_error)?;
+        let opened = match opened {
+            Err(missing)
+                if known_members::load(&kv)
+                    .map_err(NodeError::State)?
+                    .nodes
+                    .len()
+                    < 2 =>
+            {
+                return Err(missing.into_error().into());
+            }
+            opened => opened,
+        };
         let identity =
             identity::load_or_create(&kv, config.region, config.role, config.peer_address).await?;
         let prepared = certificates.prepare_with(&identity, &kv, &config.entrance, &tasks, &tuning);
@@ -115,6 +127,16 @@ impl Member {
             membership::discover_cluster(&kv, &identity, &peers, addresses, profile, &tasks)
                 .await?;
         }
+        let stores = match opened {
+            Ok(stores) => stores,
+            // Only the CA in the lost state could renew the certificate.
+            Err(missing) if prepared.needs_renewal() => return Err(missing.into_error().into()),
+            Err(missing) => {
+                Box::pin(fetch::fetch(missing, &kv, &snapshots, &peers)).await?;
+                let opened = Metadata::open_stores(&kv, &snapshots, &tasks).await?;
+                opened.map_err(MissingSnapshot::into_error)?
+            }
+        };
         let parts = consensus::Parts {
             kv,
             snapshots,

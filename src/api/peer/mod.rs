@@ -9,6 +9,7 @@ mod gate;
 mod revocation;
 mod router;
 mod services;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod tunnels;

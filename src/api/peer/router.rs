@@ -3,7 +3,7 @@
 use tonic::service::Routes;
 
 use crate::api::peer::gate::Gate;
-use crate::api::peer::{blobs, gate, services, tunnels, uploads};
+use crate::api::peer::{blobs, gate, services, snapshots, tunnels, uploads};
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::blobs_server::BlobsServer;
@@ -46,7 +46,7 @@ pub fn router(
     };
     let cluster = services::ClusterService {
         identity,
-        metadata,
+        metadata: metadata.clone(),
         peers: peers.clone(),
         raft_profile,
     };
@@ -59,7 +59,10 @@ pub fn router(
             registry: registry.clone(),
         }));
     }
-    let mut router = routes.into_axum_router().merge(tunnels::routes(peers));
+    let mut router = routes
+        .into_axum_router()
+        .merge(tunnels::routes(peers))
+        .merge(snapshots::routes(metadata));
     if let Some(registry) = registry {
         router = router
             .merge(blobs::routes(registry.clone()))

@@ -7,3 +7,4 @@ pub(super) mod change;
 pub(super) mod divergence;
 pub mod identity;
 pub(super) mod join;
+pub(crate) mod known_members;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use crate::consensus::error::StartError;
-use crate::consensus::membership::identity;
+use crate::consensus::membership::{identity, known_members};
 use crate::consensus::open::SNAPSHOTS;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::entry_to_pb;
@@ -207,10 +207,12 @@ impl OfflineStore {
     }
 
     /// Copies the unreplicated data, such as upload sessions and the times at which blobs arrived,
-    /// to another store. The identity is left out.
+    /// to another store. The identity and the members are left out.
     pub fn copy_local(&self, to: &Kv) -> io::Result<()> {
         let (from, to) = (self.kv.tree(identity::TREE)?, to.tree(identity::TREE)?);
-        copy_tree(&from, &to, |key| key != identity::KEY)
+        copy_tree(&from, &to, |key| {
+            key != identity::KEY && key != known_members::KEY
+        })
     }
 
     pub async fn close(self) -> io::Result<()> {

@@ -12,11 +12,13 @@ use openraft::alias::LogIdOf;
 use openraft::async_runtime::Instant as _;
 use tokio::time::Instant;
 
-use crate::consensus::node::RaftNode;
-use crate::consensus::raft::types::TypeConfig;
+use crate::consensus::membership::known_members;
+use crate::consensus::node::{RaftNode, member_nodes};
+use crate::consensus::raft::types::{TypeConfig, node_to_pb};
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::progress::RecentRate;
 use crate::consensus::snapshot::send::SnapshotSender;
+use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
 
@@ -162,6 +164,7 @@ impl Compactor {
             self.sample_apply_rate(installed.has_changed().unwrap_or(false));
             installed.mark_unchanged();
             self.compact_journal().await;
+            self.record_members().await;
             let log = self.log_stats();
             let is_retry_too_early = triggered.is_some_and(|(snapshot, at)| {
                 snapshot == log.snapshot && at.elapsed() < RETRY_INTERVAL
@@ -185,6 +188,21 @@ impl Compactor {
             && let Err(error) = blocking(move || kv.compact_journal()).await
         {
             tracing::warn!(%error, "failed to compact the local journal; it will grow until compaction succeeds");
+        }
+    }
+
+    /// Records the members before the log entries that name them can be purged.
+    async fn record_members(&self) {
+        let members = member_nodes(&self.node.raft_metrics()).into_iter();
+        let members = pb::Membership {
+            configs: Vec::new(),
+            nodes: members
+                .map(|(id, node)| (id.0, node_to_pb(&node)))
+                .collect(),
+        };
+        let saved = known_members::save(&self.node.kv, members);
+        if let Ok(Err(error)) = self.node.volume.guard(saved).await {
+            tracing::debug!(%error, "failed to record the members' addresses; will retry");
         }
     }
 

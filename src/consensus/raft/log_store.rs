@@ -185,6 +185,28 @@ impl LogStore {
         FoundLog::read(kv)?.open()
     }
 
+    /// Prepares the log to continue from a snapshot that ends at `last`, as an installation does.
+    pub(crate) async fn continue_after(&mut self, last: LogId) -> io::Result<()> {
+        if self.contains(last) {
+            return Ok(());
+        }
+        let pb::LogId { term, node, index } = log_id_to_pb(&last);
+        // The entry is committed, so its leader was elected, and a different entry there never will be.
+        let leader = vote_from_pb(&pb::Vote {
+            term,
+            node,
+            committed: true,
+        });
+        if self.vote()? < Some(leader) {
+            self.save_vote(&leader).await?;
+        }
+        if self.extent.last() >= index {
+            let previous = self.id_at(index.saturating_sub(1))?;
+            self.truncate_after(previous).await?;
+        }
+        self.purge(last).await
+    }
+
     pub fn extent(&self) -> LogExtent {
         self.extent.clone()
     }

@@ -1,4 +1,4 @@
-//! Takes a snapshot for a backup.
+//! Takes a snapshot for a backup, or for a member that has lost its own.
 //!
 //! If a leader is reachable, the snapshot contains every write that was acknowledged before the
 //! request. Otherwise, the result reports how stale it may be.
@@ -40,34 +40,42 @@ pub(crate) async fn take_snapshot(
     reads: &ReadPath,
     timeout: Duration,
 ) -> Result<OpenSnapshot, Error> {
-    let snapshot = node.volume.guard(wait_for_snapshot(node, reads, timeout));
-    snapshot
-        .await
-        .map_err(|_| Error::Unavailable(STALLED.to_owned()))?
+    let deadline = Instant::now() + timeout;
+    let take = async {
+        let read = reads.read(View::applied_index).await?;
+        let snapshot = wait_for_snapshot(node, read.value, deadline).await?;
+        Ok(OpenSnapshot {
+            staleness: read.staleness,
+            ..snapshot
+        })
+    };
+    let snapshot = node.volume.guard(take).await;
+    snapshot.map_err(|_| Error::Unavailable(STALLED.to_owned()))?
 }
 
-async fn wait_for_snapshot(
+/// Returns a snapshot that covers the entry `min_index`, and builds one if necessary.
+pub(crate) async fn wait_for_snapshot(
     node: &RaftNode,
-    reads: &ReadPath,
-    timeout: Duration,
+    min_index: u64,
+    deadline: Instant,
 ) -> Result<OpenSnapshot, Error> {
-    let deadline = Instant::now() + timeout;
-    let read = reads.read(View::applied_index).await?;
     loop {
-        if let Some((file, index)) = open_snapshot(node, read.value).await? {
+        if let Some((file, index)) = open_snapshot(node, min_index).await? {
             return Ok(OpenSnapshot {
                 length: file.metadata()?.len(),
                 file,
                 index,
-                staleness: read.staleness,
+                staleness: None,
             });
         }
         if Instant::now() >= deadline {
-            let reason = format!("timed out after {timeout:?} waiting for a metadata snapshot");
+            let reason = "timed out waiting for a metadata snapshot".to_owned();
             return Err(Error::Unavailable(reason));
         }
         free_space::check_free_space(&node.snapshot_dir)?;
-        let _ = node.raft.trigger().snapshot().await;
+        if *node.applied().borrow() >= min_index {
+            let _ = node.raft.trigger().snapshot().await;
+        }
         if node.sleep_or_stop(POLL_INTERVAL).await {
             return Err(Error::Stopping);
         }

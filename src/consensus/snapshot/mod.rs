@@ -3,6 +3,7 @@
 
 pub(crate) mod backup;
 pub(super) mod content;
+pub(crate) mod fetch;
 pub(crate) mod file;
 pub(super) mod free_space;
 pub(super) mod indexed;

@@ -87,6 +87,31 @@ impl SnapshotSender {
         *self.last_activity.lock().expect("no panic while held") = Some(Instant::now());
     }
 
+    /// Streams `file` from `offset` to a member that has asked for it.
+    pub(crate) async fn stream(
+        self: Arc<Self>,
+        peers: Peers,
+        to: NodeId,
+        file: std::fs::File,
+        offset: u64,
+    ) -> io::Result<impl Stream<Item = bytes::Bytes> + Send + use<>> {
+        let mut file = tokio::fs::File::from_std(file);
+        file.seek(SeekFrom::Start(offset)).await?;
+        // The member may be asking again because the file is corrupt.
+        self.was_rejected.fetch_or(offset == 0, Ordering::Relaxed);
+        let source = ChunkSource {
+            file,
+            peers,
+            to,
+            sender: self,
+            progress: Arc::default(),
+            congestion: Congestion::default(),
+        };
+        Ok(stream::unfold(source, |mut source| async move {
+            Some((source.next_chunk().await?, source))
+        }))
+    }
+
     /// Sends the part of `file` that node `to` is missing, and returns its response.
     pub async fn send(
         self: Arc<Self>,

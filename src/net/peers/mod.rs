@@ -27,6 +27,7 @@ mod reroute;
 mod rivals;
 mod route;
 mod route_selection;
+pub(crate) mod snapshots;
 #[cfg(test)]
 mod tests;
 mod uploads;
