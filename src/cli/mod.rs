@@ -36,6 +36,7 @@ mod passes;
 mod paths;
 mod policy;
 mod region;
+mod restart;
 mod scanner;
 mod scrub;
 mod selftest;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::time::Duration;
+use std::time::Instant;
 
 use rustix::fs::Mode;
 use rustix::process::{
@@ -10,6 +11,7 @@ use rustix::process::{
 
 use crate::cli::config::invalid_config;
 use crate::cli::output::{Failure, error_chain};
+use crate::cli::restart::restart;
 use crate::model::topology::{RegionName, Role};
 use crate::node;
 use crate::node::config::{Config, Draft, JoinTokenSource, Problem, Profile, startup_problems};
@@ -98,13 +100,21 @@ pub fn run(args: Args) -> Result<(), Failure> {
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Failure::failed("start the runtime", &error))?;
+    let started_at = Instant::now();
     let result = runtime.block_on(node::run(config));
+    let repairable = result.as_ref().err().filter(|error| error.needs_restart());
+    if let Some(error) = repairable {
+        tracing::warn!(%error, "restarting to repair the metadata store; check the disk");
+    }
     if let Some(traces) = traces {
         traces.stop();
     }
     // A task that was waiting for a hung disk would report the teardown of its runtime as an error.
     log_writer::close();
     runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
+    if repairable.is_some() {
+        restart(started_at.elapsed());
+    }
     result.map_err(|error| {
         let message = error_chain(&error);
         if error.is_refusal() {

@@ -200,6 +200,11 @@ impl NodeError {
         }
     }
 
+    /// Returns whether the node has found damage that its next start may repair.
+    pub(crate) fn needs_restart(&self) -> bool {
+        matches!(self, NodeError::Store(kv::OpenError::Index { .. }))
+    }
+
     /// Returns whether the error is caused by the configuration rather than by a machine failure.
     pub fn is_refusal(&self) -> bool {
         if let NodeError::Listen(error) = self {

@@ -287,12 +287,17 @@ impl Node {
         Ok(())
     }
 
+    /// Waits until the metadata store is found to be corrupt.
+    pub(super) async fn wait_for_damage(&self) -> NodeError {
+        NodeError::Store(self.member.metadata().until_damaged().await)
+    }
+
     /// Waits until the cluster removes this node or its metadata store is found to be corrupt.
     pub async fn wait_for_fatal_error(&self) -> NodeError {
         let metadata = self.member.metadata();
         let removal = tokio::select! {
             removal = metadata.until_removed() => removal,
-            damaged = metadata.until_damaged() => return NodeError::Store(damaged),
+            damaged = self.wait_for_damage() => return damaged,
         };
         let identity = self.member.identity();
         match removal {

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use futures_util::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::node::config::Config;
@@ -25,6 +26,7 @@ pub async fn run(config: Config) -> Result<(), NodeError> {
     let node = started?;
     let entered = tokio::select! {
         entered = node.enter_cluster() => entered,
+        damaged = node.wait_for_damage() => Err(damaged),
         () = &mut shutdown => {
             node.stop().await;
             return Ok(());
@@ -34,13 +36,17 @@ pub async fn run(config: Config) -> Result<(), NodeError> {
         Err(error) => Err(error),
         Ok(()) => {
             tokio::select! {
-                () = shutdown => Ok(()),
+                () = &mut shutdown => Ok(()),
                 error = node.wait_for_fatal_error() => Err(error),
             }
         }
     };
     node.stop().await;
-    result
+    match result {
+        // A node that was told to stop meanwhile must not restart.
+        Err(error) if error.needs_restart() && shutdown.now_or_never().is_some() => Ok(()),
+        result => result,
+    }
 }
 
 /// Returns a future that completes on the first SIGTERM or SIGINT.

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -46,6 +46,14 @@ impl Log {
         match self {
             Log::Files(files) => files.last(),
             Log::Memory(memory) => Ok(memory.tree.last()?.map(|(_, entry)| entry)),
+        }
+    }
+
+    /// Returns a file that something else has deleted or shortened, if any.
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        match self {
+            Log::Files(files) => files.lost_file(),
+            Log::Memory(_) => None,
         }
     }
 

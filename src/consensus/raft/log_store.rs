@@ -213,7 +213,7 @@ impl LogStore {
 
     /// Returns the ID of the last entry, or of the last purged entry if the log is empty.
     pub fn last(&self) -> io::Result<Option<LogId>> {
-        match self.log.last()? {
+        match self.report_damage(self.log.last())? {
             Some(entry) => Ok(Some(decode_entry(&entry)?.log_id())),
             None => read_log_id(&self.meta, PURGED_KEY),
         }
@@ -221,9 +221,9 @@ impl LogStore {
 
     /// Returns the ID of the entry at `index`, if it is in the log or was the last to be purged.
     fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
-        let entries = self.log.read(index, index.saturating_add(1), usize::MAX)?;
+        let entries = self.read(index, index.saturating_add(1), usize::MAX)?;
         let found = match entries.first() {
-            Some(entry) => Some(decode_entry(entry)?.log_id()),
+            Some(entry) => Some(entry.log_id()),
             None => read_log_id(&self.meta, PURGED_KEY)?,
         };
         Ok(found.filter(|id| id.index == index))
@@ -276,8 +276,34 @@ impl LogStore {
 
     /// Returns the entries in `start..end` that fit `max_bytes`, and at least one if there are any.
     pub fn read(&self, start: u64, end: u64, max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let found = self.log.read(start, end, max_bytes)?;
+        let found = self.report_damage(self.log.read(start, end, max_bytes))?;
         found.iter().map(decode_entry).collect()
+    }
+
+    /// Has the node restart after a read of a corrupt or truncated file.
+    fn report_damage<T>(&self, read: io::Result<T>) -> io::Result<T> {
+        read.inspect_err(|error| {
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+            ) {
+                let _ = self
+                    .kv
+                    .damaged_file()
+                    .set(format!("failed to read the log: {error}"));
+            }
+        })
+    }
+
+    /// Has the node restart if a file of the log or the journal was deleted or shortened. The state
+    /// still has their content, and a clean shutdown saves it. Blocks.
+    pub(crate) fn check_files(&self) {
+        if let Some(path) = self.log.lost_file().or_else(|| self.kv.lost_journal_file()) {
+            let _ = self
+                .kv
+                .damaged_file()
+                .set(format!("{} was deleted or truncated", path.display()));
+        }
     }
 
     fn put_meta(&self, key: &[u8], value: &impl Message) -> io::Result<()> {

@@ -83,9 +83,9 @@ fn exit_if_raft_failed(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
     if let Err(error) = &metrics.running_state
         && !node.stop.is_cancelled()
     {
-        if let Some(damaged) = node.kv.corruption() {
-            tracing::error!("{damaged}");
-            log_writer::exit(1);
+        // `Metadata::until_damaged` then shuts the node down, which saves the state for the repair.
+        if node.kv.corruption().is_some() {
+            return;
         }
         tracing::error!(
             error = error as &dyn std::error::Error,

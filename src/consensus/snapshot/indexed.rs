@@ -8,11 +8,12 @@ use crate::consensus::snapshot::{content, file};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
 use crate::util::durability;
 
-/// Opens `file` with the sidecar at the path `sidecar`. Reads the whole file only if the sidecar is
-/// missing, corrupt or does not match. Fails with `InvalidData` if the file is beyond repair.
+/// Opens `file` with the sidecar at the path `sidecar`. Reads the whole file only if it is suspect,
+/// or the sidecar is missing, corrupt or does not match. Fails with `InvalidData` if the file is
+/// beyond repair.
 pub fn open(file: &SnapshotFile, sidecar: &Path) -> io::Result<IndexedFile> {
     let mismatched = match IndexedFile::open(&file.path, sidecar) {
-        Ok(opened) if opened.has_intact_ends() => return Ok(opened),
+        Ok(opened) if opened.has_intact_ends() && !opened.is_suspect() => return Ok(opened),
         opened => opened.ok(),
     };
     tracing::info!(path = %file.path.display(), "indexing the metadata snapshot");

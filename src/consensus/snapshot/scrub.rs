@@ -1,7 +1,7 @@
 //! Verifies the snapshot in the background, and repairs it from its parity or writes it again.
 //!
 //! Most of the state is rarely read, so corruption could otherwise accumulate until it is beyond
-//! repair.
+//! repair. The same loop notices log files that were deleted or truncated.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,7 @@ pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>, sender: Arc<SnapshotSend
         if node.sleep_or_stop(delay).await {
             return;
         }
+        may_block(|| node.log.check_files());
         let store = node.state.store().clone();
         if may_block(|| store.is_snapshot_lost()) {
             if !std::mem::replace(&mut was_lost, true) {
@@ -59,7 +60,7 @@ pub(crate) async fn scrub_snapshot(node: Arc<RaftNode>, sender: Arc<SnapshotSend
                 let _ = node.raft.trigger().snapshot().await;
                 next_group += 1;
             }
-            // If the snapshot is beyond repair, the store reports that and the node stops.
+            // If the snapshot is beyond repair, the store reports that and the node restarts.
             Err(error) => {
                 tracing::warn!(%error, "failed to verify the metadata snapshot; check the disk");
                 if group.is_some() {

@@ -13,10 +13,10 @@ pub enum OpenError {
          and rejoin with a new node ID"
     )]
     Damaged { path: PathBuf, what: String },
-    /// Only the sled database is corrupt. It is an index of other files, so a restart rebuilds it.
+    /// A running node has found a corrupt file. A restart rebuilds the sled index, or repairs the
+    /// log or the snapshot, or else fails with [`OpenError::Damaged`].
     #[error(
-        "the index of the metadata store at {path} is corrupt ({what}); restart this \
-         node to rebuild it from the log and a snapshot"
+        "a file of the metadata store at {path} is corrupt ({what}); restart this node to repair it"
     )]
     Index { path: PathBuf, what: String },
     #[error(

@@ -15,7 +15,7 @@
 
 use std::io;
 use std::ops::Bound;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
@@ -276,6 +276,10 @@ impl Journal {
         std::fs::rename(&temp_dir, dir).map_err(io_error)?;
         durability::sync_dir(store).map_err(io_error)?;
         Journal::open(store)
+    }
+
+    pub(super) fn lost_file(&self) -> Option<PathBuf> {
+        self.files.lost_file()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {

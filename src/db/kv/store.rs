@@ -4,7 +4,7 @@
 //! a crash. The *journal* is a write-ahead log that makes the node-local trees durable.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -53,6 +53,8 @@ pub struct Disk {
     journal: Option<Arc<Journal>>,
     /// The first corruption that a caller found in data that sled could read.
     reported_corruption: Arc<OnceLock<String>>,
+    /// The first damage to a file that a restart may be able to repair.
+    damaged_file: Arc<OnceLock<String>>,
     cache_mib: u64,
 }
 
@@ -100,6 +102,7 @@ impl Kv {
             index: sled::Store::open(dir, cache_mib.div_ceil(SLED_CACHE_DIVISOR))?,
             journal: None,
             reported_corruption: Arc::default(),
+            damaged_file: Arc::default(),
             cache_mib,
         }))
     }
@@ -216,23 +219,30 @@ impl Kv {
             let what = what.clone();
             return Some(OpenError::Damaged { path, what });
         }
-        let what = disk.index.corruption()?.clone();
+        let what = disk.damaged_file.get().or(disk.index.corruption())?.clone();
         Some(OpenError::Index { path, what })
     }
 
     /// Records corruption that the store cannot detect itself. The description becomes part of
     /// [`OpenError::Damaged`].
     pub fn report_corruption(&self, description: String) {
-        // Only the first error is reported.
-        let _ = self.corruption_report().set(description);
+        if let Kv::Disk(disk) = self {
+            // Only the first error is reported.
+            let _ = disk.reported_corruption.set(description);
+        }
     }
 
-    /// Returns the cell that [`Kv::report_corruption`] sets.
-    pub(super) fn corruption_report(&self) -> Arc<OnceLock<String>> {
+    /// Returns the cell for the description that becomes part of [`OpenError::Index`].
+    pub(crate) fn damaged_file(&self) -> Arc<OnceLock<String>> {
         match self {
-            Kv::Disk(disk) => disk.reported_corruption.clone(),
+            Kv::Disk(disk) => disk.damaged_file.clone(),
             Kv::Memory(_) => Arc::default(),
         }
+    }
+
+    /// Returns a journal file that something else has deleted or shortened, if any. Blocks.
+    pub(crate) fn lost_journal_file(&self) -> Option<PathBuf> {
+        self.journal()?.1.lost_file()
     }
 
     fn cache_share(&self, percent: u64) -> usize {

@@ -91,6 +91,14 @@ impl SegmentedLog {
         Ok(segment.read(next_index - 1, next_index, 0)?.pop())
     }
 
+    /// Returns a file that something else has deleted or shortened, if any. Appends to a deleted
+    /// file succeed, but do not survive the process.
+    pub fn lost_file(&self) -> Option<PathBuf> {
+        let retained = self.retained();
+        let lost = retained.segments.iter().find(|segment| segment.is_lost());
+        lost.map(|segment| segment.path().to_owned())
+    }
+
     /// Returns the index of the first stored entry, or 0 if there are no segments.
     pub fn first_index(&self) -> u64 {
         let retained = self.retained();

@@ -11,7 +11,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -161,6 +161,12 @@ impl Segment {
         let mut bytes = read_from(&self.file, self.end)?;
         bytes.truncate(unpadded_len(&bytes));
         Ok(bytes)
+    }
+
+    /// Returns whether something else has deleted or shortened the file.
+    pub fn is_lost(&self) -> bool {
+        let metadata = self.file.metadata();
+        metadata.is_ok_and(|file| file.nlink() == 0 || file.len() < self.end)
     }
 
     /// Returns the index of the next entry to be appended.

@@ -55,9 +55,11 @@ impl Base {
 
     fn report_corruption<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                // Only the first error is reported.
-                let _ = self.corruption.set(error.to_string());
+            // Only the first error is reported.
+            if error.kind() == io::ErrorKind::InvalidData
+                && self.corruption.set(error.to_string()).is_ok()
+            {
+                self.file.mark_suspect();
             }
         })
     }

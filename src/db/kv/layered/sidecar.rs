@@ -196,6 +196,22 @@ impl IndexedFile {
             || sidecar.is_ok_and(|sidecar| sidecar.nlink() == 0)
     }
 
+    /// The marker of a file in which a read has found corruption that is beyond repair. Like other
+    /// temporary files, it is deleted once the store has been opened.
+    fn suspect_marker(&self) -> PathBuf {
+        self.path.with_extension("suspect.tmp")
+    }
+
+    /// Makes the next start verify the whole file.
+    pub(super) fn mark_suspect(&self) {
+        // Without the marker, the corruption is only found again.
+        let _ = File::create(self.suspect_marker());
+    }
+
+    pub fn is_suspect(&self) -> bool {
+        self.suspect_marker().exists()
+    }
+
     /// Returns whether the first and last groups match the sidecar. They contain the file's header
     /// and trailer, so a match shows that the sidecar belongs to this file.
     pub fn has_intact_ends(&self) -> bool {

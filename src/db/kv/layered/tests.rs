@@ -265,7 +265,13 @@ fn repairs_one_stripe_of_corruption_and_reports_more() {
 
     overwrite(&path, 0, 3 * STRIPE_BYTES);
     assert!(layered.handle().get(&[0, 0]).is_err());
-    assert!(kv.corruption().unwrap().to_string().contains("rejoin"));
+    assert!(
+        kv.corruption()
+            .unwrap()
+            .to_string()
+            .contains("beyond repair")
+    );
+    assert!(open_file(&path).is_suspect());
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn open_base(kv: &Kv, mut file: IndexedFile, name: Option<String>) -> io::Result
         name,
         blocks: tree,
         cache: Mutex::new(BlockCache::new(kv.block_cache_bytes())),
-        corruption: kv.corruption_report(),
+        corruption: kv.damaged_file(),
     }))
 }
 
