@@ -17,6 +17,7 @@ use tonic::Status;
 
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::TypeConfig;
+use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::handle::StateHandle;
 use crate::consensus::state_machine::machine::StateMachine;
 use crate::db::kv::store::Kv;
@@ -103,9 +104,10 @@ impl RaftNode {
         self.log.extent().last().max(*self.applied().borrow())
     }
 
-    /// Fails if the metadata volume is down to its free space reserve. Pushes stop at that point,
-    /// while writes that free space continue (A14).
+    /// Fails if the metadata volume is down to its reserve and the space for the next snapshot.
+    /// Pushes stop at that point, while writes that free space continue (A14).
     pub fn check_free_space(&self) -> io::Result<()> {
+        free_space::reserve(self.state.store())?;
         durability::check_free_space(&self.snapshot_dir, WriteKind::Manifests)
     }
 

@@ -10,20 +10,24 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::util::log_writer;
 
-/// The most free space that manifest writes must leave, so that deletes and snapshots can still
-/// run and reclaim space. Blob writes must leave twice as much, so they are rejected first.
+/// The most free space that manifest writes must leave, so that deletes can still run. It comes on
+/// top of the space for the next snapshot. Blob writes must leave twice as much, so they are rejected
+/// first.
 const MAX_RESERVE_BYTES: u64 = 256 << 20;
 /// Limits the reserve of a small volume to its size divided by this number.
 const RESERVE_DIVISOR: u64 = 20;
 
 /// The test override that replaces the reserve.
 static RESERVE_OVERRIDE_BYTES: OnceLock<u64> = OnceLock::new();
+
+/// The file system ID of the metadata volume, and the bytes that its next snapshot needs.
+static SNAPSHOT_RESERVATION: Mutex<(u64, u64)> = Mutex::new((0, 0));
 
 /// The kind of data to be written, which determines how much space must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,10 +36,24 @@ pub enum WriteKind {
     Manifests,
 }
 
-/// Returns the total and free bytes of the volume that contains `path`.
+/// Returns the total and free bytes of the volume that contains `path`. The space for the next
+/// metadata snapshot is not free, so that nothing else uses it.
 pub fn volume_space(path: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(path)?;
-    Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
+    let (volume, bytes) = *SNAPSHOT_RESERVATION.lock().expect("no panic while held");
+    let reserved = if volume == stat.f_fsid { bytes } else { 0 };
+    Ok((
+        stat.f_blocks * stat.f_frsize,
+        (stat.f_bavail * stat.f_frsize).saturating_sub(reserved),
+    ))
+}
+
+/// Reserves `bytes` on the volume of `dir` for the next metadata snapshot, in place of the previous
+/// reservation. Returns the volume's free bytes, including those.
+pub(crate) fn reserve_for_snapshot(dir: &Path, bytes: u64) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(dir)?;
+    *SNAPSHOT_RESERVATION.lock().expect("no panic while held") = (stat.f_fsid, bytes);
+    Ok(stat.f_bavail * stat.f_frsize)
 }
 
 /// Returns the free bytes of the volume that contains `file`.
@@ -90,6 +108,11 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 /// Returns whether a volume with `total` and `free` bytes is too full to accept blobs.
 pub fn is_too_full_for_blobs(total: u64, free: u64) -> bool {
     free < blob_reserve(total)
+}
+
+/// Returns whether a volume with `total` and `free` bytes is too full to accept manifests.
+pub(crate) fn is_too_full_for_manifests(total: u64, free: u64) -> bool {
+    free < required_free_bytes(reserve(total), WriteKind::Manifests)
 }
 
 /// Returns the number of bytes that blobs must leave free on a volume of `total` bytes.

@@ -3,7 +3,7 @@
 //! openraft's own policies count only entries, but one entry can be 4 MiB, so this module counts
 //! bytes too. It never purges entries that the latest snapshot does not cover. Up to
 //! [`MAX_RETENTION_BYTES`], it retains the entries that a live member needs, including those after
-//! a snapshot in transit.
+//! a snapshot in transit. While the volume is short of space, it frees as much as it can.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -15,11 +15,13 @@ use tokio::time::Instant;
 use crate::consensus::membership::known_members;
 use crate::consensus::node::{RaftNode, member_nodes};
 use crate::consensus::raft::types::{TypeConfig, node_to_pb};
-use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::progress::RecentRate;
 use crate::consensus::snapshot::send::SnapshotSender;
+use crate::consensus::snapshot::{file, free_space};
 use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::may_block;
+use crate::util::durability;
+use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,6 +36,11 @@ const MAX_SNAPSHOT_ENTRIES: u64 = 100_000;
 const MAX_CHANGED_BYTES: u64 = 128 << 20;
 /// A running transfer postpones a snapshot until the log or the changes have grown by this much.
 const MAX_POSTPONED_BYTES: u64 = 256 << 20;
+
+/// While space is short, a snapshot is taken if it frees this much, and a sixteenth of its own size.
+const MIN_RECLAIMED_BYTES: u64 = 1 << 20;
+/// The pause between two measurements of the state is this multiple of the last one's duration.
+const MEASURE_DUTY_DIVISOR: u32 = 20;
 
 /// Up to this size, the log is retained even for members that are unreachable.
 const SOFT_RETENTION_BYTES: u64 = 1 << 30;
@@ -63,8 +70,12 @@ struct LogStats {
     snapshot_bytes: u64,
     /// The size of the state changes since the latest snapshot.
     changed_bytes: u64,
+    /// An upper bound on the size of the next snapshot.
+    state_bytes: u64,
     purged: u64,
     retained_bytes: u64,
+    /// Whether the volume is too full for some pushes.
+    is_short_of_space: bool,
     /// Whether a snapshot is being sent to a member.
     is_sending: bool,
     /// The highest log index that every member has. `None` unless this node is the leader.
@@ -91,6 +102,13 @@ impl SnapshotPolicy {
         self.covered = self.covered.min(log.retained_bytes);
         let entries = log.applied.saturating_sub(log.snapshot.unwrap_or(0));
         let bytes = log.retained_bytes - self.covered;
+        let reclaimed = (log.snapshot_bytes + bytes).saturating_sub(log.state_bytes);
+        if log.is_short_of_space
+            && entries > 0
+            && reclaimed >= MIN_RECLAIMED_BYTES.max(log.state_bytes / 16)
+        {
+            return true;
+        }
         // A newer snapshot would allow no purge, and an interrupted transfer could not resume.
         if log.is_sending && bytes.max(log.changed_bytes) < MAX_POSTPONED_BYTES {
             return false;
@@ -119,7 +137,7 @@ fn purge_index(log: &LogStats, entries: u64) -> Option<u64> {
     let snapshot = log.snapshot?;
     let needed = if log.retained_bytes > MAX_RETENTION_BYTES {
         None
-    } else if log.retained_bytes > SOFT_RETENTION_BYTES {
+    } else if log.retained_bytes > SOFT_RETENTION_BYTES || log.is_short_of_space {
         log.min_matching_live
     } else {
         // A follower does not know what other members need, and may become the leader.
@@ -156,6 +174,8 @@ impl Compactor {
         let mut installed = self.node.state.installed();
         // The latest snapshot and the time at the last trigger.
         let mut triggered: Option<(Option<u64>, Instant)> = None;
+        // The applied index at the last measurement, and the earliest time for the next one.
+        let mut measured = (0, Instant::now());
         loop {
             if self.node.sleep_or_stop(POLL_INTERVAL).await {
                 return;
@@ -165,7 +185,11 @@ impl Compactor {
             installed.mark_unchanged();
             self.compact_journal().await;
             self.record_members().await;
-            let log = self.log_stats();
+            let mut log = self.log_stats();
+            if log.is_short_of_space && log.applied != measured.0 && Instant::now() >= measured.1 {
+                measured = (log.applied, self.measure_state().await);
+                log = self.log_stats();
+            }
             let is_retry_too_early = triggered.is_some_and(|(snapshot, at)| {
                 snapshot == log.snapshot && at.elapsed() < RETRY_INTERVAL
             });
@@ -179,6 +203,26 @@ impl Compactor {
                 let _ = self.node.raft.trigger().purge_log(to).await;
             }
         }
+    }
+
+    /// Finds out how much deletions have shrunk the state. Returns when to do that next.
+    async fn measure_state(&self) -> Instant {
+        let (store, started_at) = (self.node.state.store().clone(), Instant::now());
+        if let Err(error) = blocking(move || store.measure()).await {
+            tracing::info!(%error, "failed to measure the metadata; will retry");
+        }
+        Instant::now() + started_at.elapsed() * MEASURE_DUTY_DIVISOR
+    }
+
+    /// Reserves space for the next snapshot, and returns whether the rest is too little for blobs,
+    /// which are rejected first. The simulation has no volume.
+    fn is_short_of_space(&self) -> bool {
+        let check = || {
+            free_space::reserve(self.node.state.store())?;
+            durability::check_free_space(&self.node.snapshot_dir, WriteKind::Blobs)
+        };
+        self.node.kv.directory().is_some()
+            && may_block(check).is_err_and(|error| durability::is_full(&error))
     }
 
     async fn compact_journal(&self) {
@@ -233,6 +277,8 @@ impl Compactor {
             // A hung file creation holds the directory's lock, which a listing needs.
             snapshot_bytes: may_block(|| file::newest_bytes(&self.node.snapshot_dir)),
             changed_bytes: self.node.state.store().changed_bytes(),
+            state_bytes: self.node.state.store().estimated_bytes(),
+            is_short_of_space: self.is_short_of_space(),
             purged: index(&metrics.purged),
             retained_bytes,
             is_sending: self.snapshot_sender.is_active(),
@@ -354,6 +400,28 @@ mod tests {
         log.retained_bytes = SNAPSHOT_BYTES;
         log.is_sending = false;
         assert!(policy.check_snapshot_due(&log));
+    }
+
+    #[test]
+    fn short_space_triggers_a_snapshot_that_frees_some() {
+        let log = LogStats {
+            applied: 110,
+            snapshot: Some(100),
+            snapshot_bytes: 100 << 20,
+            state_bytes: 50 << 20,
+            is_short_of_space: true,
+            ..LogStats::default()
+        };
+        assert!(policy().check_snapshot_due(&log));
+        assert_eq!(purge_index(&log, SNAPSHOT_ENTRIES), Some(100));
+        assert!(!policy().check_snapshot_due(&LogStats {
+            state_bytes: 99 << 20,
+            ..log
+        }));
+        assert!(!policy().check_snapshot_due(&LogStats {
+            is_short_of_space: false,
+            ..log
+        }));
     }
 
     #[test]

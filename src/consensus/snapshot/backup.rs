@@ -72,7 +72,7 @@ pub(crate) async fn wait_for_snapshot(
             let reason = "timed out waiting for a metadata snapshot".to_owned();
             return Err(Error::Unavailable(reason));
         }
-        free_space::check_free_space(&node.snapshot_dir)?;
+        free_space::check_free_space(node.state.store())?;
         if *node.applied().borrow() >= min_index {
             let _ = node.raft.trigger().snapshot().await;
         }

@@ -61,15 +61,15 @@ pub(crate) fn write_tree(dir: &Path, tree: &Tree) -> io::Result<SnapshotFile> {
     writer.finish(&trailer(header, hash, state_hash(tree)?.1)?, &name)
 }
 
-/// Writes a snapshot of the state at the last freeze of `layers` to `dir`, with a sidecar. Fails
-/// with `Interrupted` as soon as `is_canceled` returns true.
+/// Writes a snapshot of the state at the last freeze of `layers` to `dir`, with a sidecar. Passes
+/// the bytes written so far to `proceed`, and fails with `Interrupted` if that returns false.
 ///
 /// Only the changed pairs are hashed. The others come from a verified snapshot, and are protected
 /// by its block checksums.
 pub(crate) fn write_merged(
     dir: &Path,
     layers: &Layers,
-    is_canceled: impl Fn() -> bool,
+    proceed: impl Fn(u64) -> bool,
 ) -> io::Result<(pb::Applied, SnapshotFile)> {
     let applied = layers.get_frozen(keys::APPLIED)?.unwrap_or_default();
     let applied: pb::Applied = decode("applied record", &applied)?;
@@ -78,8 +78,9 @@ pub(crate) fn write_merged(
     let (name, mut header) = (file::name(&applied), header(&applied));
     let sidecar = SnapshotFile::named(dir, &name).sidecar();
     let mut writer = Writer::create_with(dir, &name, &header, Some(sidecar.as_path()))?;
+    let mut written = 0;
     layers.merge(|role, key, value| {
-        if is_canceled() {
+        if !proceed(written) {
             return Err(io::ErrorKind::Interrupted.into());
         }
         match role {
@@ -91,6 +92,7 @@ pub(crate) fn write_merged(
             }
         }
         header.keys += 1;
+        written += file::pair_bytes(key, value);
         writer.write_pair(key, value)
     })?;
     let file = writer.finish(&trailer(header, hash, expected)?, &name)?;

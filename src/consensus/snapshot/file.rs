@@ -204,6 +204,11 @@ pub fn publish(file: &File, temporary: &Path, name: &str) -> io::Result<Snapshot
     Ok(published)
 }
 
+/// Returns the space that a pair takes in a snapshot, including its two length fields.
+pub(crate) fn pair_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + value.len() + 8) as u64
+}
+
 /// Returns the file stem for a snapshot at `applied`. Names sort by log index.
 pub fn name(applied: &pb::Applied) -> String {
     let last = applied.last.unwrap_or_default();

@@ -1,30 +1,35 @@
-//! Checks that the metadata volume has enough free space for another snapshot.
+//! Reserves space on the metadata volume for the next snapshot.
 //!
-//! The log shares that volume, so a snapshot is started only if it is expected to fit. If the disk
-//! fills up anyway, the snapshot is deleted and the log is retained.
+//! Only a snapshot frees the space of the log and of deleted images, so pushes are rejected while it
+//! still fits. If the disk fills up anyway, the snapshot is deleted and the log is retained.
 
-use std::path::Path;
+use std::io;
 
 use crate::consensus::error::Error;
-use crate::consensus::snapshot::file;
+use crate::consensus::state_machine::store::StateStore;
 use crate::util::durability;
 
-/// Space for the log to grow while the snapshot is written.
+/// The most space for the log to grow while the snapshot is written.
 const LOG_HEADROOM_BYTES: u64 = 32 << 20;
+/// The sidecar has at most the size of the snapshot divided by this number, plus one parity record.
+const SIDECAR_DIVISOR: u64 = 16;
+const MIN_SIDECAR_BYTES: u64 = 256 << 10;
 
-/// Fails with [`Error::NoRoom`] unless another snapshot fits in the directory `snapshots`.
-pub fn check_free_space(snapshots: &Path) -> Result<(), Error> {
-    let (_, free) = durability::volume_space(snapshots)?;
-    // Count unfinished snapshot files as free space, because `needed` already includes them.
-    let in_progress = file::unfinished(snapshots)?.into_iter();
-    let in_progress = in_progress.filter_map(|path| Some(std::fs::metadata(path).ok()?.len()));
-    let free = free + in_progress.sum::<u64>();
-    let last = file::newest_bytes(snapshots);
-    // Allow for the state to have grown by a quarter.
-    let needed = last + last / 4 + LOG_HEADROOM_BYTES;
-    if free >= needed {
-        Ok(())
-    } else {
-        Err(Error::NoRoom { needed, free })
+/// Updates the reservation, and returns the bytes that the snapshot needs and the free bytes.
+pub fn reserve(store: &StateStore) -> io::Result<(u64, u64)> {
+    let bytes = store.unwritten_bytes();
+    let needed =
+        bytes + bytes / SIDECAR_DIVISOR + MIN_SIDECAR_BYTES + (bytes / 4).min(LOG_HEADROOM_BYTES);
+    Ok((
+        needed,
+        durability::reserve_for_snapshot(store.snapshots(), needed)?,
+    ))
+}
+
+/// Fails with [`Error::NoRoom`] unless the next snapshot fits.
+pub fn check_free_space(store: &StateStore) -> Result<(), Error> {
+    match reserve(store)? {
+        (needed, free) if free < needed => Err(Error::NoRoom { needed, free }),
+        _ => Ok(()),
     }
 }

@@ -187,7 +187,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Postpones the snapshot while the volume has too little free space, unless `force` is set.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        let space_error = may_block(|| free_space::check_free_space(self.store.snapshots()))
+        let space_error = may_block(|| free_space::check_free_space(&self.store))
             .err()
             .filter(|_| !force);
         let was_postponed =

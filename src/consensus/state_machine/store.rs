@@ -5,13 +5,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 use crate::consensus::raft::log_store::purged;
 use crate::consensus::snapshot::file::{Reader, SnapshotFile};
 use crate::consensus::snapshot::{content, file, indexed, receive};
 use crate::consensus::state_machine::legacy;
+use crate::consensus::state_machine::size::SizeEstimate;
 use crate::db::decode::invalid;
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
 use crate::db::kv::layered::tree::LayeredTree;
@@ -20,6 +21,9 @@ use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::applied::last_applied;
+
+/// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
+const MEASURE_PAGE_SIZE: usize = 16;
 
 /// The state tree and its snapshot directory. The methods that change either of them block.
 pub struct StateStore {
@@ -31,7 +35,7 @@ pub struct StateStore {
     current: Mutex<Option<(pb::Applied, SnapshotFile)>>,
     /// The number of reasons to cancel builds: a waiting installation, or the seal.
     cancellations: AtomicUsize,
-    changed_bytes: Arc<AtomicU64>,
+    size: SizeEstimate,
 }
 
 fn applied_of(file: &SnapshotFile) -> io::Result<pb::Applied> {
@@ -83,7 +87,7 @@ impl StateStore {
         Ok(StateStore {
             tree: layered.handle(),
             snapshots: snapshots.to_owned(),
-            changed_bytes: layered.changed_bytes(),
+            size: SizeEstimate::new(file::newest_bytes(snapshots), layered.changed_bytes()),
             layered: Mutex::new(layered),
             current: Mutex::new(current),
             cancellations: AtomicUsize::new(0),
@@ -128,6 +132,7 @@ impl StateStore {
 
     /// Records that `file` has become the base, and deletes the previous snapshot.
     fn set_current(&self, applied: pb::Applied, file: SnapshotFile) -> io::Result<()> {
+        self.size.set(std::fs::metadata(&file.path)?.len(), 0);
         *self.current.lock().expect("no panic while held") = Some((applied, file));
         file::keep_newest(&self.snapshots, false)
     }
@@ -142,7 +147,38 @@ impl StateStore {
 
     /// Returns the approximate size of the changes since the last freeze or start.
     pub fn changed_bytes(&self) -> u64 {
-        self.changed_bytes.load(Ordering::Relaxed)
+        self.size.changed()
+    }
+
+    /// Returns an upper bound on the size of the state.
+    pub fn estimated_bytes(&self) -> u64 {
+        self.size.get()
+    }
+
+    /// Returns how much of the next snapshot is not written yet, at most.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.size.unwritten()
+    }
+
+    /// Reads the whole state to correct the estimate of its size. Does nothing during a build.
+    pub fn measure(&self) -> io::Result<()> {
+        let Ok(_layered) = self.layered.try_lock() else {
+            return Ok(());
+        };
+        let (changed, mut bytes) = (self.size.changed(), 0);
+        self.tree.for_each_page(MEASURE_PAGE_SIZE, |page| {
+            bytes += page
+                .iter()
+                .map(|(key, value)| file::pair_bytes(key, value))
+                .sum::<u64>();
+            if self.is_canceled() {
+                Err(io::ErrorKind::Interrupted.into())
+            } else {
+                Ok(())
+            }
+        })?;
+        self.size.set(bytes, changed);
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, LayeredTree> {
@@ -159,7 +195,10 @@ impl StateStore {
         if self.is_canceled() {
             return Ok(());
         }
-        layered.freeze()
+        let bytes = self.size.get();
+        layered.freeze()?;
+        self.size.set(bytes, self.size.changed());
+        Ok(())
     }
 
     /// Writes the frozen state as a snapshot, and makes that the base. Fails with `Interrupted` if
@@ -167,8 +206,12 @@ impl StateStore {
     pub fn build_snapshot(&self) -> io::Result<(pb::Applied, SnapshotFile)> {
         let mut layered = self.lock();
         let layers = layered.frozen().ok_or(io::ErrorKind::Interrupted)?;
-        let (applied, built) =
-            content::write_merged(&self.snapshots, layers, || self.is_canceled())?;
+        let written = content::write_merged(&self.snapshots, layers, |bytes| {
+            self.size.set_built(bytes);
+            !self.is_canceled()
+        });
+        self.size.set_built(0);
+        let (applied, built) = written?;
         layered.replace_frozen(IndexedFile::open(&built.path, &built.sidecar())?)?;
         self.set_current(applied.clone(), built.clone())?;
         Ok((applied, built))
