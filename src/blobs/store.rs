@@ -174,7 +174,7 @@ impl BlobStore {
             .map(Arc::new)
             .zip(bucket_state.map(|(owner, _)| owner));
         let (bad_copies, reports) = mpsc::channel(MAX_PENDING_REPORTS);
-        let volume = Volume::new(root);
+        let volume = Volume::with_landmarks(root, &["node", "staging"]);
         let inner = Inner {
             root: root.to_owned(),
             location: StorageLocation::new(bucket, migration, role != Claim::Reads),
@@ -293,11 +293,28 @@ impl BlobStore {
         files::path(&self.inner.root, digest)
     }
 
-    /// Returns whether the directory still has its owner record. If not, its volume is probably
-    /// unmounted, and the absence of a file proves nothing.
-    pub(crate) async fn is_mounted(&self) -> bool {
-        let root = self.inner.root.clone();
-        matches!(blocking(move || files::owner(&root)).await, Ok(Some(_)))
+    /// Fails with [`Stalled`] if the volume is unmounted. Call it after a file was not found, which
+    /// then proves nothing.
+    pub(crate) async fn check_mounted(&self) -> io::Result<()> {
+        self.read_directory(|_| Ok(())).await
+    }
+
+    /// Runs `read` on the root directory, and fails instead of returning what an unmounted volume
+    /// appears to contain.
+    async fn read_directory<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let volume = self.volume().clone();
+        blocking(move || {
+            let result = read(volume.path());
+            if volume.check_mounted() {
+                result
+            } else {
+                Err(Stalled.into())
+            }
+        })
+        .await
     }
 
     /// Returns the size of a blob that this node stores. For a bucket, the result reflects the last
@@ -597,6 +614,9 @@ impl BlobStore {
         }
         let path = self.path(digest);
         let existed = self.volume().write(move || files::delete(&path)).await?;
+        if !existed {
+            self.check_mounted().await?;
+        }
         self.delete_object(digest).await?;
         Ok(existed)
     }
@@ -611,26 +631,24 @@ impl BlobStore {
 
     /// Returns the number of blobs and their total size in bytes.
     pub async fn count(&self) -> io::Result<(u64, u64)> {
-        let root = self.inner.root.clone();
-        blocking(move || files::count(&root)).await
+        self.read_directory(files::count).await
     }
 
     pub async fn list(&self) -> io::Result<Vec<StoredBlob>> {
-        let root = self.inner.root.clone();
-        blocking(move || files::list(&root)).await
+        self.read_directory(files::list).await
     }
 
     /// Returns the sorted digests in one of the [`SHARD_COUNT`] shards. Shards are in digest order
     /// too, so callers can scan the store without listing all of it at once.
     pub async fn list_shard(&self, shard: usize) -> io::Result<Vec<Digest>> {
-        let root = self.inner.root.clone();
-        blocking(move || files::list_shard_digests(&root, shard)).await
+        self.read_directory(move |root| files::list_shard_digests(root, shard))
+            .await
     }
 
     /// Like [`Self::list_shard`], with the size of each blob.
     pub(crate) async fn list_shard_with_sizes(&self, shard: usize) -> io::Result<Vec<StoredBlob>> {
-        let root = self.inner.root.clone();
-        blocking(move || files::list_shard(&root, shard)).await
+        self.read_directory(move |root| files::list_shard(root, shard))
+            .await
     }
 
     /// Returns the index of the shard that contains `digest`.
@@ -647,8 +665,7 @@ impl BlobStore {
 
     /// Returns the quarantined files, sorted by digest.
     pub async fn quarantined(&self) -> io::Result<Vec<Quarantined>> {
-        let root = self.inner.root.clone();
-        blocking(move || quarantine::list(&root)).await
+        self.read_directory(quarantine::list).await
     }
 
     /// Returns when the blob was quarantined in Unix milliseconds, or `None` if it is not in

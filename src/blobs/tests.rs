@@ -166,10 +166,12 @@ async fn corrupt_file_is_counted_once() {
 #[tokio::test]
 async fn empty_mount_point_is_not_mounted() {
     let (dir, store) = new_store().await;
-    assert!(store.is_mounted().await);
+    std::fs::remove_file(dir.path().join("node")).unwrap();
+    store.check_mounted().await.unwrap();
     std::fs::remove_dir_all(dir.path()).unwrap();
     std::fs::create_dir(dir.path()).unwrap();
-    assert!(!store.is_mounted().await);
+    assert!(store.check_mounted().await.is_err());
+    assert!(store.list_shard(0).await.is_err());
 }
 
 #[tokio::test]

@@ -20,6 +20,9 @@ impl Registry {
     pub(crate) fn check_pushes(&self) -> Result<(), &'static str> {
         let metadata = self.metadata();
         // A stall comes first, because it can cause the other conditions.
+        if self.blob_volume().is_absent() {
+            return Err("the blob volume is not mounted");
+        }
         if self.blob_volume().is_stalled() {
             return Err("the blob volume is stalled");
         }

@@ -6,6 +6,9 @@
 //! a full or broken one, whose writes fail instead of hanging. The watchdog counts its own ticks
 //! instead of reading a clock, so the time for which the process was paused does not count.
 //!
+//! A volume that is no longer mounted counts as stalled too, because it must be avoided in the same
+//! ways and returns with its data.
+//!
 //! A hung system call cannot be canceled. The threads are therefore never joined, and the number of
 //! writes in Tokio's blocking pool is limited, so that threads remain for reads.
 
@@ -13,7 +16,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -41,7 +44,9 @@ type Cleanup = Box<dyn FnOnce() + Send>;
 
 /// The error of an operation that needs a stalled volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this region's disk is stalled and completes no writes; try again, or use another region")]
+#[error(
+    "this region's disk is stalled or unmounted, and completes no writes; try again, or use another region"
+)]
 pub struct Stalled;
 
 impl Stalled {
@@ -67,6 +72,9 @@ pub struct Volume {
 struct Shared {
     path: PathBuf,
     is_stalled: watch::Sender<bool>,
+    /// Entries of the directory, at least one of which exists while the volume is mounted.
+    landmarks: &'static [&'static str],
+    is_absent: AtomicBool,
     completed_syncs: AtomicU64,
     space: Mutex<Option<(u64, u64)>>,
     write_permits: Arc<Semaphore>,
@@ -82,6 +90,8 @@ impl Default for Shared {
         Shared {
             path: PathBuf::new(),
             is_stalled: watch::Sender::new(false),
+            landmarks: &[],
+            is_absent: AtomicBool::new(false),
             completed_syncs: AtomicU64::new(0),
             space: Mutex::default(),
             write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
@@ -95,8 +105,14 @@ impl Default for Shared {
 impl Volume {
     /// Returns the volume of `dir`, which is not monitored until [`Self::start_monitor`] is called.
     pub fn new(dir: &Path) -> Volume {
+        Volume::with_landmarks(dir, &[])
+    }
+
+    /// Like [`Self::new`], for a volume that is absent unless `dir` contains one of `landmarks`.
+    pub(crate) fn with_landmarks(dir: &Path, landmarks: &'static [&'static str]) -> Volume {
         let shared = Arc::new(Shared {
             path: dir.to_owned(),
+            landmarks,
             ..Shared::default()
         });
         Volume { shared }
@@ -129,6 +145,7 @@ impl Volume {
         let volume = self.clone();
         spawn_thread("volume-probe", move || {
             for () in requests {
+                volume.check_mounted();
                 volume.measure_space();
                 volume.block_while_simulated();
                 // A write that fails does not hang.
@@ -161,7 +178,8 @@ impl Volume {
             // A simulated stall does not stop other users of the device.
             let stats = device_stats.as_deref().filter(|_| !self.is_simulating());
             let syncs = self.shared.completed_syncs.load(Ordering::Relaxed);
-            self.set_stalled(watchdog.tick(syncs, stats.and_then(sectors_written)));
+            let is_hung = watchdog.tick(syncs, stats.and_then(sectors_written));
+            self.set_stalled(is_hung || self.is_absent());
         }
         // Shutdown waits for tasks that write.
         self.simulate_stall(None);
@@ -173,7 +191,9 @@ impl Volume {
         }
         self.shared.is_stalled.send_replace(is_stalled);
         let path = self.path().display();
-        if is_stalled {
+        if is_stalled && self.is_absent() {
+            tracing::warn!(%path, "volume is missing: its directory is empty; mount the volume again");
+        } else if is_stalled {
             tracing::warn!(%path, "volume is stalled: writes do not complete; check the disk");
         } else {
             tracing::warn!(%path, "volume has recovered: writes complete again");
@@ -188,6 +208,20 @@ impl Volume {
     /// Returns whether writes to the volume currently hang.
     pub fn is_stalled(&self) -> bool {
         *self.shared.is_stalled.borrow()
+    }
+
+    /// Returns whether the last check found the volume unmounted.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.shared.is_absent.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the volume is mounted now. Blocks.
+    pub(crate) fn check_mounted(&self) -> bool {
+        let landmarks = self.shared.landmarks;
+        let is_mounted =
+            landmarks.is_empty() || landmarks.iter().any(|name| self.path().join(name).exists());
+        self.shared.is_absent.store(!is_mounted, Ordering::Relaxed);
+        is_mounted
     }
 
     /// Fails if the volume is stalled.

@@ -285,6 +285,7 @@ impl Links {
         let applied_index = self.node.view().applied_index().unwrap_or(0);
         let size = self.node.blobs.stat(digest).await.ok()?;
         if size.is_none() {
+            self.node.blobs.check_mounted().await.ok()?;
             self.node.suspect_missing(digest);
         }
         let linked_size = match repository {

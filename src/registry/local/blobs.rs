@@ -110,6 +110,7 @@ impl LocalBlobs {
     ) -> Result<(u64, ByteStream), Error> {
         let blobs = &self.node.blobs;
         let Some(size) = blobs.stat(digest).await? else {
+            blobs.check_mounted().await?;
             self.node.suspect_missing(digest);
             return Err(Error::BlobUnknown);
         };

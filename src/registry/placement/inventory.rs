@@ -133,6 +133,7 @@ impl Inventory {
     /// Updates the cache from a listing of the bucket, and returns whether any blob was found or
     /// lost.
     pub(super) async fn reconcile_bucket(&self) -> io::Result<bool> {
+        self.node.blobs.check_mounted().await?;
         let is_referenced = |digest: &Digest| self.node.is_referenced(digest).unwrap_or(true);
         let outcome = self.node.blobs.reconcile_keeping(&is_referenced).await?;
         Ok(outcome.found + outcome.lost > 0)
@@ -204,7 +205,7 @@ impl Inventory {
             && node.holds_replica(digest)?
             && node.is_referenced(digest)?
             && !self.was_just_quarantined(digest).await?
-            && blobs.is_mounted().await)
+            && blobs.check_mounted().await.is_ok())
     }
 
     /// Records a finding. Must run before the loss is reported, to see whether it was a replica.
@@ -219,6 +220,7 @@ impl Inventory {
     /// Records a finding for a missing replica, unless it was just quarantined: the reader that
     /// found the corruption records that.
     pub async fn record_missing(&self, digest: &Digest) -> io::Result<()> {
+        self.node.blobs.check_mounted().await?;
         if self.was_just_quarantined(digest).await? {
             Ok(())
         } else {
@@ -408,6 +410,7 @@ impl Inventory {
         if lost.is_empty() {
             return Ok(0);
         }
+        self.node.blobs.check_mounted().await?;
         let counted = lost.iter().map(|digest| self.node.holds_replica(digest));
         let counted: Vec<bool> = counted.collect::<io::Result<_>>()?;
         if let Some(position) = counted.iter().position(|counted| *counted) {
@@ -426,6 +429,7 @@ impl Inventory {
 
     /// Removes this node from the holder records of the given blobs.
     pub(super) async fn write_lost(&self, lost: &[Digest]) -> Result<(), Error> {
+        self.node.blobs.check_mounted().await?;
         let digests = lost.iter().map(Digest::to_string).collect();
         self.node.submit(Body::Lost(pb::Lost { digests })).await?;
         // A file may have arrived and been registered just before this entry removed it.
