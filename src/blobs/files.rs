@@ -67,8 +67,21 @@ pub fn create_dirs(root: &Path) -> io::Result<()> {
 
 /// Returns the ID of the node that owns the directory, or `None` if none is recorded.
 pub fn owner(root: &Path) -> io::Result<Option<String>> {
-    let content = if_exists(fs::read_to_string(root.join("node")))?;
-    Ok(content.map(|content| content.trim().to_owned()))
+    let content = if_exists(fs::read(root.join("node")))?;
+    Ok(content.map(|content| String::from_utf8_lossy(&content).trim().to_owned()))
+}
+
+/// Returns whether a used directory's owner record names neither `node` nor any other node. IDs are
+/// random, so one that differs in a single digit is corrupt.
+pub fn has_damaged_owner(root: &Path, node: NodeId) -> io::Result<bool> {
+    let (found, own) = (owner(root)?.unwrap_or_default(), node.to_string());
+    let differences = found
+        .bytes()
+        .zip(own.bytes())
+        .filter(|(a, b)| a != b)
+        .count();
+    let is_id = found.len() == own.len() && found.parse::<NodeId>().is_ok();
+    Ok(root.join("staging").exists() && (!is_id || differences == 1))
 }
 
 pub fn set_owner(root: &Path, node: NodeId) -> io::Result<()> {

@@ -18,10 +18,12 @@ use crate::consensus::Metadata;
 use crate::db::kv;
 use crate::db::kv::Kv;
 use crate::model::topology::NodeId;
+use crate::node::blob_volume;
 use crate::node::config::Config;
 use crate::node::error::NodeError;
 use crate::registry::region_state;
 use crate::util::clock::Clock;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 
@@ -47,6 +49,11 @@ pub(super) async fn open_blobs(
         None if identity.role().stores_blobs() => Claim::Keeps(node),
         _ => Claim::Reads,
     };
+    // The cache of a configured bucket can start empty anywhere.
+    if !config.adopt_blobs && !matches!(config.store, Some(Backend::Bucket(_))) {
+        may_block(|| blob_volume::check_mounted(&root, metadata)).map_err(failed)?;
+    }
+    may_block(|| blob_volume::repair_owner(&root, metadata)).map_err(failed)?;
     if own_region.is_none() {
         clear_unused_bucket(&root, node).map_err(failed)?;
     }
@@ -93,6 +100,7 @@ pub(super) async fn open_blobs(
     let opened =
         BlobStore::open_for_node(&root, node, metrics.clone(), bucket, bucket_role, &startup);
     let (blobs, bad_copies) = opened.await?;
+    may_block(|| blob_volume::record_mount_point(&root, metadata)).map_err(failed)?;
     if let Some(store) = blobs.observed_store() {
         identity.set_bucket_owner(store);
     }

@@ -3,6 +3,7 @@
 //! Also contains the node's [`config`] and the offline [`backup`] and recovery operations.
 
 pub mod backup;
+mod blob_volume;
 mod bootstrap_guard;
 pub mod certificates;
 pub mod config;
