@@ -198,7 +198,13 @@ pub async fn claim(
         blocking(move || Ok((read_bucket_record(&dir)?, files::has_blobs(&dir)?))).await;
     let (recorded, has_files) = local_state.map_err(io_error)?;
     let expected = bucket.map(Bucket::name);
-    if let Some((recorded, _)) = &recorded
+    // A new cache volume has no record, but the replicated state does. Files without a record are
+    // blobs on disk, which the state may not show yet after a migration.
+    let member = startup.member.as_ref().filter(|_| !has_files);
+    let replicated = member
+        .map(|region| &region.record.location)
+        .filter(|location| !location.is_empty());
+    if let Some(recorded) = recorded.as_ref().map(|(name, _)| name).or(replicated)
         && Some(recorded.as_str()) != expected
     {
         return Err(OpenError::OtherPlace {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use tokio::sync::mpsc;
 
+use crate::blobs;
 use crate::blobs::{
     Address, Backend, BadCopy, BlobStore, Bucket, Claim, OpenError, Startup, adopt_store,
     clear_unused_bucket, recorded_bucket,
@@ -59,6 +60,13 @@ pub(super) async fn open_blobs(
     }
     let recorded_bucket = recorded_bucket(&root).map_err(failed)?;
     let is_cache = recorded_bucket.is_some();
+    // A new cache volume has no record of its own.
+    let has_files = may_block(|| blobs::has_blobs(&root)).map_err(failed)?;
+    let replicated = own_region
+        .as_ref()
+        .map(|region| region.record.location.clone());
+    let recorded_bucket =
+        recorded_bucket.or(replicated.filter(|location| !location.is_empty() && !has_files));
     let recorded_bucket = recorded_bucket.and_then(|name| Backend::parse(&name).ok());
     // The blobs may have been migrated to a bucket at run time, without a configuration change.
     let store = config.store.clone().or(recorded_bucket);
