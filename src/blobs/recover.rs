@@ -5,9 +5,9 @@
 //! region's active node (`keeps`), which alone writes to the bucket, and not during a migration
 //! between the disk and the bucket (`moving`).
 //!
-//! Invariant: a quarantine entry is no proof that the object is corrupt. The object may have been
-//! restored since, and earlier releases also quarantined blobs whose object was only missing or not
-//! cached. Only verifying the digest is conclusive.
+//! Invariant: a quarantine entry is no proof that the blob is corrupt. Its block checksums may have
+//! been wrong, its object may have been restored since, and earlier releases also quarantined blobs
+//! whose object was only missing or not cached. Only verifying the digest is conclusive.
 
 use std::{fs, io};
 
@@ -17,6 +17,7 @@ use crate::blobs::repair::{IntactFile, verify_object};
 use crate::blobs::store::BlobStore;
 use crate::blobs::{files, lookup, quarantine};
 use crate::model::oci::Digest;
+use crate::util::durability;
 
 impl BlobStore {
     /// Checks whether the bucket has a blob that has no local file, or whether its quarantined file
@@ -25,13 +26,15 @@ impl BlobStore {
     pub(crate) async fn recover(&self, digest: &Digest) -> io::Result<bool> {
         let location = self.location();
         let is_active = location.keeps() && location.moving().is_none();
-        let Some(bucket) = location.backing_bucket().filter(|_| is_active) else {
-            return Ok(false);
-        };
         let (path, entry) = (self.path(digest), quarantine::path(self.root(), digest));
-        if lookup::exists(&path).await {
+        if !is_active || lookup::exists(&path).await {
             return Ok(false);
         }
+        let Some(bucket) = location.backing_bucket() else {
+            let is_candidate = lookup::exists(&entry).await
+                && !self.inner.suspects.was_rejected_recently(digest, None);
+            return Ok(is_candidate && self.restore_quarantined(None, digest, None).await?);
+        };
         let size = bucket.size(digest).await?;
         let mut checksums = None;
         if lookup::exists(&entry).await {
@@ -42,7 +45,7 @@ impl BlobStore {
                 checksums = verify_object(&bucket, digest, size).await?;
             }
             if checksums.is_none() {
-                return self.restore_quarantined(&bucket, digest, size).await;
+                return self.restore_quarantined(Some(&bucket), digest, size).await;
             }
         }
         let Some(size) = size else {
@@ -74,11 +77,11 @@ impl BlobStore {
         self.location().moving().is_none() && self.location().is_in_bucket()
     }
 
-    /// Uploads the quarantined file if it is intact. `size` is that of the corrupt object, if there
-    /// is one.
+    /// Moves the quarantined file back if it is intact, after uploading it to `bucket`. `size` is
+    /// that of the corrupt object, if there is one.
     async fn restore_quarantined(
         &self,
-        bucket: &Bucket,
+        bucket: Option<&Bucket>,
         digest: &Digest,
         size: Option<u64>,
     ) -> io::Result<bool> {
@@ -91,13 +94,19 @@ impl BlobStore {
             self.inner.suspects.reject(digest, size);
             return Ok(false);
         };
-        file.upload(bucket, digest).await?;
+        match bucket {
+            Some(bucket) => file.upload(bucket, digest).await?,
+            // A migration into a bucket may have passed this digest while it had no file.
+            None if self.location().bucket().is_some() => return Ok(false),
+            None => {}
+        }
         self.write_locked(lock, move || {
             path.parent().map_or(Ok(()), files::create_dir)?;
-            fs::rename(entry, path)
+            fs::rename(entry, &path)?;
+            durability::sync_parent(&path)
         })
         .await?;
-        tracing::info!(%digest, "restored an object from an intact file in the quarantine");
+        tracing::info!(%digest, "restored a blob from an intact file in the quarantine");
         Ok(true)
     }
 

@@ -476,6 +476,10 @@ impl BlobStore {
             Ok(())
         };
         let moved = self.write_blob_files(digest, move_file).await;
+        if moved.is_ok() && !self.location().is_in_bucket() {
+            // An earlier verdict was about another file.
+            self.inner.suspects.forget_rejection(digest);
+        }
         if let Err(error) = &moved
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -684,7 +688,10 @@ impl BlobStore {
     /// finds it corrupt.
     pub async fn discard(&self, digest: &Digest) -> io::Result<()> {
         self.inner.suspects.forget_rejection(digest);
-        self.recover(digest).await?;
+        // On disk, the caller has found that the file is not needed.
+        if self.location().is_in_bucket() {
+            self.recover(digest).await?;
+        }
         let is_corrupt = self.has_corrupt_object(digest).await?;
         let _lock = self.lock(digest).await;
         if is_corrupt && !self.has_file(digest).await {

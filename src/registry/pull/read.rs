@@ -133,6 +133,14 @@ impl BlobFetcher {
                 return Err(upstream_error(error));
             }
             failures += 1;
+            // The file may have been quarantined only because of its block checksums.
+            if failures == 1
+                && local_copy == LocalCopy::Unreadable
+                && self.recover_object(digest).await
+                && let Ok(bytes) = self.open_local(digest, range.clone()).await
+            {
+                return Ok((Source::Local, bytes));
+            }
             self.check_upstream_read(digest, origin, failures, budget)?;
             if budget.is_spent() {
                 return Err(holders_unreachable(digest));

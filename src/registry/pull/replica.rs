@@ -127,8 +127,8 @@ impl BlobFetcher {
         Ok((size, body))
     }
 
-    /// Serves and registers a blob again if the bucket has it. Returns whether the blob was
-    /// recovered.
+    /// Serves and registers a blob again if the bucket has it, or its quarantined file is intact.
+    /// Returns whether the blob was recovered.
     pub async fn recover_object(&self, digest: &Digest) -> bool {
         let recovered = self.try_recover_object(digest).await;
         recovered.unwrap_or_else(|error| {

@@ -1,5 +1,5 @@
-//! Polls the bucket for blobs that are missing or quarantined, so that they are served and counted
-//! again soon after their objects return.
+//! Polls for missing or quarantined blobs that are intact after all, so that they are served and
+//! counted again: objects that have returned to the bucket, and files that match their digest.
 //!
 //! A finding is this node's record of a corrupt or missing blob. A quarantined blob is one whose
 //! file was set aside as corrupt.
@@ -26,7 +26,7 @@ impl Scrubber {
         let (mut after, mut idle_rounds) = (None, 0u32);
         loop {
             tokio::time::sleep(POLL_BACKOFF.delay(idle_rounds.saturating_add(1))).await;
-            if !self.node.blobs.location().is_in_bucket() || !self.node.is_active() {
+            if !self.node.is_active() || self.node.blobs.volume().is_stalled() {
                 continue;
             }
             let digests = self.recovery_candidates(after.as_ref()).await;
