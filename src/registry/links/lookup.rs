@@ -161,14 +161,17 @@ impl Links {
             let (links, repository) = (self.clone(), repository.clone());
             let digest_strings = digest_strings.clone();
             let request = async move {
-                links
-                    .peer_stats(node, &repository, &digest_strings, deadline)
-                    .await
+                let stats = links.peer_stats(node, &repository, &digest_strings, deadline);
+                (node, stats.await)
             };
             self.node.tasks.run_to_completion(request)
         };
         let mut responses: FuturesUnordered<_> = peers.map(query).collect();
-        while let Some(stats) = responses.next().await {
+        let mut without_file = Vec::new();
+        while let Some((node, stats)) = responses.next().await {
+            if stats.iter().any(|stat| !stat.has_file) {
+                without_file.push(node);
+            }
             let mut is_confirmed = false;
             for stat in &stats {
                 is_confirmed |= self.is_confirmed_by(repository, digest, stat)?;
@@ -187,7 +190,13 @@ impl Links {
         if !can_promise {
             return Ok(None);
         }
-        if self.node.is_lost(digest)? {
+        // A holder record outlives its file until the holder has reported the loss.
+        let holders = self.node.holders(digest)?;
+        let is_denied = !holders.is_empty()
+            && holders
+                .iter()
+                .all(|holder| without_file.contains(&holder.node));
+        if is_denied || self.node.is_lost(digest)? {
             return Ok(Some(false));
         }
         // A recent state shows whether a manifest references the blob, which retains it too.
