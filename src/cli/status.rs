@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::types::{
-    CANNOT_FOLLOW_LEADER, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair, State, Status,
-    Traffic,
+    CANNOT_FOLLOW_LEADER, MetadataLog, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair,
+    State, Status, StatusReport, Traffic,
 };
 use crate::cli::connection::{Client, Connection};
 use crate::cli::output;
@@ -61,19 +61,20 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     }
     let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
     if !args.wait_healthy {
-        let status: Status = client.get("/api/v1/status").await?;
+        let report: StatusReport = client.get("/api/v1/status").await?;
+        let status = &report.status;
         if let (true, Format::Table) = (args.round_trips, format) {
-            return output::print(&render_round_trips(&status));
+            return output::print(&render_round_trips(status));
         }
         if let (true, Format::Table) = (args.traffic, format) {
             let text = render_traffic(&status.traffic, usize::MAX);
             return output::print(text.as_deref().unwrap_or("no blob traffic is reported\n"));
         }
-        format.show(&status, render)?;
+        format.show(&report, render_report)?;
         return if status.healthy || !args.check {
             Ok(())
         } else {
-            Err(unhealthy("the cluster is not healthy", &status))
+            Err(unhealthy("the cluster is not healthy", status))
         };
     }
     let is_replicated = |status: &Status| {
@@ -86,17 +87,18 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     let is_ready = |status: &Status| {
         status.healthy && is_replicated(status) && Some(regions_up(status)) >= args.regions
     };
-    let status = loop {
+    let report = loop {
         let result = fetch_status(&client, deadline).await;
         match result {
-            Ok(status) if is_ready(&status) => break status,
+            Ok(report) if is_ready(&report.status) => break report,
             _ if Instant::now() + POLL_INTERVAL < deadline => {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
             result => break result?,
         }
     };
-    format.show(&status, render)?;
+    format.show(&report, render_report)?;
+    let status = report.status;
     if is_ready(&status) {
         return Ok(());
     }
@@ -141,7 +143,7 @@ fn unhealthy(message: &str, status: &Status) -> Failure {
 }
 
 /// Fetches the status with a timeout that ends near `deadline`, but is at least one second.
-async fn fetch_status(client: &Client, deadline: Instant) -> Result<Status, Failure> {
+async fn fetch_status(client: &Client, deadline: Instant) -> Result<StatusReport, Failure> {
     let remaining = deadline
         .saturating_duration_since(Instant::now())
         .max(Duration::from_secs(1));
@@ -149,7 +151,12 @@ async fn fetch_status(client: &Client, deadline: Instant) -> Result<Status, Fail
     client.get("/api/v1/status").await
 }
 
-fn render(status: &Status) -> String {
+fn render_report(
+    StatusReport {
+        status,
+        metadata_logs,
+    }: &StatusReport,
+) -> String {
     let is_reachable = |region: &Region| region.state != State::Unreachable;
     let round_trip = |region: &Region| region.round_trip_ms.map(|ms| format!("{ms:.1} ms"));
     let table = output::Columns::of(&status.regions)
@@ -179,6 +186,7 @@ fn render(status: &Status) -> String {
         text.push('\n');
     }
     text.push_str(&render_last_backups(status));
+    text.extend(render_logs(metadata_logs));
     if let Some(traffic) = render_traffic(&status.traffic, MAX_TRAFFIC_ROWS) {
         text.push_str(&format!("\n{traffic}"));
     }
@@ -214,6 +222,27 @@ fn render_traffic(traffic: &[Traffic], max_rows: usize) -> Option<String> {
         ));
     }
     Some(text)
+}
+
+/// Formats the largest Raft log and the oldest snapshot of all nodes.
+fn render_logs(logs: &[MetadataLog]) -> Option<String> {
+    let largest = logs.iter().max_by_key(|log| log.bytes)?;
+    let ages = logs
+        .iter()
+        .filter_map(|log| Some((log.snapshot_age_seconds?, &log.region)));
+    let oldest = ages
+        .max()
+        .map_or("no snapshot yet".to_owned(), |(seconds, region)| {
+            format!(
+                "oldest snapshot {} old ({region})",
+                output::approximate_duration(seconds)
+            )
+        });
+    Some(format!(
+        "metadata: largest log {} ({}), {oldest}\n",
+        output::bytes(largest.bytes),
+        largest.region
+    ))
 }
 
 /// Formats the time of the last backup, and of the last metadata-only backup if that is newer.
@@ -344,6 +373,40 @@ mod tests {
     use crate::api::admin::sample_status;
     use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState, StalledVolume, VolumeKind};
     use crate::model::topology::Role;
+
+    fn render(status: &Status) -> String {
+        render_report(&StatusReport {
+            status: status.clone(),
+            metadata_logs: Vec::new(),
+        })
+    }
+
+    #[test]
+    fn names_largest_log_and_oldest_snapshot() {
+        let log = |region: &str, bytes, snapshot_age_seconds| MetadataLog {
+            region: region.to_owned(),
+            node: String::new(),
+            bytes,
+            bytes_since_snapshot: 0,
+            snapshot_age_seconds,
+        };
+        let logs = [
+            log("r1", 900, Some(5)),
+            log("r2", 10, Some(50)),
+            log("r3", 20, None),
+        ];
+        let line = render_logs(&logs).unwrap();
+        assert!(
+            line.starts_with("metadata: largest log 900 B (r1), oldest snapshot 50")
+                && line.ends_with("(r2)\n"),
+            "{line}"
+        );
+        assert!(
+            render_logs(&logs[2..])
+                .unwrap()
+                .ends_with("no snapshot yet\n")
+        );
+    }
 
     fn region(name: &str, state: State) -> Region {
         Region {

@@ -16,6 +16,11 @@ pub fn node_status(
     let mut status = metadata.node_status()?;
     if let Some(registry) = registry {
         (status.disk_total, status.disk_free) = registry.disk();
+        status.is_blob_volume_absent = registry.blob_volume().is_absent();
+        if status.is_blob_volume_absent {
+            // The directory now shows the space of another file system.
+            (status.disk_total, status.disk_free) = (0, 0);
+        }
         status.registry_urls = registry.urls();
         status
             .certificates

@@ -169,6 +169,7 @@ impl Metadata {
         let longest_drill = peers.isolation().max_duration().unwrap_or_default();
         let apply_rate = self.inner.compactor.apply_rate();
         let (meta_total, meta_free) = self.volume();
+        let log = self.inner.node.metrics.log.status();
         Ok(peer::NodeStatusResponse {
             meta_total,
             meta_free,
@@ -184,6 +185,9 @@ impl Metadata {
             entries_per_second: apply_rate.per_second(tokio::time::Instant::now(), applied),
             health: Some(peers.own_health()),
             boot: peers.identity().boot(),
+            log_bytes: log.map(|log| log.bytes),
+            log_bytes_since_snapshot: log.map_or(0, |log| log.bytes_since_snapshot),
+            snapshot_age_seconds: log.and_then(|log| log.snapshot_age_seconds),
             certificates: Vec::from_iter(peers.certificate_status()),
             ..Default::default()
         })

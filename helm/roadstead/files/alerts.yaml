@@ -138,7 +138,14 @@ alerts:
     labels: {severity: warning}
     annotations:
       summary: The metadata volume has less than 20% and less than 10 GiB free
-      description: Without enough space, snapshots are postponed, the Raft log grows, and manifest pushes are eventually rejected. Enlarge the volume.
+      description: Manifest pushes are rejected before the volume is full. Enlarge the volume, or delete images.
+  - alert: RoadsteadSnapshotOverdue
+    expr: roadstead_metadata_log_since_snapshot_bytes > 320 * 1024 * 1024 and roadstead_metadata_snapshot_age_seconds > 900
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: The Raft log keeps growing without a new metadata snapshot
+      description: The log fills the metadata volume, and a restart after a crash takes longer. Check the node's log and the volume's free space.
   - alert: RoadsteadCertificateEnds
     expr: 0 < roadstead_certificate_expires_timestamp_seconds < time() + 604800
     for: 1h

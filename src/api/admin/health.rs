@@ -5,7 +5,7 @@ use axum::extract::State;
 
 use crate::api::admin::call::{Access, Api, ApiResult, Caller, Route, internal_error};
 use crate::api::admin::status;
-use crate::api::types::{Probe, Status};
+use crate::api::types::{Probe, StatusReport};
 use crate::model::proto::state::v1 as pb;
 use crate::util::budget::Budget;
 
@@ -13,19 +13,15 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/status", status, Access::Authenticated)
             .summary("Get the cluster status")
-            .response::<Status>(),
+            .response::<StatusReport>(),
         Route::post("/api/v1/probe", probe, Access::GlobalAdmin)
             .summary("Test that the cluster accepts writes, without changing any data")
             .response::<Probe>(),
     ]
 }
 
-async fn status(State(api): State<Api>, caller: Caller) -> ApiResult<Status> {
-    let status = if caller.is_global_admin() {
-        status::status(&api).await
-    } else {
-        status::redacted_status(&api).await
-    };
+async fn status(State(api): State<Api>, caller: Caller) -> ApiResult<StatusReport> {
+    let status = status::report(&api, caller.is_global_admin()).await;
     let status =
         status.map_err(|error| internal_error("read metadata for the cluster status", &error))?;
     Ok(Json(status))

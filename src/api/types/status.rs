@@ -357,3 +357,26 @@ pub struct NodeRelease {
     /// The highest cluster version that the node supports; null if the node is unreachable.
     pub reads: Option<u32>,
 }
+
+/// The response of `GET /api/v1/status`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Status")]
+pub(crate) struct StatusReport {
+    #[serde(flatten)]
+    pub status: Status,
+    /// The Raft log of each node that reports it.
+    #[serde(default)]
+    pub metadata_logs: Vec<MetadataLog>,
+}
+
+/// The size of a node's Raft log, and the age of its metadata snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct MetadataLog {
+    pub region: String,
+    pub node: String,
+    pub bytes: u64,
+    /// The part of the log that no snapshot covers, which a restart after a crash replays.
+    pub bytes_since_snapshot: u64,
+    /// Absent until the node has written its first snapshot.
+    pub snapshot_age_seconds: Option<u64>,
+}

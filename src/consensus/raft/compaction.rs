@@ -12,6 +12,7 @@ use openraft::alias::LogIdOf;
 use openraft::async_runtime::Instant as _;
 use tokio::time::Instant;
 
+use crate::util::telemetry::log::LogStatus;
 use crate::consensus::membership::known_members;
 use crate::consensus::node::{RaftNode, member_nodes};
 use crate::consensus::raft::types::{TypeConfig, node_to_pb};
@@ -171,11 +172,11 @@ impl Compactor {
     /// Compacts the Raft log and the local journal periodically, until the node stops.
     pub async fn compact_log(self: Arc<Self>) {
         let mut policy = SnapshotPolicy::new(self.node.tuning.snapshot_entries);
-        let mut installed = self.node.state.installed();
+        let (mut installed, started_at) = (self.node.state.installed(), Instant::now());
         // The latest snapshot and the time at the last trigger.
         let mut triggered: Option<(Option<u64>, Instant)> = None;
         // The applied index at the last measurement, and the earliest time for the next one.
-        let mut measured = (0, Instant::now());
+        let mut measured = (0, started_at);
         loop {
             if self.node.sleep_or_stop(POLL_INTERVAL).await {
                 return;
@@ -194,7 +195,9 @@ impl Compactor {
                 snapshot == log.snapshot && at.elapsed() < RETRY_INTERVAL
             });
             // Both triggers fail only if Raft has stopped, which `raft/watch.rs` handles.
-            if policy.check_snapshot_due(&log) && !is_retry_too_early {
+            let is_due = policy.check_snapshot_due(&log);
+            self.publish(log.retained_bytes, policy.covered, started_at.elapsed());
+            if is_due && !is_retry_too_early {
                 triggered = Some((log.snapshot, Instant::now()));
                 let _ = self.node.raft.trigger().snapshot().await;
             }
@@ -203,6 +206,19 @@ impl Compactor {
                 let _ = self.node.raft.trigger().purge_log(to).await;
             }
         }
+    }
+
+    /// Updates the metrics, which the node's status report uses too.
+    fn publish(&self, bytes: u64, covered_bytes: u64, uptime: Duration) {
+        let current = self.node.state.store().current();
+        let written_at =
+            current.and_then(|(_, file)| may_block(|| file.path.metadata()?.modified()).ok());
+        let status = LogStatus {
+            bytes,
+            bytes_since_snapshot: bytes - covered_bytes,
+            snapshot_age_seconds: written_at.map(|at| at.elapsed().unwrap_or_default().as_secs()),
+        };
+        self.node.metrics.log.set(status, uptime.as_secs());
     }
 
     /// Finds out how much deletions have shrunk the state. Returns when to do that next.

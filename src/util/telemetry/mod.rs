@@ -5,6 +5,7 @@
 
 mod fields;
 mod jobs;
+pub(crate) mod log;
 mod scanners;
 mod store;
 
@@ -252,6 +253,7 @@ macro_rules! metrics {
             pub(crate) jobs: JobRecords,
             pub(crate) scanners: ScannerMetrics,
             pub(crate) store: StoreMetrics,
+            pub(crate) log: log::LogMetrics,
             $(pub $name: $kind,)*
         }
 
@@ -265,6 +267,7 @@ macro_rules! metrics {
                 let metrics = Metrics {
                     scanners: ScannerMetrics::register(&mut registry),
                     store: StoreMetrics::register(&mut registry),
+                    log: log::LogMetrics::register(&mut registry),
                     registry: Arc::new(registry),
                     transfers: RegionCounters::default(),
                     savings: RegionCounters::default(),
@@ -323,7 +326,7 @@ metrics! {
     disk_free_bytes: Gauge = "Free space on the blob volume in bytes";
     metadata_disk_total_bytes: Gauge = "Size of the metadata volume in bytes";
     metadata_disk_free_bytes: Gauge = "Free space on the metadata volume in bytes";
-    volume_stalled: Family<VolumeName, Gauge> = "Whether writes to the volume hang (1) or not (0)";
+    volume_stalled: Family<VolumeName, Gauge> = "Whether writes to the volume hang or it is unmounted (1), or neither (0)";
     cache_evicted_bytes: Counter = "Bytes of cached blobs evicted to free up space";
     garbage_collected_blobs: Counter = "Number of unreferenced blobs deleted from this node by garbage collection";
     garbage_collected_bytes: Counter = "Bytes of unreferenced blobs deleted from this node by garbage collection";

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::api::admin::call::{Api, node_statuses};
 use crate::api::admin::status::inputs::StatusInputs;
-use crate::api::admin::status::object_storage;
 use crate::api::admin::status::round_trips::RoundTrips;
-use crate::api::types::{PendingJoin, StateHash, Status};
+use crate::api::admin::status::{logs, object_storage};
+use crate::api::types::{PendingJoin, StateHash, Status, StatusReport};
 use crate::consensus::RaftStatus;
 use crate::jobs::replication::rule_status;
 use crate::model::topology::NodeId;
@@ -22,13 +22,18 @@ pub async fn status(api: &Api) -> io::Result<Status> {
     Ok(gather(api, true).await?.evaluate())
 }
 
-/// Returns the status without upstream errors, which name other teams' registries and repositories,
-/// without the messages of object stores, which name cloud accounts and roles, without paths, and
-/// without the savings of deltas, which reveal how similar the layers of other teams are.
-pub(crate) async fn redacted_status(api: &Api) -> io::Result<Status> {
-    Ok(gather(api, false).await?.evaluate())
+/// Returns the response of the status route.
+pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusReport> {
+    let inputs = gather(api, is_for_admin).await?;
+    Ok(StatusReport {
+        status: inputs.evaluate(),
+        metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
+    })
 }
 
+/// Removes upstream errors, which name other teams' registries and repositories, the messages of
+/// object stores, which name cloud accounts and roles, paths, and the savings of deltas, which reveal
+/// how similar the layers of other teams are.
 fn redact(inputs: &mut StatusInputs) {
     inputs.is_for_admin = false;
     for status in inputs.statuses.values_mut() {

@@ -12,7 +12,7 @@ use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
 use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
-    clocks, jobs, links, object_storage, replicas, rivals, tolerance, traffic, volumes,
+    clocks, jobs, links, logs, object_storage, replicas, rivals, tolerance, traffic, volumes,
 };
 use crate::api::types::{
     CANNOT_FOLLOW_LEADER, Node, PendingJoin, Region, State, StateHash, Status, VolumeKind,
@@ -125,12 +125,21 @@ impl StatusInputs {
         let local = self.nodes.iter().find(|node| node.id == self.local_id);
         let writable = writable
             && !self.is_stalled(self.local_id)
+            && !self
+                .statuses
+                .get(&self.local_id)
+                .is_some_and(replicas::is_full)
             && !local.is_some_and(|local| object_storage::blocks_pushes(&regions, local));
         let broken_links = links::broken(&self.statuses, |id| self.name_of(id));
         let cluster = self.cluster.as_ref();
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
         warnings.extend(broken_links.iter().map(links::warning));
         warnings.extend(findings.warnings);
+        warnings.extend(
+            logs::of_nodes(&self.nodes, &self.statuses)
+                .iter()
+                .filter_map(logs::warning),
+        );
         for job in jobs::merge_jobs(&self.nodes, &self.statuses, leader).jobs {
             if let Some(warning) = jobs::warning(&job) {
                 warnings.push(warning);
@@ -246,8 +255,13 @@ impl StatusInputs {
         for region in regions.iter().filter(is_failure) {
             reasons.push(format!("region {} is {}", region.name, region.state));
         }
-        reasons.extend(regions.iter().flat_map(volumes::reasons));
+        reasons.extend(
+            regions
+                .iter()
+                .flat_map(|region| volumes::reasons(region, &self.statuses)),
+        );
         reasons.extend(regions.iter().filter_map(replicas::full_disk_reason));
+        reasons.extend(regions.iter().filter_map(replicas::full_metadata_reason));
         reasons.extend(regions.iter().flat_map(object_storage::reasons));
         if self.under_replicated_pushes > 0 {
             let description = "push(es) stored in fewer regions than required";
@@ -350,7 +364,11 @@ impl StatusInputs {
         let combined = latency.into_iter().chain(clocks).chain(lost).chain(full);
         let stores = object_storage::warnings(regions, &self.nodes, &self.statuses);
         let combined = combined.chain(stores).chain(unreachable).chain(upstreams);
-        let combined = combined.chain(regions.iter().flat_map(volumes::warnings));
+        let combined = combined.chain(
+            regions
+                .iter()
+                .flat_map(|region| volumes::warnings(region, &self.statuses)),
+        );
         let learners = regions.iter().filter(|region| is_offline_learner(region));
         let learners =
             learners.map(|region| format!("learner region {} is unreachable", region.name));

@@ -10,6 +10,7 @@ mod guarantees;
 mod inputs;
 mod jobs;
 mod links;
+mod logs;
 mod object_storage;
 mod replicas;
 mod rivals;
@@ -21,6 +22,6 @@ mod traffic;
 mod volumes;
 
 pub use gather::status;
-pub(crate) use gather::{gather, redacted_status};
+pub(crate) use gather::{gather, report};
 pub(crate) use inputs::{StatusInputs, shortfall};
 pub use jobs::merge_jobs;

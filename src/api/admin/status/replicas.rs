@@ -7,7 +7,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::{RepairProgress, ScrubStatus};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::state::query::GcPause;
-use crate::util::durability::is_too_full_for_blobs;
+use crate::util::durability::{is_too_full_for_blobs, is_too_full_for_manifests};
 
 /// This much free space is enough for metadata, however large the volume is.
 const AMPLE_METADATA_BYTES: u64 = 10 << 30;
@@ -94,7 +94,25 @@ pub fn full_disk_reason(region: &Region) -> Option<String> {
     })
 }
 
-/// Warns about low metadata space. Without space for a snapshot, the log grows until writes fail.
+/// Reports a full metadata volume, unless it is the blob volume too.
+pub fn full_metadata_reason(region: &Region) -> Option<String> {
+    let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
+    let is_reported = region.disk_total == Some(total) && full_disk_reason(region).is_some();
+    (is_too_full_for_manifests(total, free) && !is_reported).then(|| {
+        format!(
+            "the metadata volume of region {} is full, so the region accepts no pushes; expand the volume, or delete images and empty the recycle bin",
+            region.name
+        )
+    })
+}
+
+/// Returns whether a node rejects pushes because one of its volumes is full.
+pub fn is_full(status: &peer::NodeStatusResponse) -> bool {
+    (status.disk_total > 0 && is_too_full_for_blobs(status.disk_total, status.disk_free))
+        || (status.meta_total > 0 && is_too_full_for_manifests(status.meta_total, status.meta_free))
+}
+
+/// Warns about low metadata space before pushes are rejected.
 pub fn metadata_volume_warning(region: &Region) -> Option<String> {
     let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
     (free < (total / 5).min(AMPLE_METADATA_BYTES)).then(|| {

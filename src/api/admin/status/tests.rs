@@ -430,6 +430,16 @@ fn with_stalled_blobs(node: u64) -> StatusInputs {
 }
 
 #[test]
+fn full_metadata_volume_is_named_and_stops_pushes() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    let own = inputs.statuses.get_mut(&NodeId(2)).unwrap();
+    (own.meta_total, own.meta_free) = (10 << 30, 1 << 20);
+    let status = inputs.evaluate();
+    assert!(!status.healthy && !status.writable);
+    assert!(status.reasons[0].starts_with("the metadata volume of region r2 is full"));
+}
+
+#[test]
 fn stalled_disk_is_named_and_fails_its_region() {
     let status = with_stalled_blobs(3).evaluate();
     assert!(!status.healthy && status.writable);

@@ -1,5 +1,7 @@
-//! Stalled volumes in the cluster status. A volume is stalled while writes to it hang.
+//! Stalled volumes in the cluster status. A volume is stalled while writes to it hang, or while it
+//! is not mounted.
 
+use crate::api::admin::call::NodeStatuses;
 use crate::api::types::{Node, Region, Scenario, StalledVolume, VolumeKind};
 use crate::model::proto::peer::v1::NodeStatusResponse;
 
@@ -22,7 +24,9 @@ pub(super) fn stalled(status: &NodeStatusResponse) -> Vec<StalledVolume> {
 }
 
 /// Describes each stalled volume of `node`, which belongs to `region`.
-fn describe(region: &Region, node: &Node) -> Vec<String> {
+fn describe(region: &Region, node: &Node, statuses: &NodeStatuses) -> Vec<String> {
+    let status = node.id.parse().ok().and_then(|id| statuses.get(&id));
+    let is_unmounted = status.is_some_and(|status| status.is_blob_volume_absent);
     let describe = |volume: &StalledVolume| {
         let kind = match volume.kind {
             VolumeKind::Blobs => "blob",
@@ -30,6 +34,12 @@ fn describe(region: &Region, node: &Node) -> Vec<String> {
         };
         let directory = volume.directory.as_ref();
         let directory = directory.map_or(String::new(), |path| format!(", directory {path}"));
+        if is_unmounted && volume.kind == VolumeKind::Blobs {
+            return format!(
+                "the blob volume of region {} is not mounted (node {}{directory}), so the node accepts no pushes; mount it again",
+                region.name, node.id
+            );
+        }
         let is_drill = region.out_of_service.as_deref() == Some(Scenario::StalledDisk.as_str());
         let advice = match volume.kind {
             VolumeKind::Blobs if is_drill => "a drill simulates the stall",
@@ -45,13 +55,13 @@ fn describe(region: &Region, node: &Node) -> Vec<String> {
 }
 
 /// Reports the stalled volumes of the region's active node, which make the cluster unhealthy.
-pub(super) fn reasons(region: &Region) -> impl Iterator<Item = String> {
+pub(super) fn reasons(region: &Region, statuses: &NodeStatuses) -> impl Iterator<Item = String> {
     let active = region.nodes.iter().take(1);
-    active.flat_map(|node| describe(region, node))
+    active.flat_map(|node| describe(region, node, statuses))
 }
 
 /// Warns about the stalled volumes of the region's standbys.
-pub(super) fn warnings(region: &Region) -> impl Iterator<Item = String> {
+pub(super) fn warnings(region: &Region, statuses: &NodeStatuses) -> impl Iterator<Item = String> {
     let standbys = region.nodes.iter().skip(1);
-    standbys.flat_map(|node| describe(region, node))
+    standbys.flat_map(|node| describe(region, node, statuses))
 }
