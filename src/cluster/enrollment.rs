@@ -222,6 +222,10 @@ pub fn renew(metadata: &Metadata, store: &Store, tls: &PeerTls) -> Result<(), Re
     let region = identity.region().clone();
     let certificate = sign(metadata, &authority, identity.node(), region, &request)?;
     store.save_certificate(&certificate)?;
+    if Material::load(&store.files()).is_err() {
+        // The CA file may be corrupt too.
+        store.save(&[authority.certificate().to_vec()], &certificate)?;
+    }
     tls.set(Material::load(&store.files())?);
     tracing::info!("renewed this node's certificate");
     Ok(())

@@ -12,7 +12,7 @@ use crate::consensus::membership::identity;
 use crate::db::kv::Kv;
 use crate::net::certs;
 use crate::net::certs::{
-    FileError, JoinToken, Material, NodeBinding, PeerFiles, PeerTls, Store, SubjectNames,
+    Authority, FileError, JoinToken, Material, NodeBinding, PeerFiles, PeerTls, Store, SubjectNames,
 };
 use crate::net::peers::{ClusterIdentity, Identity, Peers};
 use crate::node::config::{Config, JoinMode, JoinTokenSource};
@@ -53,7 +53,8 @@ impl Certificates {
             Some(files) => Certificates::Configured(files.clone()),
             None if config.is_peer_listener_exposed()
                 || config.join_token.is_some()
-                || store.has_certificate() =>
+                || store.has_certificate()
+                || store.has_key() =>
             {
                 Certificates::Issued {
                     store,
@@ -129,16 +130,24 @@ impl Certificates {
                 load_tls(&store.files(), identity),
                 Err(NodeError::OtherCertificate { .. })
             );
-        if store.has_certificate() && !is_for_other_region {
+        let was_issued = store.has_certificate() || (!is_new && store.has_key());
+        if was_issued && !is_for_other_region {
             match load_tls(&store.files(), identity) {
                 Ok(tls) => {
                     prepared.renewal_reason = check_binding(&tls, &store, identity)?;
                     prepared.tls = Some(tls);
                 }
                 Err(error @ NodeError::Certificate(_)) if !is_new => {
-                    // Until it is renewed, trust the stored CA and present no certificate.
-                    let ca = certs::certificates(&store.files().ca)?.swap_remove(0);
-                    prepared.tls = Some(PeerTls::new(Material::pinned(ca)?)?);
+                    // Until it is renewed, present no certificate. If the CA file is unusable too,
+                    // trust a CA that has signed nothing.
+                    let path = store.files().ca;
+                    let stored = certs::certificates(&path)
+                        .and_then(|mut ca| Material::pinned(ca.swap_remove(0)));
+                    let material = stored.or_else(|error| {
+                        let unknown = Authority::create("none").map_err(|_| error)?;
+                        Material::pinned(unknown.certificate().to_vec().into())
+                    });
+                    prepared.tls = Some(PeerTls::new(material?)?);
                     prepared.renewal_reason = Some(error);
                 }
                 Err(error) => return Err(error),

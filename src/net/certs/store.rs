@@ -33,6 +33,11 @@ impl Store {
         self.dir.join("cert.pem").exists()
     }
 
+    /// Returns whether a key has been generated, which is enough to renew a lost certificate.
+    pub(crate) fn has_key(&self) -> bool {
+        self.files().own.key.exists()
+    }
+
     pub fn files(&self) -> PeerFiles {
         PeerFiles::in_dir(&self.dir)
     }

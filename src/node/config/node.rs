@@ -136,7 +136,9 @@ pub fn startup_problems(config: &Config) -> Vec<String> {
     let has_certificate_source = config.peer_tls.is_some()
         || config.join_token.is_some()
         || config.entrance == JoinMode::Bootstrap
-        || config.data_dir.join("peer").join("cert.pem").exists();
+        || ["cert.pem", "key.pem"]
+            .iter()
+            .any(|name| config.data_dir.join("peer").join(name).exists());
     if config.is_peer_listener_exposed() && !has_certificate_source {
         problems.push(format!(
             "other machines can reach the peer listener at {}, but this node has no certificate; \
