@@ -86,7 +86,7 @@ pub(crate) use credentials::aws_credentials;
 pub use error::{OpenError, ReadError};
 pub(crate) use failure::Failure;
 pub use files::{SHARD_COUNT, StoredBlob, list_shard, relative_path};
-pub(crate) use files::{has_blobs, has_damaged_owner, set_owner};
+pub(crate) use files::{has_blobs, has_damaged_owner, owner, set_owner};
 pub use location::MigrationDirection;
 pub(crate) use locks::DigestLocks;
 pub(crate) use marker::Decision;

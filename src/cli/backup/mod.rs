@@ -11,6 +11,7 @@ mod location;
 pub mod recover;
 mod report;
 mod restore;
+mod salvage;
 mod verify;
 
 pub use command::{Command, run};

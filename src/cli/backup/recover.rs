@@ -15,6 +15,7 @@ use rustix::process::umask;
 
 use crate::cli::backup::report::{failure, render_images};
 use crate::cli::backup::restore::with_data_dir;
+use crate::cli::backup::salvage;
 use crate::cli::connection::Connection;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -95,6 +96,16 @@ pub enum Command {
         #[arg(value_name = "DIR")]
         out: PathBuf,
     },
+    /// Keep everything that is readable in a node's corrupt metadata store
+    ///
+    /// For a cluster's only or last node, which must be stopped, with `--data-dir` set. Lists what is lost.
+    /// Replaces the store only with `--i-accept-loss`, and keeps the corrupt one.
+    #[command(after_help = "Examples:\n  roadstead recover salvage --data-dir /var/lib/roadstead")]
+    Salvage {
+        /// Replace the store, and continue without the unreadable metadata
+        #[arg(long)]
+        i_accept_loss: bool,
+    },
 }
 
 #[derive(serde::Serialize)]
@@ -150,6 +161,14 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                     String::from_iter(kept)
                 )
             })
+        }
+        Command::Salvage { i_accept_loss } => {
+            salvage::run(
+                &existing_data_dir(connection.data_dir)?,
+                i_accept_loss,
+                format,
+            )
+            .await
         }
         Command::Export { out } => {
             let data_dir = existing_data_dir(connection.data_dir)?;

@@ -85,15 +85,19 @@ pub(crate) async fn create_cluster(node: &RaftNode, writes: &Arc<WritePath>) -> 
         return Ok(());
     };
     if node.view().cluster()?.is_none() {
-        let create = pb::CreateCluster {
-            cluster_id: cluster.cluster_id,
-            lineage: cluster.lineage,
-            ack: DEFAULT_ACK,
-            copies: DEFAULT_COPIES,
-            version: COMMAND_VERSION,
-        };
-        let body = Body::CreateCluster(create);
+        let body = Body::CreateCluster(new_cluster(cluster.cluster_id, cluster.lineage));
         writes.write(body, Budget::default()).await?;
     }
     Ok(())
+}
+
+/// Returns the command that creates a cluster with the default settings.
+pub(crate) fn new_cluster(cluster_id: String, lineage: String) -> pb::CreateCluster {
+    pb::CreateCluster {
+        cluster_id,
+        lineage,
+        ack: DEFAULT_ACK,
+        copies: DEFAULT_COPIES,
+        version: COMMAND_VERSION,
+    }
 }

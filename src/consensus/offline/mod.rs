@@ -2,4 +2,6 @@
 
 pub mod backup;
 pub mod lineage;
+mod remains;
+pub(crate) mod salvage;
 pub mod store;

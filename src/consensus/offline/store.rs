@@ -20,6 +20,7 @@ use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::decode::invalid;
 use crate::db::kv::batch::Batch;
+use crate::db::kv::layered::sidecar::Checked;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
@@ -154,6 +155,15 @@ impl OfflineStore {
         Ok(View::new(tree))
     }
 
+    /// Reads the whole snapshot, and returns whether it is intact or was repaired.
+    pub(crate) fn has_intact_snapshot(&self) -> bool {
+        let checked = (0..).map(|group| self.state.scrub(Some(group)));
+        let mut checked = checked.skip_while(|checked| {
+            matches!(checked, Ok(Some(Checked::Intact | Checked::CorruptParity)))
+        });
+        matches!(checked.next(), Some(Ok(_)))
+    }
+
     /// Returns whether the node's own state records its removal. That is not so for a node that a
     /// recovery excluded, or that was unreachable when it was removed.
     pub(crate) fn has_applied_removal(&self) -> io::Result<bool> {
@@ -224,7 +234,7 @@ impl OfflineStore {
 }
 
 /// Copies the pairs whose keys satisfy `include`.
-fn copy_tree(from: &Tree, to: &Tree, include: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+pub(super) fn copy_tree(from: &Tree, to: &Tree, include: impl Fn(&[u8]) -> bool) -> io::Result<()> {
     from.for_each_page(PAGE_SIZE, |page| {
         let mut batch = Batch::default();
         for (key, value) in page.into_iter().filter(|(key, _)| include(key)) {

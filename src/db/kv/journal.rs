@@ -213,6 +213,22 @@ pub fn exists(store: &Path) -> bool {
     store.join(DIRECTORY).exists()
 }
 
+/// Returns the last readable value of a key in the journal of `store`, which may be corrupt.
+pub fn salvage(store: &Path, tree: &str, key: &[u8]) -> io::Result<Option<Bytes>> {
+    let mut found = None;
+    for run in Survey::read(&store.join(DIRECTORY))?.runs() {
+        run.for_each(0, |entry| {
+            visit_writes(&entry, |name, written, value| {
+                if (name, written) == (tree, key) {
+                    found = value;
+                }
+                Ok(())
+            })
+        })?;
+    }
+    Ok(found)
+}
+
 fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

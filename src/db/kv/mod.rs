@@ -24,7 +24,7 @@ mod write_behind;
 
 pub use batch::Batch;
 pub use error::OpenError;
-pub(crate) use journal::exists as journal_exists;
+pub(crate) use journal::{exists as journal_exists, salvage as salvage_from_journal};
 pub use memory::STATE_TREE_PREFIX;
 pub(crate) use sled::Store as Index;
 pub use store::Kv;

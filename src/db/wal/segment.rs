@@ -163,6 +163,26 @@ impl Segment {
         Ok(bytes)
     }
 
+    /// Returns the unverified entry that follows this run, if its length is possible.
+    pub fn corrupt_entry(&self) -> io::Result<Option<Vec<u8>>> {
+        let bytes = read_from(&self.file, self.end)?;
+        Ok(split_frame(&bytes).map(|(entry, _)| entry.to_vec()))
+    }
+
+    /// Calls `visit` with each entry from the index `from` on.
+    pub fn for_each(
+        &self,
+        from: u64,
+        mut visit: impl FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut indexes = from.max(self.first)..self.next_index();
+        indexes.try_for_each(|index| {
+            self.read(index, index + 1, 0)?
+                .into_iter()
+                .try_for_each(&mut visit)
+        })
+    }
+
     /// Returns whether something else has deleted or shortened the file.
     pub fn is_lost(&self) -> bool {
         let metadata = self.file.metadata();

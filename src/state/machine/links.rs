@@ -48,7 +48,7 @@ pub fn blobs(record: &pb::ManifestRecord) -> impl Iterator<Item = Digest> {
         .filter_map(|blob| blob.digest.parse().ok())
 }
 
-fn sizes(record: &pb::ManifestRecord) -> BTreeMap<Digest, u64> {
+pub fn sizes(record: &pb::ManifestRecord) -> BTreeMap<Digest, u64> {
     let size = |blob: &pb::BlobRef| Some((blob.digest.parse().ok()?, blob.size));
     record.blobs.iter().filter_map(size).collect()
 }

@@ -47,6 +47,7 @@ mod replicas;
 mod replication_rules;
 mod repositories;
 mod requests;
+pub(crate) mod salvage;
 mod scan_results;
 mod sync_ledger;
 mod tags;

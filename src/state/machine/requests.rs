@@ -35,17 +35,10 @@ impl Apply<'_> {
             return reject(self, "proposed by a node that is not a member");
         }
         let key = keys::requests(self.proposer);
-        let mut requests: pb::RequestsRecord = self.tx.message(&key)?.unwrap_or_default();
-        if matches!(body, pb::command::Body::Boot(_)) && id.boot > requests.boot {
-            for (outcome, _) in self.tx.scan(&keys::outcomes(self.proposer))? {
-                self.tx.delete(outcome);
-            }
-            requests = pb::RequestsRecord {
-                boot: id.boot,
-                settled: 0,
-            };
-            self.tx.put_message(key.clone(), &requests);
-        }
+        let mut requests = match body {
+            pb::command::Body::Boot(_) => self.start_requests(self.proposer, id.boot)?,
+            _ => self.tx.message(&key)?.unwrap_or_default(),
+        };
         if id.boot != requests.boot {
             return reject(self, "proposed by another start of its node");
         }
@@ -69,6 +62,20 @@ impl Apply<'_> {
             return reject(self, "answered before");
         }
         self.tx.message(&keys::outcome(self.proposer, id.seq))
+    }
+
+    /// Forgets the requests of the starts of `node` before `boot`, and returns its record.
+    pub fn start_requests(&mut self, node: NodeId, boot: u64) -> io::Result<pb::RequestsRecord> {
+        let key = keys::requests(node);
+        let mut requests: pb::RequestsRecord = self.tx.message(&key)?.unwrap_or_default();
+        if boot > requests.boot {
+            for (outcome, _) in self.tx.scan(&keys::outcomes(node))? {
+                self.tx.delete(outcome);
+            }
+            requests = pb::RequestsRecord { boot, settled: 0 };
+            self.tx.put_message(key, &requests);
+        }
+        Ok(requests)
     }
 
     /// Stores the outcome for retries. `NeedReceipts`, which asks for new proof that a push's blobs

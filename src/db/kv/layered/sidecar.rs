@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use bytes::{Buf, BufMut};
 
 use crate::db::decode::invalid;
-use crate::db::kv::layered::block::{Location, first_block, push_pair};
+use crate::db::kv::layered::block::{Location, first_block, push_pair, take_pair};
 use crate::db::kv::layered::parity;
 use crate::db::kv::layered::parity::{GROUP_BYTES, RECORD_BYTES, STRIPE_BYTES};
 
@@ -252,6 +252,21 @@ impl IndexedFile {
                 "the block index does not match the snapshot",
             ))
         }
+    }
+
+    /// Calls `visit` for each block in order, with its last key and, if it can be read or restored,
+    /// its encoded pairs.
+    pub fn salvage(
+        &self,
+        mut visit: impl FnMut(&[u8], Option<&[u8]>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (mut index, mut block) = (self.index.as_slice(), Vec::new());
+        while !index.is_empty() {
+            let (last_key, location) = take_pair(&mut index)?;
+            let read = self.read_block(Location::decode(location)?, &mut block);
+            visit(last_key, read.ok().map(|()| block.as_slice()))?;
+        }
+        Ok(())
     }
 
     /// Returns the group in which a read has found corruption since the last call.

@@ -15,7 +15,7 @@ use crate::blobs;
 use crate::consensus;
 use crate::consensus::offline::store;
 use crate::consensus::offline::store::OfflineStore;
-use crate::db::kv::Kv;
+use crate::db::kv::{Kv, journal_exists};
 use crate::model::oci::Digest;
 use crate::model::topology::Role;
 use crate::node::backup::data_dir;
@@ -133,7 +133,7 @@ pub(super) async fn open_offline_store(meta: &Path) -> Result<OfflineStore, Erro
 
 /// Like [`open_offline_store`], but returns `None` if there is no store or it has no cluster.
 pub(super) async fn open_if_member(meta: &Path) -> Result<Option<OfflineStore>, Error> {
-    if !meta.join("db").exists() {
+    if !meta.join("db").exists() && !journal_exists(meta) {
         return Ok(None);
     }
     let dir = meta.to_owned();

@@ -18,6 +18,7 @@ pub(crate) mod files;
 mod plan;
 pub(crate) mod probe;
 mod reinstate;
+pub(crate) mod salvage;
 
 pub(crate) use apply::apply_with_role;
 pub use apply::{Applied, apply};

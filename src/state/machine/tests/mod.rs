@@ -35,6 +35,7 @@ mod replication_rules;
 mod repositories;
 mod requests;
 mod residency;
+mod salvage;
 mod scan_results;
 mod search;
 mod secrets;

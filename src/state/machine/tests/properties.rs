@@ -27,7 +27,7 @@ fn with_children(mut put: pb::PutManifest, m: u8) -> pb::PutManifest {
 }
 
 /// Generates commands of all kinds over a few names, including invalid ones.
-fn any_body() -> impl Strategy<Value = pb::command::Body> {
+pub fn any_body() -> impl Strategy<Value = pb::command::Body> {
     let repository = || proptest::sample::select(vec!["a", "a/b", "BAD"]);
     let tags = || proptest::sample::subsequence(vec!["v1", "v2", "-bad"], 0..3);
     let blobs = || proptest::sample::subsequence(vec![1u8, 2, 3, 4], 0..4);

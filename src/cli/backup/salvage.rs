@@ -1,0 +1,46 @@
+//! `roadstead recover salvage`: keeps what is readable of a damaged metadata store.
+
+use std::path::Path;
+
+use crate::cli::backup::report::render_images;
+use crate::cli::backup::restore::with_data_dir;
+use crate::cli::output::{Failure, Format};
+use crate::node::backup::recover::salvage::{Report, salvage};
+
+pub async fn run(data_dir: &Path, replace: bool, format: Format) -> Result<(), Failure> {
+    let report = with_data_dir(data_dir, Box::pin(salvage(data_dir, replace))).await?;
+    format.show(&report, render)?;
+    if replace {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "confirmation required: the metadata store was not replaced",
+        "review the losses, then run the command again with `--i-accept-loss`",
+    ))
+}
+
+fn render(report: &Report) -> String {
+    let mut text = render_images(&report.images);
+    text.extend(report.lost.iter().map(|loss| format!("lost: {loss}\n")));
+    if report.lost.is_empty() {
+        text += "no replicated metadata is lost\n";
+    } else {
+        text += "warning: a lost change may have deleted an image, revoked access or restricted a policy; review accounts and policies, and repeat such changes\n";
+    }
+    if let Some(repository) = report.orphans_in {
+        text += &format!("manifests whose repository is unknown are kept in {repository}\n");
+    }
+    if !report.excluded.is_empty() {
+        text += &format!(
+            "warning: {} must join again as new nodes; if one of them can be started, recover from it instead\n",
+            report.excluded.join(", ")
+        );
+    }
+    if let Some(kept) = &report.kept {
+        text += &format!(
+            "{} is salvaged; the damaged store is saved in {kept}\nnext: start the node as before, and push the lost images again\ngarbage collection is paused until you run `roadstead gc resume`\n",
+            report.region
+        );
+    }
+    text
+}
