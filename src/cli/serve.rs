@@ -101,7 +101,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
         .build();
     let runtime = runtime.map_err(|error| Failure::failed("start the runtime", &error))?;
     let started_at = Instant::now();
-    let result = runtime.block_on(node::run(config));
+    let result = runtime.block_on(node::run(config.clone()));
     let repairable = result.as_ref().err().filter(|error| error.needs_restart());
     if let Some(error) = repairable {
         tracing::warn!(%error, "restarting to repair the metadata store; check the disk");
@@ -118,9 +118,9 @@ pub fn run(args: Args) -> Result<(), Failure> {
     result.map_err(|error| {
         let message = error_chain(&error);
         if error.is_refusal() {
-            Failure::refused(message, error.next_step())
+            Failure::refused(message, error.next_step_for(&config))
         } else {
-            Failure::other(message, error.next_step())
+            Failure::other(message, error.next_step_for(&config))
         }
     })
 }

@@ -4,6 +4,7 @@
 //! once every node runs a release that supports them.
 
 use std::io;
+use std::path::Path;
 
 use crate::db::kv::error::OpenError;
 use crate::model::proto::state::v1 as pb;
@@ -68,4 +69,20 @@ pub enum StartError {
     Raft(String),
     #[error("metadata store")]
     Io(#[from] io::Error),
+}
+
+/// Returns the commands that bring back the node of `region` in `data_dir`, whose metadata store is
+/// beyond repair.
+pub(crate) fn replacement_steps(region: &str, data_dir: &Path) -> String {
+    let dir = data_dir.display();
+    let peer = if data_dir.join("peer").exists() {
+        " peer"
+    } else {
+        ""
+    };
+    format!(
+        "if other regions are running, rejoin as a new node: start any that are down, and there run `roadstead region remove {region} --force` and \
+         `roadstead region add {region}` (if this region has standbys, only `roadstead region add-node {region}`); here, run \
+         `cd '{dir}' && mv meta{peer} $(mktemp -d damaged.XXXX)`, then the printed command (or else `serve --join`) with `--adopt-blobs`"
+    )
 }

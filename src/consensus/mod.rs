@@ -42,6 +42,7 @@ mod status;
 mod usage;
 mod write;
 
+pub(crate) use error::replacement_steps;
 pub use error::{Error, StartError, WriteError};
 pub use handle::Metadata;
 pub use open::{SNAPSHOTS, open_store};

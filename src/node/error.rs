@@ -14,6 +14,7 @@ use crate::db::kv;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::certs::{FileError, TokenInvalid};
 use crate::net::server::ListenError;
+use crate::node::config::Config;
 
 /// A fatal node error.
 #[derive(Debug, thiserror::Error)]
@@ -197,6 +198,33 @@ impl NodeError {
                  once and needs a unique name"
             }
             _ => "check this node's log",
+        }
+    }
+
+    /// Like [`Self::next_step`], with the complete commands for the node of `config`.
+    pub(crate) fn next_step_for(&self, config: &Config) -> String {
+        let region = config.region.as_ref().map_or("REGION", RegionName::as_str);
+        let (steps, dir) = (
+            consensus::replacement_steps(region, &config.data_dir),
+            config.data_dir.display(),
+        );
+        match self {
+            NodeError::Store(kv::OpenError::Damaged { .. })
+            | NodeError::Metadata(consensus::StartError::Kv(kv::OpenError::Damaged { .. })) => {
+                format!(
+                    "{steps}; if this is the only node, run `roadstead recover salvage --data-dir '{dir}'`"
+                )
+            }
+            // The cluster's CA signs any key of a member.
+            NodeError::Certificate(_)
+                if config.peer_tls.is_none() && config.data_dir.join("peer/key.pem").exists() =>
+            {
+                format!(
+                    "if the key is corrupt, run `cd '{dir}/peer' && mv key.pem key.damaged`, and start the node again; otherwise, {}",
+                    self.next_step()
+                )
+            }
+            _ => self.next_step().to_owned(),
         }
     }
 

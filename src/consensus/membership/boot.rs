@@ -49,7 +49,7 @@ pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>) 
             && refused.reason() == pb::Reason::LogLost
             && has_lost_entries(&node)
         {
-            exit_with_lost_log(node.id(), &refused.message);
+            exit_with_lost_log(&node, &refused.message);
         }
         if check_announced(&node) {
             break;

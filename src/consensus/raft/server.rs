@@ -54,7 +54,7 @@ impl RaftServer {
                 "the log ends at entry {last}, but the leader recorded that this node \
                  acknowledged entry {acknowledged}"
             );
-            exit_with_lost_log(self.node.id(), &reason);
+            exit_with_lost_log(&self.node, &reason);
         }
         let last_entry = request.entries.last().and_then(|entry| entry.id.as_ref());
         let offered = last_entry.filter(|_| request.is_synced).map(log_id_from_pb);

@@ -2,11 +2,13 @@
 //! snapshot is installed, invalidates this node's read lease, so that reads must ask the leader.
 //! Exits the process if Raft stops unexpectedly, since the node could no longer operate safely.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::consensus::error::replacement_steps;
 use crate::consensus::node::{KnownLeader, RaftNode};
 use crate::consensus::raft::types::TypeConfig;
 use crate::consensus::read::ReadPath;
@@ -96,13 +98,17 @@ fn exit_if_raft_failed(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
 }
 
 /// Exits because acknowledged entries were lost. This node's vote could undo a commit (A18).
-pub(crate) fn exit_with_lost_log(node: NodeId, reason: &str) -> ! {
+pub(crate) fn exit_with_lost_log(node: &RaftNode, reason: &str) -> ! {
+    let data_dir = node
+        .kv
+        .directory()
+        .and_then(Path::parent)
+        .unwrap_or(Path::new("."));
     tracing::error!(
-        %node,
+        node = %node.id(),
         what = %reason,
-        "this node's metadata store is corrupt: acknowledged entries were lost; to \
-         restore it from the other nodes, move the data directory aside, remove this \
-         node from the cluster, and rejoin with a new node ID"
+        "this node's metadata store is corrupt: acknowledged entries were lost; {}",
+        replacement_steps(node.identity.region().as_str(), data_dir)
     );
     log_writer::exit(1);
 }

@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 pub enum OpenError {
     /// Data that this node cannot rebuild is corrupt. `what` describes the corruption.
     #[error(
-        "the metadata store at {path} is corrupt ({what}); to restore it from the \
-         other nodes, move the directory aside, remove this node from the cluster, \
-         and rejoin with a new node ID"
+        "the metadata store at {path} is corrupt ({what}); this node must rejoin its cluster or be salvaged"
     )]
     Damaged { path: PathBuf, what: String },
     /// A running node has found a corrupt file. A restart rebuilds the sled index, or repairs the
