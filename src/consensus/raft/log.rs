@@ -49,10 +49,10 @@ impl Log {
         }
     }
 
-    /// Returns a file that something else has deleted or shortened, if any.
-    pub fn lost_file(&self) -> Option<PathBuf> {
+    /// See [`SegmentedLog::check_files`].
+    pub fn check_files(&self) -> Option<PathBuf> {
         match self {
-            Log::Files(files) => files.lost_file(),
+            Log::Files(files) => files.check_files(),
             Log::Memory(_) => None,
         }
     }

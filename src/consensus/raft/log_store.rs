@@ -295,10 +295,14 @@ impl LogStore {
         })
     }
 
-    /// Has the node restart if a file of the log or the journal was deleted or shortened. The state
-    /// still has their content, and a clean shutdown saves it. Blocks.
+    /// Has the node restart if a file of the log or the journal was shortened, or deleted and cannot
+    /// be restored. The state still has their content, and a clean shutdown saves it. Blocks.
     pub(crate) fn check_files(&self) {
-        if let Some(path) = self.log.lost_file().or_else(|| self.kv.lost_journal_file()) {
+        if let Some(path) = self
+            .log
+            .check_files()
+            .or_else(|| self.kv.check_journal_files())
+        {
             let _ = self
                 .kv
                 .damaged_file()

@@ -294,8 +294,8 @@ impl Journal {
         Journal::open(store)
     }
 
-    pub(super) fn lost_file(&self) -> Option<PathBuf> {
-        self.files.lost_file()
+    pub(super) fn check_files(&self) -> Option<PathBuf> {
+        self.files.check_files()
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {

@@ -240,9 +240,9 @@ impl Kv {
         }
     }
 
-    /// Returns a journal file that something else has deleted or shortened, if any. Blocks.
-    pub(crate) fn lost_journal_file(&self) -> Option<PathBuf> {
-        self.journal()?.1.lost_file()
+    /// Restores deleted journal files, and returns one that is lost, if any. Blocks.
+    pub(crate) fn check_journal_files(&self) -> Option<PathBuf> {
+        self.journal()?.1.check_files()
     }
 
     fn cache_share(&self, percent: u64) -> usize {

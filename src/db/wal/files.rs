@@ -91,12 +91,18 @@ impl SegmentedLog {
         Ok(segment.read(next_index - 1, next_index, 0)?.pop())
     }
 
-    /// Returns a file that something else has deleted or shortened, if any. Appends to a deleted
-    /// file succeed, but do not survive the process.
-    pub fn lost_file(&self) -> Option<PathBuf> {
-        let retained = self.retained();
-        let lost = retained.segments.iter().find(|segment| segment.is_lost());
-        lost.map(|segment| segment.path().to_owned())
+    /// Restores the files that something else has deleted, because appends to them succeed but do not
+    /// survive the process. Returns a file that was shortened or cannot be restored, if any.
+    pub fn check_files(&self) -> Option<PathBuf> {
+        if !self.retained().segments.iter().any(Segment::is_lost) {
+            return None;
+        }
+        let segments = &mut self.retained_mut().segments;
+        let mut lost = segments.iter_mut().filter(|segment| segment.is_lost());
+        lost.find_map(|segment| {
+            (segment.restore_deleted().is_err() || segment.is_lost())
+                .then(|| segment.path().to_owned())
+        })
     }
 
     /// Returns the index of the first stored entry, or 0 if there are no segments.

@@ -189,6 +189,24 @@ impl Segment {
         metadata.is_ok_and(|file| file.nlink() == 0 || file.len() < self.end)
     }
 
+    /// Writes the file again if something else has deleted it. It is still open, so its content is
+    /// intact.
+    pub fn restore_deleted(&mut self) -> io::Result<()> {
+        let Some(dir) = self.path.parent().filter(|_| !self.path.exists()) else {
+            return Ok(());
+        };
+        let part = self.path.with_extension("part");
+        // Not `create_dir_all`, which would write to the mount point of an unmounted volume.
+        let _ = std::fs::create_dir(dir);
+        std::fs::write(&part, read_from(&self.file, 0)?)?;
+        let file = File::options().read(true).write(true).open(&part)?;
+        file.sync_all()?;
+        std::fs::rename(part, &self.path)?;
+        (self.file, self.preallocated_at) = (Arc::new(file), None);
+        tracing::warn!(path = %self.path.display(), "a metadata file was deleted; wrote it again");
+        durability::sync_dir(dir).and_then(|()| durability::sync_parent(dir))
+    }
+
     /// Returns the index of the next entry to be appended.
     pub fn next_index(&self) -> u64 {
         self.first + self.offsets.len() as u64
