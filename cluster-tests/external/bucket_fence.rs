@@ -270,3 +270,22 @@ async fn deletion_resumes_after_failover_and_failback() {
         assert_collects_garbage(&cluster, next, &objects).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_prefix_is_refused_with_a_new_cache_volume() {
+    let objects = TestObjectStore::s3().await;
+    let mut cluster = Cluster::start_each(&[objects.settings("r1")], &[]).await;
+    marker(&objects, "r1").await;
+    let image = push(&cluster, 0, "v1").await;
+    cluster.kill(0);
+    std::fs::remove_dir_all(cluster.data_dir(0).join("blobs")).unwrap();
+    cluster.set_region_env(0, objects.settings("other"));
+    assert_refused(&mut cluster, 0, &[], "are stored in s3://images/r1").await;
+    assert!(objects.get("other/node").await.is_none());
+
+    cluster.set_region_env(0, objects.settings("r1"));
+    cluster.run(0);
+    cluster.wait_ready(TIMEOUT).await;
+    let client = cluster.client(0);
+    client.pull(REPOSITORY, "v1", &image).await.unwrap();
+}

@@ -2,6 +2,7 @@
 
 mod delta;
 mod lazy_fetch;
+mod missing_files;
 mod repair;
 pub mod replicas;
 mod residency;
