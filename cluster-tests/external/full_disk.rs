@@ -9,7 +9,8 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use crate::harness::client::{Client, Image, random_bytes};
+use crate::harness::admin::put_policy;
+use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::disks::{Disk, Host};
 use crate::harness::rounds;
@@ -87,7 +88,7 @@ async fn full_disk_rejects_blobs_first_and_upload_resumes() {
         .unwrap()
         .to_owned();
     let next: usize = range.strip_prefix("0-").unwrap().parse::<usize>().unwrap() + 1;
-    let digest = crate::harness::client::sha256(&bytes);
+    let digest = sha256(&bytes);
     let rest = client
         .request(Method::PUT, &location)
         .query(&[("digest", digest.to_string())])
@@ -197,9 +198,8 @@ async fn a_region_survives_a_completely_full_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_rejected_without_space_for_snapshot() {
-    // A snapshot needs 32 MiB. At any moment, compaction can free a log segment of 17 MiB or
-    // allocate the next one, so each limit below needs that margin, and the log must fit into one
-    // segment.
+    // The snapshot needs over 32 MiB. At any moment, compaction can free a log segment of 17 MiB or
+    // allocate the next one, so each limit below needs that margin.
     let settings = [
         ("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "20"),
         ("ROADSTEAD_TEST__RESERVE", "1048576"),
@@ -209,27 +209,31 @@ async fn backup_is_rejected_without_space_for_snapshot() {
     let mut disks: Vec<Disk> = Vec::new();
     for i in 0..3 {
         cluster.stop(i);
-        disks.push(host.disk(&cluster.data_dir(i), 256));
+        disks.push(host.disk(&cluster.data_dir(i), 512));
         cluster.run(i);
     }
     cluster.wait_ready(TIMEOUT).await;
-    let image = Image::with_long_manifest("state", 100_000);
-    push_to_all(&cluster, "state", 30, &image).await;
+    for n in 0..30 {
+        let name = format!("state{n}-");
+        push_to_all(
+            &cluster,
+            &name,
+            1,
+            &Image::with_long_manifest(&name, 1 << 20),
+        )
+        .await;
+    }
     for i in 0..3 {
         assert_eq!(backup(&cluster, i).await.status(), 200);
-        fill_until_free(&cluster.data_dir(i), "filler", 28);
     }
-    // Enough entries to trigger a snapshot if there were space.
-    push_to_all(&cluster, "meanwhile", 40, &Image::small("meanwhile")).await;
+    push_to_all(&cluster, "meanwhile", 3, &Image::small("meanwhile")).await;
     for i in 0..3 {
-        fill_until_free(&cluster.data_dir(i), "filler2", 8);
+        fill_until_free(&cluster.data_dir(i), "filler", 8);
         let refused = backup(&cluster, i).await;
         assert_eq!(refused.status(), 507);
         let reason = refused.text().await.unwrap();
         assert!(reason.contains("a snapshot needs"), "{reason}");
-        for filler in ["filler", "filler2"] {
-            std::fs::remove_file(cluster.data_dir(i).join(filler)).unwrap();
-        }
+        std::fs::remove_file(cluster.data_dir(i).join("filler")).unwrap();
     }
     for i in 0..3 {
         assert_eq!(backup(&cluster, i).await.status(), 200);
@@ -237,7 +241,8 @@ async fn backup_is_rejected_without_space_for_snapshot() {
     }
 }
 
-/// Normal use fills the volume, until an operator frees space by deleting an unrelated file.
+/// Normal use fills the volume. An operator frees space by deleting an unrelated file, and then by
+/// deleting images.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_after_metadata_fills_small_volume() {
     let mut cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "50")]).await;
@@ -255,7 +260,7 @@ async fn recovers_after_metadata_fills_small_volume() {
     assert_eq!(client.push(REPOSITORY, "base", &base).await.unwrap(), 201);
     // Reuse the blobs, because new ones would be rejected before the manifests are.
     let manifest = |n: usize| base.annotated(&n.to_string(), &"x".repeat(100_000));
-    let (mut count, mut refused_backups) = (0, 0);
+    let mut count = 0;
     let refused = loop {
         let tag = format!("v{count}");
         let put = client.put_manifest(REPOSITORY, &tag, manifest(count).into());
@@ -267,18 +272,13 @@ async fn recovers_after_metadata_fills_small_volume() {
         assert!(count < 5000, "200 MB are more than the volume has");
         if count % 20 == 0 {
             let backup = backup(&cluster, 0).await;
-            if backup.status() != 200 {
-                assert_eq!(backup.status(), 507);
-                let reason = backup.text().await.unwrap();
-                assert!(reason.contains("a snapshot needs"), "{reason}");
-                refused_backups += 1;
-            }
+            assert_eq!(backup.status(), 200, "the next snapshot always fits");
         }
     };
     assert_eq!(refused.status(), 507);
     let reason = refused.text().await.unwrap();
     assert!(reason.contains("nearly full"), "{reason}");
-    assert!(refused_backups > 0, "the last backups ran out of space");
+    assert_eq!(backup(&cluster, 0).await.status(), 200);
     assert!(cluster.try_wait(0).is_none(), "the node exited");
 
     std::fs::remove_file(spare).unwrap();
@@ -296,9 +296,32 @@ async fn recovers_after_metadata_fills_small_volume() {
         let read = client.manifest(REPOSITORY, &format!("v{n}")).await.unwrap();
         assert!(read.bytes().await.unwrap() == manifest(n), "v{n}");
     }
-    println!(
-        "full disk: {count} manifests of 100 KB on 200 MB; {refused_backups} backups refused, 0 lost"
+
+    put_policy(&client, "*", serde_json::json!({"bin": "none"})).await;
+    let put = |n: usize| client.put_manifest(REPOSITORY, "more", manifest(n).into());
+    // A rejection is final once a snapshot has freed the log.
+    for _ in 0..3 {
+        while put(count).await.unwrap().status() == 201 {
+            count += 1;
+        }
+        assert_eq!(backup(&cluster, 0).await.status(), 200);
+    }
+    let status = cluster.status(0).await.unwrap();
+    assert!(
+        status["healthy"] == false && status["writable"] == false,
+        "{status}"
     );
+    for n in 0..count {
+        let path = format!("/v2/{REPOSITORY}/manifests/{}", sha256(&manifest(n)));
+        let delete = client.request(Method::DELETE, &path).send().await;
+        assert_eq!(delete.unwrap().status(), 202);
+    }
+    let large = Image::new("after the deletions", vec![random_bytes(1, 40 << 20)]);
+    eventually("the deletions free space", TIMEOUT, || async {
+        (client.push(REPOSITORY, "large", &large).await.ok()? == 201).then_some(())
+    })
+    .await;
+    println!("full disk: {count} manifests of 100 KB on 256 MiB, 0 lost, freed without a restart");
 }
 
 /// Creates the file `filler` so that at most `free_mib` remain free on the volume.
