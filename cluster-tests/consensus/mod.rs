@@ -1,8 +1,11 @@
 //! Raft under failure: elections, restarts, snapshots, store corruption and read consistency.
 
 mod catch_up;
+mod damage_matrix;
 mod freshness;
 mod leader_loss;
+mod log_growth;
 mod restart;
+mod self_repair;
 mod store_corruption;
 mod tag_reads;

@@ -19,12 +19,13 @@ use super::wait::eventually;
 const REPOSITORY: &str = "load/app";
 const PUSHERS: usize = 2;
 const PULLERS: usize = 3;
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Pauses between two operations of a background client, so that it leaves CPU time to other tests.
 /// A long run applies the full load.
 pub async fn pace() {
     if !super::is_long_run() {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -66,6 +67,11 @@ pub struct LoadReport {
 
 impl Load {
     pub fn start(seed: u64) -> Load {
+        Load::start_with(seed, !super::is_long_run())
+    }
+
+    /// Starts a load that pauses between operations if `is_paced` is set.
+    pub fn start_with(seed: u64, is_paced: bool) -> Load {
         let inner = Arc::new(Inner::default());
         let mut workers = JoinSet::new();
         for n in 0..PUSHERS + PULLERS {
@@ -73,7 +79,9 @@ impl Load {
             workers.spawn(async move {
                 let mut rng = rand::rngs::StdRng::seed_from_u64(seed);
                 while !inner.stop.load(Ordering::Relaxed) {
-                    pace().await;
+                    if is_paced {
+                        tokio::time::sleep(PAUSE).await;
+                    }
                     let choice = rng.random::<u64>();
                     if n < PUSHERS {
                         inner.push(choice).await

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod commands;
 pub mod containerd;
 pub mod daemons;
+pub mod damage;
 pub mod deltas;
 pub mod dev;
 pub mod disks;

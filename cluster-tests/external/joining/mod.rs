@@ -1,6 +1,7 @@
 //! Tests joining regions on separate machines: join tokens, peer certificates and rejections.
 
 mod cert_rotation;
+mod certificate_damage;
 pub mod machines;
 mod revocation;
 
