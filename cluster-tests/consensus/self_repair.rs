@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::harness::admin::set_visibility;
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, json, output_text, roadstead};
@@ -147,6 +148,40 @@ async fn refused_start_changes_nothing_and_salvage_loses_only_the_corrupt_push()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn salvage_fills_a_snapshot_from_the_log_and_exposes_no_repository() {
+    let (mut cluster, count) = purged_cluster(1).await;
+    let client = cluster.client(0);
+    set_visibility(&client, "repaired", "public").await;
+    set_visibility(&client, "repaired/secret", "private").await;
+    push(&cluster, 0, count).await;
+    cluster.kill(0);
+    Damage::Truncate.apply(&meta_file(&cluster, 0, "snap", "snapshots"));
+    let dir = cluster.data_dir(0);
+    let whole_log = json(&recover(&["salvage", "--data-dir", path_str(&dir)]).await);
+    assert_eq!(whole_log["lost"].to_string(), "[]");
+    assert_eq!(whole_log["made_private"].to_string(), "[]");
+    assert_eq!(whole_log["tags"], count + 1);
+
+    corrupt_push(&cluster, 1);
+    let segment = meta_file(&cluster, 0, "log", "log");
+    let bytes = std::fs::read(&segment).unwrap();
+    flip_bit(
+        &segment,
+        memchr::memmem::find(&bytes, b"repaired/secret").unwrap(),
+    );
+    let report = salvage(&cluster).await;
+    assert_eq!(report["made_private"].to_string(), r#"["repaired"]"#);
+    cluster.run(0);
+    cluster.wait_ready(TIMEOUT).await;
+    assert_serves(&cluster, 0, (0..=count).filter(|n| *n != 1)).await;
+    let policy = client.json("/api/v1/policies/repaired/secret").await;
+    assert_eq!(
+        policy.unwrap()["effective"]["visibility"]["value"],
+        "private"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_damaged_snapshot_admits_new_regions() {
     let (mut cluster, count) = purged_cluster(1).await;
     for (region, is_deleted) in [("r2", false), ("r3", true)] {
@@ -173,7 +208,10 @@ async fn lost_snapshot_is_fetched_from_a_peer() {
     Damage::Truncate.apply(&meta_file(&cluster, 2, "snap", "snapshots"));
     let dir = cluster.data_dir(2);
     let refused = recover(&["salvage", "--data-dir", path_str(&dir), "--i-accept-loss"]).await;
-    assert!(output_text(&refused).contains("still respond"), "{refused:?}");
+    assert!(
+        output_text(&refused).contains("still respond"),
+        "{refused:?}"
+    );
 
     // The node waits for its peers.
     cluster.stop(0);
@@ -191,5 +229,8 @@ async fn lost_snapshot_is_fetched_from_a_peer() {
     assert_eq!(node_id(cluster.status(0).await.unwrap()), before);
     assert!(before.len() > "null".len());
     assert!(!files_under(&dir.join("meta/damaged")).is_empty());
-    expect_success(&roadstead(&cluster, &["verify", "--metadata", "-o", "json"]));
+    expect_success(&roadstead(
+        &cluster,
+        &["verify", "--metadata", "-o", "json"],
+    ));
 }

@@ -6,6 +6,7 @@ use crate::cli::backup::report::render_images;
 use crate::cli::backup::restore::with_data_dir;
 use crate::cli::output::{Failure, Format};
 use crate::node::backup::recover::salvage::{Report, salvage};
+use crate::state::machine::salvage::LOST_AND_FOUND;
 
 pub async fn run(data_dir: &Path, replace: bool, format: Format) -> Result<(), Failure> {
     let report = with_data_dir(data_dir, Box::pin(salvage(data_dir, replace))).await?;
@@ -21,14 +22,24 @@ pub async fn run(data_dir: &Path, replace: bool, format: Format) -> Result<(), F
 
 fn render(report: &Report) -> String {
     let mut text = render_images(&report.images);
+    text += &format!("{} tag(s) are kept\n", report.tags);
     text.extend(report.lost.iter().map(|loss| format!("lost: {loss}\n")));
     if report.lost.is_empty() {
         text += "no replicated metadata is lost\n";
     } else {
         text += "warning: a lost change may have deleted an image, revoked access or restricted a policy; review accounts and policies, and repeat such changes\n";
     }
-    if let Some(repository) = report.orphans_in {
-        text += &format!("manifests whose repository is unknown are kept in {repository}\n");
+    if report.orphans > 0 {
+        text += &format!(
+            "warning: {} manifest(s) have lost their repository and tags, and are kept in {LOST_AND_FOUND}\n",
+            report.orphans
+        );
+    }
+    if !report.made_private.is_empty() {
+        text += &format!(
+            "warning: a policy may be lost, so these prefixes are no longer public: {}; review them, then run `roadstead policy set PREFIX visibility=public`\n",
+            report.made_private.join(", ")
+        );
     }
     if !report.excluded.is_empty() {
         text += &format!(

@@ -23,13 +23,16 @@ const SUBJECTS: [(&[u8], &str); 9] = [
     (b"6", "replication rules"),
 ];
 
+/// Sorts after every key.
+const LAST_KEY: &[u8] = &[u8::MAX];
+
 /// What was read from a snapshot.
 #[derive(Default)]
 pub(super) struct Remains {
     /// The last entry that the snapshot covers.
     pub last: Option<pb::LogId>,
-    /// The first and last kind of key in each unreadable part.
-    gaps: Vec<(u8, u8)>,
+    /// The keys of each unreadable part: those after the first key, up to the second.
+    gaps: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Remains {
@@ -45,16 +48,21 @@ impl Remains {
     pub fn nothing(last: pb::LogId) -> Remains {
         Remains {
             last: Some(last),
-            gaps: vec![(0, u8::MAX)],
+            gaps: vec![(Vec::new(), LAST_KEY.to_vec())],
         }
+    }
+
+    /// Returns whether `key` would have been in an unreadable part.
+    pub fn lacks(&self, key: &[u8]) -> bool {
+        let mut gaps = self.gaps.iter();
+        gaps.any(|(after, last)| after.as_slice() < key && key <= last.as_slice())
     }
 
     /// Describes the unreadable parts, if there are any.
     pub fn loss(&self) -> Option<String> {
         let is_in_gap = |kind: &u8| {
-            self.gaps
-                .iter()
-                .any(|(first, last)| (first..=last).contains(&kind))
+            let mut gaps = self.gaps.iter();
+            gaps.any(|(after, last)| (after.first()..=last.first()).contains(&Some(kind)))
         };
         let subjects = SUBJECTS
             .iter()
@@ -82,12 +90,11 @@ pub(super) fn read_snapshot(dir: &Path, tree: &Tree) -> io::Result<Remains> {
     else {
         return Ok(Remains::default());
     };
-    let (mut gaps, mut kind) = (Vec::new(), 0);
-    let kind_of = |key: &[u8]| key.first().copied().unwrap_or(0);
+    let (mut gaps, mut last) = (Vec::new(), Vec::new());
     if let Ok(indexed) = IndexedFile::open(&snapshot.path, &snapshot.sidecar()) {
         indexed.salvage(|last_key, block| {
-            let previous = std::mem::replace(&mut kind, kind_of(last_key));
-            gaps.extend(block.is_none().then_some((previous, kind)));
+            let previous = std::mem::replace(&mut last, last_key.to_vec());
+            gaps.extend(block.is_none().then(|| (previous, last.clone())));
             let mut pairs = block.unwrap_or_default();
             while !pairs.is_empty() {
                 let (key, value) = take_pair(&mut pairs)?;
@@ -104,7 +111,7 @@ pub(super) fn read_snapshot(dir: &Path, tree: &Tree) -> io::Result<Remains> {
             .map(Reader::next_pairs)
         {
             for (key, value) in pairs {
-                kind = kind_of(&key);
+                last = key.to_vec();
                 tree.put(&key, value)?;
             }
         }
@@ -112,7 +119,7 @@ pub(super) fn read_snapshot(dir: &Path, tree: &Tree) -> io::Result<Remains> {
             reader
                 .and_then(|reader| reader.trailer)
                 .is_none()
-                .then_some((kind, u8::MAX)),
+                .then(|| (last, LAST_KEY.to_vec())),
         );
     }
     Ok(Remains {

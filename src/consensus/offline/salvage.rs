@@ -46,6 +46,8 @@ pub(crate) struct Salvaged {
     pub others: Vec<pb::Node>,
     /// A description of each loss.
     pub lost: Vec<String>,
+    /// The prefixes that were public, and are not any more.
+    pub made_private: Vec<String>,
 }
 
 /// Salvages the store in `meta`, and writes the snapshot to the directory of the empty store `work`.
@@ -70,11 +72,12 @@ pub(crate) fn read(
 
     let (found, mut remains) = read_state(meta, opened, work)?;
     let first_logged = log.runs().next().map_or(0, |run| run.first);
-    if remains.last.is_none() && first_logged > 0 {
-        remains = Remains::nothing(pb::LogId {
-            index: first_logged - 1,
-            ..Default::default()
-        });
+    let before_log = first_logged.checked_sub(1).map(|index| pb::LogId {
+        index,
+        ..Default::default()
+    });
+    if let (None, Some(last)) = (remains.last, before_log) {
+        remains = Remains::nothing(last);
     }
     let recorded: pb::NodeRecord = decode(
         "node record",
@@ -91,26 +94,35 @@ pub(crate) fn read(
         cluster: (!identity.cluster_id.is_empty())
             .then(|| new_cluster(identity.cluster_id, identity.lineage)),
     };
-    let mut replay = Replay {
-        tree: found,
-        last: remains.last,
-        lost: Vec::from_iter(remains.loss()),
-        survivor,
-    };
-    if !replay.lost.is_empty() {
-        let found = std::mem::replace(&mut replay.tree, work.tree("rebuilt")?);
-        replay
-            .lost
-            .extend(salvage::rebuild(&found, &replay.tree, &replay.survivor)?);
+    let mut replay = Replay::new(found, &remains, &survivor);
+    if let Some(last) = remains.last.filter(|_| !replay.lost.is_empty()) {
+        // The log usually still has the last entries that the snapshot covers, and may have all.
+        let start = before_log.map_or_else(Remains::default, Remains::nothing);
+        let mut covered = Replay::new(work.tree("covered")?, &start, &survivor);
+        covered.apply_log(&log, last.index, last.index)?;
+        if covered.lost.is_empty() {
+            replay = covered;
+        } else {
+            let found = std::mem::replace(&mut replay.tree, work.tree("rebuilt")?);
+            copy_tree(&covered.tree, &found, |key| remains.lacks(key))?;
+            replay
+                .lost
+                .extend(salvage::rebuild(&found, &replay.tree, &survivor)?);
+        }
     }
-    replay.apply_log(&log, acknowledged.last_index)?;
+    replay.apply_log(&log, acknowledged.last_index, u64::MAX)?;
     let Replay {
         tree,
         last,
         lost,
-        survivor,
+        may_lack_policy,
+        ..
     } = replay;
     salvage::finish(&tree, last.unwrap_or_default(), &survivor)?;
+    let made_private = match may_lack_policy {
+        true => salvage::make_private(&tree)?,
+        false => Vec::new(),
+    };
 
     let own: pb::NodeRecord = decode(
         "node record",
@@ -141,6 +153,7 @@ pub(crate) fn read(
         term: acknowledged.vote_term,
         others: others.into_values().collect(),
         lost,
+        made_private,
     })
 }
 
@@ -162,24 +175,45 @@ fn read_state(meta: &Path, opened: Option<&Kv>, work: &Kv) -> io::Result<(Tree, 
 }
 
 /// Applies the readable entries of a log, and records the others.
-struct Replay {
+struct Replay<'a> {
     tree: Tree,
     last: Option<pb::LogId>,
     lost: Vec<String>,
-    survivor: Survivor,
+    /// Whether anything but a push is lost.
+    may_lack_policy: bool,
+    /// The last push that was applied, which tells an operator when a loss occurred.
+    last_push: Option<String>,
+    survivor: &'a Survivor,
 }
 
-impl Replay {
+impl<'a> Replay<'a> {
+    /// Continues from the state in `tree`, which `remains` describes.
+    fn new(tree: Tree, remains: &Remains, survivor: &'a Survivor) -> Replay<'a> {
+        Replay {
+            tree,
+            last: remains.last,
+            lost: Vec::from_iter(remains.loss()),
+            may_lack_policy: remains.loss().is_some(),
+            last_push: None,
+            survivor,
+        }
+    }
+
     fn next_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
     }
 
-    fn apply_log(&mut self, log: &Survey, acknowledged: u64) -> io::Result<()> {
+    /// Applies the entries up to `last`. Those up to `acknowledged` must have existed.
+    fn apply_log(&mut self, log: &Survey, acknowledged: u64, last: u64) -> io::Result<()> {
         let mut previous = None;
-        for run in log.runs().filter(|run| !run.is_empty()) {
+        for run in log
+            .runs()
+            .filter(|run| !run.is_empty() && run.first <= last)
+        {
             self.skip_to(run.first, previous)?;
-            run.for_each(self.next_index(), |entry| {
-                self.apply(&decode("log entry", &entry)?)
+            run.for_each(self.next_index(), |entry| match self.next_index() <= last {
+                true => self.apply(&decode("log entry", &entry)?),
+                false => Ok(()),
             })?;
             previous = Some(run);
         }
@@ -199,7 +233,12 @@ impl Replay {
         let previous = previous.filter(|run| run.next_index() == first);
         let corrupt = previous.map(Segment::corrupt_entry).transpose()?.flatten();
         let entry = corrupt.and_then(|bytes| pb::Entry::decode(bytes.as_slice()).ok());
-        if let Some(push) = entry.as_ref().and_then(describe_push) {
+        if let Some(push) = &self.last_push {
+            line += &format!(", after the {push}");
+        }
+        let push = entry.as_ref().and_then(describe_push);
+        self.may_lack_policy |= push.is_none() || index - first > 1;
+        if let Some(push) = push {
             line += &format!(" (entry {first} was probably a {push})");
         }
         self.lost.push(line);
@@ -213,12 +252,13 @@ impl Replay {
     fn apply(&mut self, entry: &pb::Entry) -> io::Result<()> {
         let is_after_loss = !self.lost.is_empty();
         if let (Some(Payload::Command(command)), true) = (&entry.payload, is_after_loss) {
-            salvage::prepare(&self.tree, command, &self.survivor)?;
+            salvage::prepare(&self.tree, command, self.survivor)?;
         }
         let applied =
             commands::apply(&Pending::new(&self.tree), entry).map_err(io::Error::other)?;
         self.tree.apply(applied.batch)?;
         self.last = entry.id;
+        self.last_push = describe_push(entry).or(self.last_push.take());
         if let (Some(pb::outcome::Result::Refused(refused)), Some(push), true) = (
             applied.outcome.and_then(|outcome| outcome.result),
             describe_push(entry),

@@ -183,6 +183,22 @@ pub(crate) fn finish(tree: &Tree, last: pb::LogId, survivor: &Survivor) -> io::R
     })
 }
 
+/// Makes every public prefix private, because a lost policy may have hidden a part of it. Returns
+/// those prefixes.
+pub(crate) fn make_private(tree: &Tree) -> io::Result<Vec<String>> {
+    change(tree, |apply| {
+        let mut prefixes = Vec::new();
+        for (key, value) in apply.tx.scan(keys::POLICIES)? {
+            let mut policy: pb::PolicyRecord = decode("policy", &value)?;
+            if policy.public.replace(false) == Some(true) {
+                prefixes.push(String::from_utf8_lossy(&key[1..]).into_owned());
+                apply.tx.put_message(key, &policy);
+            }
+        }
+        Ok(prefixes)
+    })
+}
+
 /// Derives a manifest's record from its bytes.
 fn parse_manifest(bytes: &[u8]) -> Option<pb::ManifestRecord> {
     let manifest = Manifest::parse(None, bytes).ok()?;

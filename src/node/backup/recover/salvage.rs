@@ -13,7 +13,9 @@ use crate::consensus;
 use crate::consensus::offline::salvage::Salvaged;
 use crate::consensus::offline::{lineage, salvage};
 use crate::consensus::{SNAPSHOTS, StartError};
+use crate::db::decode::decode;
 use crate::db::kv::OpenError;
+use crate::model::proto::state::v1 as pb;
 use crate::net::certs::{NodeBinding, Store, SubjectNames};
 use crate::node::backup::error::Error;
 use crate::node::backup::images::ImageList;
@@ -27,6 +29,7 @@ use crate::state::machine::salvage::LOST_AND_FOUND;
 use crate::util::tuning::Tuning;
 
 const DAMAGED_DIR: &str = "meta.damaged";
+const PAGE_SIZE: usize = 1000;
 
 /// What a salvage has kept and lost, or would.
 #[derive(Debug, Serialize)]
@@ -36,8 +39,12 @@ pub(crate) struct Report {
     pub lost: Vec<String>,
     /// The regions of the other members, which must join again as new nodes.
     pub excluded: Vec<String>,
-    /// The repository of the manifests whose own repository is unknown, if there are any.
-    pub orphans_in: Option<&'static str>,
+    /// The prefixes that are no longer public, because a policy may be lost.
+    pub made_private: Vec<String>,
+    /// The number of tags that are kept.
+    pub tags: usize,
+    /// The number of manifests whose repository is unknown.
+    pub orphans: u64,
     pub images: ImageList,
     /// The path of the damaged store, once it has been replaced.
     pub kept: Option<String>,
@@ -167,12 +174,17 @@ async fn build(
         Ok(is_in_bucket || file.is_ok_and(|file| file.len() == size))
     })?;
     let facts = || {
-        io::Result::Ok((
-            view.ca()?.is_some(),
-            view.tree.get(&keys::repository(LOST_AND_FOUND))?.is_some(),
-        ))
+        let (mut tags, mut page) = (0, view.tree.prefix_page(keys::TAGS, None, PAGE_SIZE)?);
+        while let Some((last, _)) = page.last() {
+            tags += page.len();
+            page = view.tree.prefix_page(keys::TAGS, Some(last), PAGE_SIZE)?;
+        }
+        let orphans = view.tree.get(&keys::repository(LOST_AND_FOUND))?;
+        let orphans: pb::RepositoryRecord =
+            decode("repository record", &orphans.unwrap_or_default())?;
+        io::Result::Ok((view.ca()?.is_some(), tags, orphans.manifests))
     };
-    let (has_ca, has_orphans) = facts().map_err(Error::io("read", staging))?;
+    let (has_ca, tags, orphans) = facts().map_err(Error::io("read", staging))?;
     let certificates = Store::new(data_dir);
     // With its CA, the node renews its certificate for the new lineage when it starts.
     if replace && !has_ca && certificates.has_key() {
@@ -198,7 +210,9 @@ async fn build(
             .into_iter()
             .map(|member| member.region)
             .collect(),
-        orphans_in: has_orphans.then_some(LOST_AND_FOUND),
+        made_private: salvaged.made_private,
+        tags,
+        orphans,
         images,
         kept: None,
     })
