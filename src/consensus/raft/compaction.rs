@@ -12,7 +12,6 @@ use openraft::alias::LogIdOf;
 use openraft::async_runtime::Instant as _;
 use tokio::time::Instant;
 
-use crate::util::telemetry::log::LogStatus;
 use crate::consensus::membership::known_members;
 use crate::consensus::node::{RaftNode, member_nodes};
 use crate::consensus::raft::types::{TypeConfig, node_to_pb};
@@ -24,6 +23,7 @@ use crate::util::disk_io::may_block;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
+use crate::util::telemetry::log::LogStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a snapshot that failed or was postponed is triggered again.
@@ -40,6 +40,8 @@ const MAX_POSTPONED_BYTES: u64 = 256 << 20;
 
 /// While space is short, a snapshot is taken if it frees this much, and a sixteenth of its own size.
 const MIN_RECLAIMED_BYTES: u64 = 1 << 20;
+/// A shortage of space counts for this long after it has ended, because deletions may continue.
+const SHORTAGE_MEMORY: Duration = Duration::from_secs(600);
 /// The pause between two measurements of the state is this multiple of the last one's duration.
 const MEASURE_DUTY_DIVISOR: u32 = 20;
 
@@ -75,7 +77,7 @@ struct LogStats {
     state_bytes: u64,
     purged: u64,
     retained_bytes: u64,
-    /// Whether the volume is too full for some pushes.
+    /// Whether the volume is too full for some pushes, or recently was.
     is_short_of_space: bool,
     /// Whether a snapshot is being sent to a member.
     is_sending: bool,
@@ -177,6 +179,7 @@ impl Compactor {
         let mut triggered: Option<(Option<u64>, Instant)> = None;
         // The applied index at the last measurement, and the earliest time for the next one.
         let mut measured = (0, started_at);
+        let mut short_until = started_at;
         loop {
             if self.node.sleep_or_stop(POLL_INTERVAL).await {
                 return;
@@ -186,10 +189,13 @@ impl Compactor {
             installed.mark_unchanged();
             self.compact_journal().await;
             self.record_members().await;
-            let mut log = self.log_stats();
+            if self.is_short_of_space() {
+                short_until = Instant::now() + SHORTAGE_MEMORY;
+            }
+            let mut log = self.log_stats(Instant::now() < short_until);
             if log.is_short_of_space && log.applied != measured.0 && Instant::now() >= measured.1 {
                 measured = (log.applied, self.measure_state().await);
-                log = self.log_stats();
+                log = self.log_stats(true);
             }
             let is_retry_too_early = triggered.is_some_and(|(snapshot, at)| {
                 snapshot == log.snapshot && at.elapsed() < RETRY_INTERVAL
@@ -276,7 +282,7 @@ impl Compactor {
         rate.record(Instant::now(), applied);
     }
 
-    fn log_stats(&self) -> LogStats {
+    fn log_stats(&self, is_short_of_space: bool) -> LogStats {
         let metrics = self.node.raft_metrics();
         let replication = metrics.replication.unwrap_or_default();
         let heartbeats = metrics.heartbeat.unwrap_or_default();
@@ -294,7 +300,7 @@ impl Compactor {
             snapshot_bytes: may_block(|| file::newest_bytes(&self.node.snapshot_dir)),
             changed_bytes: self.node.state.store().changed_bytes(),
             state_bytes: self.node.state.store().estimated_bytes(),
-            is_short_of_space: self.is_short_of_space(),
+            is_short_of_space,
             purged: index(&metrics.purged),
             retained_bytes,
             is_sending: self.snapshot_sender.is_active(),

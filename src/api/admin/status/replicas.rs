@@ -117,7 +117,7 @@ pub fn metadata_volume_warning(region: &Region) -> Option<String> {
     let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
     (free < (total / 5).min(AMPLE_METADATA_BYTES)).then(|| {
         let (name, free) = (&region.name, free >> 20);
-        format!("the metadata volume of region {name} has only {free} MiB free; expand the volume")
+        format!("the metadata volume of region {name} has only {free} MiB free, apart from the space for its next snapshot; expand the volume")
     })
 }
 
