@@ -32,22 +32,22 @@ const BLOB_PATH: &str = "/api/v1/backup/blobs/{digest}";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(BACKUP_PATH, state, Access::GlobalAdmin)
+        Route::get(BACKUP_PATH, state, Access::GlobalAdmin("backup"))
             .summary("List the blob stores that a backup location must not overlap")
             .response::<BackupState>(),
-        Route::put(BACKUP_PATH, record, Access::GlobalAdmin)
+        Route::put(BACKUP_PATH, record, Access::GlobalAdmin("backup"))
             .summary("Record a successful backup for the status and metrics")
             .response::<BackupState>()
             .body::<BackupReport>()
             .errors(&[409]),
-        Route::get(METADATA_PATH, metadata, Access::GlobalAdmin)
+        Route::get(METADATA_PATH, metadata, Access::GlobalAdmin("backup"))
             .summary(
                 "Download a metadata snapshot, including secrets and keys; may take minutes to \
                  start",
             )
             .binary_response()
             .errors(&[503]),
-        Route::get(BLOB_PATH, blob, Access::GlobalAdmin)
+        Route::get(BLOB_PATH, blob, Access::GlobalAdmin("backup"))
             .summary("Download a referenced blob from any region that stores it")
             .binary_response()
             .path_param(
@@ -67,8 +67,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub const STALENESS: HeaderName = HeaderName::from_static("roadstead-staleness-ms");
 const HINT: &str = "use `roadstead backup create`, which requests only referenced blobs";
 
-async fn state(State(api): State<Api>, caller: Caller) -> ApiResult<BackupState> {
-    caller.require_global_admin("backup")?;
+async fn state(State(api): State<Api>) -> ApiResult<BackupState> {
     Ok(Json(backup_state(&api)?))
 }
 
@@ -77,7 +76,6 @@ async fn record(
     caller: Caller,
     JsonBody(report): JsonBody<BackupReport>,
 ) -> ApiResult<BackupState> {
-    caller.require_global_admin("backup")?;
     let view = api.metadata.view();
     // Earlier releases cannot apply `RecordBackup`.
     if !view.is_at_least_v13()? {
@@ -124,7 +122,6 @@ fn backup_state(api: &Api) -> io::Result<BackupState> {
 }
 
 async fn metadata(State(api): State<Api>, caller: Caller) -> Result<Response, ApiError> {
-    caller.require_global_admin("backup")?;
     let snapshot = api.metadata.take_snapshot(SNAPSHOT_TIMEOUT).await?;
     let actor = caller.principal.as_str();
     let event = Event::new(actor, "backup", "metadata", Outcome::Done).at_index(snapshot.index);
@@ -139,12 +136,7 @@ async fn metadata(State(api): State<Api>, caller: Caller) -> Result<Response, Ap
     Ok(response)
 }
 
-async fn blob(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(digest): Path<String>,
-) -> Result<Response, ApiError> {
-    caller.require_global_admin("backup")?;
+async fn blob(State(api): State<Api>, Path(digest): Path<String>) -> Result<Response, ApiError> {
     let digest: Digest = digest
         .parse()
         .map_err(|error| ApiError::invalid(error, HINT))?;

@@ -36,7 +36,7 @@ const PAUSE_PATH: &str = "/api/v1/garbage/pause";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(PLAN_PATH, plan, Access::GlobalAdmin)
+        Route::get(PLAN_PATH, plan, Access::GlobalAdmin("gc-plan"))
             .summary(
                 "Preview garbage collection in each region, with the reasons for keeping \
                  unreferenced blobs; may take minutes",
@@ -52,17 +52,17 @@ pub fn routes() -> Vec<Route> {
                 "Maximum number of blobs listed per region (default 100, up to 1000)",
             )
             .errors(&[404]),
-        Route::get(RUN_PATH, progress, Access::GlobalAdmin)
+        Route::get(RUN_PATH, progress, Access::GlobalAdmin("gc-run"))
             .summary("Get the progress of garbage collection in each region")
             .response::<GarbageRuns>(),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin)
+        Route::post(RUN_PATH, run, Access::GlobalAdmin("gc-run"))
             .summary("Start garbage collection in every region; the grace period still applies")
             .response::<GarbageRuns>(),
-        Route::put(PAUSE_PATH, pause, Access::GlobalAdmin)
+        Route::put(PAUSE_PATH, pause, Access::GlobalAdmin("gc-pause"))
             .summary("Pause garbage collection in all regions")
             .response::<GarbagePaused>()
             .errors(&[409]),
-        Route::delete(PAUSE_PATH, resume, Access::GlobalAdmin)
+        Route::delete(PAUSE_PATH, resume, Access::GlobalAdmin("gc-resume"))
             .summary("Resume garbage collection in all regions")
             .response::<GarbagePaused>()
             .errors(&[409]),
@@ -100,12 +100,7 @@ fn current_pause(api: &Api) -> Result<Option<GarbagePause>, ApiError> {
     }))
 }
 
-async fn plan(
-    State(api): State<Api>,
-    caller: Caller,
-    query: QueryParams<PlanQuery>,
-) -> ApiResult<GarbagePlan> {
-    caller.require_global_admin("gc-plan")?;
+async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResult<GarbagePlan> {
     let query = parse_query(query, HINT)?;
     let only: Option<RegionName> = parse_optional(query.region, HINT)?;
     let after: Option<Digest> = parse_optional(query.after, HINT)?;
@@ -192,13 +187,11 @@ fn describe_blob(blob: peer::GarbageThing) -> GarbageThing {
     }
 }
 
-async fn progress(State(api): State<Api>, caller: Caller) -> ApiResult<GarbageRuns> {
-    caller.require_global_admin("gc-run")?;
+async fn progress(State(api): State<Api>) -> ApiResult<GarbageRuns> {
     Ok(Json(query_regions(&api, false).await?))
 }
 
 async fn run(State(api): State<Api>, caller: Caller) -> ApiResult<GarbageRuns> {
-    caller.require_global_admin("gc-run")?;
     let started = query_regions(&api, true).await?;
     let running = started
         .regions
@@ -259,7 +252,6 @@ async fn resume(State(api): State<Api>, caller: Caller) -> ApiResult<GarbagePaus
 
 async fn set_paused(api: &Api, caller: &Caller, is_paused: bool) -> ApiResult<GarbagePaused> {
     let action = if is_paused { "gc-pause" } else { "gc-resume" };
-    caller.require_global_admin(action)?;
     let command = Command::PauseCollection(pb::PauseCollection {
         paused: is_paused,
         actor: caller.principal.as_str().to_owned(),

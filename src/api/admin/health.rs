@@ -14,7 +14,7 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/status", status, Access::Authenticated)
             .summary("Get the cluster status")
             .response::<StatusReport>(),
-        Route::post("/api/v1/probe", probe, Access::GlobalAdmin)
+        Route::post("/api/v1/probe", probe, Access::GlobalAdmin("probe"))
             .summary("Test that the cluster accepts writes, without changing any data")
             .response::<Probe>(),
     ]
@@ -28,8 +28,7 @@ async fn status(State(api): State<Api>, caller: Caller) -> ApiResult<StatusRepor
 }
 
 /// Commits a no-op command, which shows that the cluster accepts writes.
-async fn probe(State(api): State<Api>, caller: Caller) -> ApiResult<Probe> {
-    caller.require_global_admin("probe")?;
+async fn probe(State(api): State<Api>) -> ApiResult<Probe> {
     let probe = pb::command::Body::Probe(pb::Probe {});
     let write = api
         .metadata

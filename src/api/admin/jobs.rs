@@ -3,22 +3,21 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiResult, Caller, Route, node_statuses};
+use crate::api::admin::call::{Access, Api, ApiResult, Route, node_statuses};
 use crate::api::admin::status::merge_jobs;
 use crate::api::types::Jobs;
 use crate::model::topology::NodeId;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/jobs", list, Access::GlobalAdmin)
+        Route::get("/api/v1/jobs", list, Access::GlobalAdmin("job-list"))
             .summary("List background jobs with their last success and last error")
             .response::<Jobs>(),
     ]
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Jobs> {
+async fn list(State(api): State<Api>) -> ApiResult<Jobs> {
     // Errors can name any repository.
-    caller.require_global_admin("job-list")?;
     let nodes = api.metadata.view().nodes()?;
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     let statuses = node_statuses(&api, &ids).await?;

@@ -10,7 +10,7 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, milliseconds, node_statuses,
+    Access, Api, ApiError, ApiResult, QueryParams, Route, milliseconds, node_statuses,
     parse_optional, parse_query, serving,
 };
 use crate::api::types::{RegionRisk, Risk, UnmetPush};
@@ -19,7 +19,7 @@ use crate::state::query::{NodeInfo, UnderReplicatedPush};
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/risk", show, Access::GlobalAdmin)
+        Route::get("/api/v1/risk", show, Access::GlobalAdmin("risk"))
             .summary("List the tags that could not be pulled if a region were lost now")
             .response::<Risk>()
             .query_param(
@@ -41,12 +41,7 @@ struct RiskQuery {
     lose: Option<String>,
 }
 
-async fn show(
-    State(api): State<Api>,
-    caller: Caller,
-    query: QueryParams<RiskQuery>,
-) -> ApiResult<Risk> {
-    caller.require_global_admin("risk")?;
+async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<Risk> {
     let RiskQuery { lose } = parse_query(query, HINT)?;
     let lose: Option<RegionName> = parse_optional(lose, HINT)?;
     let read = api.metadata.read(|view| view.nodes()).await?;

@@ -23,7 +23,7 @@ pub fn routes(api: Api) -> axum::Router {
     routes.sort_by_key(|route| (route.method != "get", route.method == "delete"));
     let mut router = axum::Router::new();
     for route in routes {
-        router = router.route(route.path, route.service);
+        router = router.route(route.path, route.into_service(&api));
     }
     router
         .route("/api/{*rest}", axum::routing::any(unknown_endpoint))
@@ -93,7 +93,7 @@ fn all_routes() -> Vec<Route> {
 }
 
 /// Requires authentication, because a caller that cannot use the API needs no description of it.
-async fn openapi_document(_caller: Caller) -> Json<Value> {
+async fn openapi_document() -> Json<Value> {
     Json(openapi::document(&all_routes()))
 }
 

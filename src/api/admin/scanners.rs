@@ -24,30 +24,38 @@ const HINT: &str = "see `roadstead scanner add --help` for the available setting
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/scanners", list, Access::GlobalAdmin)
-            .summary("List vulnerability scanners")
-            .response::<Scanners>(),
-        Route::get(SCANNER_PATH, show, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/scanners",
+            list,
+            Access::GlobalAdmin("scanner-list"),
+        )
+        .summary("List vulnerability scanners")
+        .response::<Scanners>(),
+        Route::get(SCANNER_PATH, show, Access::GlobalAdmin("scanner-show"))
             .summary("Get a vulnerability scanner")
             .response::<types::Scanner>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
-        Route::put(SCANNER_PATH, set, Access::GlobalAdmin)
+        Route::put(SCANNER_PATH, set, Access::GlobalAdmin("scanner-set"))
             .summary("Add or update a vulnerability scanner")
             .response::<types::Scanner>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ScannerRequest>()
             .errors(&[409]),
-        Route::delete(SCANNER_PATH, remove, Access::GlobalAdmin)
+        Route::delete(SCANNER_PATH, remove, Access::GlobalAdmin("scanner-remove"))
             .summary("Remove a vulnerability scanner")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404, 409]),
-        Route::post("/api/v1/scanners/{name}/test", test, Access::GlobalAdmin)
-            .summary("Test the connection to a vulnerability scanner")
-            .response::<ScannerTest>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
+        Route::post(
+            "/api/v1/scanners/{name}/test",
+            test,
+            Access::GlobalAdmin("scanner-test"),
+        )
+        .summary("Test the connection to a vulnerability scanner")
+        .response::<ScannerTest>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[404]),
     ]
 }
 
@@ -92,8 +100,7 @@ fn find(view: &View, name: &str) -> Result<Scanner, ApiError> {
     })
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Scanners> {
-    caller.require_global_admin("scanner-list")?;
+async fn list(State(api): State<Api>) -> ApiResult<Scanners> {
     let stored = api.metadata.view().scanners()?.into_iter();
     let statuses = statuses(&api).await?;
     let scanners = stored
@@ -102,12 +109,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Scanners> {
     Ok(Json(Scanners { scanners }))
 }
 
-async fn show(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<types::Scanner> {
-    caller.require_global_admin("scanner-show")?;
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Scanner> {
     let scanner = find(&api.metadata.view(), &name)?;
     Ok(Json(describe_scanner(scanner, &statuses(&api).await?)))
 }
@@ -118,7 +120,6 @@ async fn set(
     Path(name): Path<String>,
     request: Request,
 ) -> ApiResult<types::Scanner> {
-    caller.require_global_admin("scanner-set")?;
     let (parts, body) = request.into_parts();
     let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
     let Body(update) = Body::<ScannerRequest>::read(body).await?;
@@ -181,7 +182,6 @@ async fn remove(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Changed> {
-    caller.require_global_admin("scanner-remove")?;
     let stored = find(&api.metadata.view(), &name)?;
     let remove = Command::RemoveScanner(pb::RemoveScanner { name: name.clone() });
     let index = caller.commit("scanner-remove", &name, "", remove).await?;
@@ -189,12 +189,7 @@ async fn remove(
     Ok(Json(Changed { name, index }))
 }
 
-async fn test(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<ScannerTest> {
-    caller.require_global_admin("scanner-test")?;
+async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<ScannerTest> {
     let stored = find(&api.metadata.view(), &name)?;
     let result = scanning::test_connection(&stored).await;
     let (scanner, why) = (result.clone().ok(), result.err());

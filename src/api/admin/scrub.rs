@@ -27,12 +27,12 @@ const RUN_PATH: &str = "/api/v1/scrub/run";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(REPORT_PATH, report, Access::GlobalAdmin)
+        Route::get(REPORT_PATH, report, Access::GlobalAdmin("scrub-report"))
             .summary("Get the progress and results of each region's integrity check")
             .response::<ScrubReport>()
             .query_param("region", "Limit the request to this region")
             .errors(&[404]),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin)
+        Route::post(RUN_PATH, run, Access::GlobalAdmin("scrub-run"))
             .summary("Start a full integrity check, replacing any check in progress")
             .response::<ScrubReport>()
             .query_param("region", "Limit the request to this region")
@@ -57,12 +57,7 @@ struct ScrubQuery {
     mib_per_second: Option<u64>,
 }
 
-async fn report(
-    State(api): State<Api>,
-    caller: Caller,
-    query: QueryParams<ScrubQuery>,
-) -> ApiResult<ScrubReport> {
-    caller.require_global_admin("scrub-report")?;
+async fn report(State(api): State<Api>, query: QueryParams<ScrubQuery>) -> ApiResult<ScrubReport> {
     let (nodes, rate) = parse_selection(&api, query)?;
     if rate.is_some() {
         let message = "`mib_per_second` is only valid when starting an integrity check";
@@ -78,7 +73,6 @@ async fn run(
     caller: Caller,
     query: QueryParams<ScrubQuery>,
 ) -> ApiResult<ScrubReport> {
-    caller.require_global_admin("scrub-run")?;
     let (nodes, mib_per_second) = parse_selection(&api, query)?;
     let request = peer::ScrubRequest {
         start: true,

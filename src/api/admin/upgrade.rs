@@ -22,10 +22,14 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/upgrade", show, Access::Authenticated)
             .summary("Get the cluster version and each node's release")
             .response::<Upgrade>(),
-        Route::post("/api/v1/upgrade", finalize, Access::GlobalAdmin)
-            .summary("Finalize an upgrade by raising the cluster version")
-            .response::<Upgrade>()
-            .errors(&[409]),
+        Route::post(
+            "/api/v1/upgrade",
+            finalize,
+            Access::GlobalAdmin("upgrade-finalize"),
+        )
+        .summary("Finalize an upgrade by raising the cluster version")
+        .response::<Upgrade>()
+        .errors(&[409]),
     ]
 }
 
@@ -38,7 +42,6 @@ async fn show(State(api): State<Api>, _caller: Caller) -> ApiResult<Upgrade> {
 
 /// Raises the cluster version to the newest one that every node supports.
 async fn finalize(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
-    caller.require_global_admin("upgrade-finalize")?;
     // A stale or empty member list could hide a node of an earlier release.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     let state = upgrade_state(&api).await?;

@@ -25,28 +25,40 @@ const EXAMPLE_NAME: &str = "hub";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/upstreams", list, Access::GlobalAdmin)
-            .summary("List upstream registries")
-            .response::<Upstreams>(),
-        Route::get(UPSTREAM_PATH, show, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/upstreams",
+            list,
+            Access::GlobalAdmin("upstream-list"),
+        )
+        .summary("List upstream registries")
+        .response::<Upstreams>(),
+        Route::get(UPSTREAM_PATH, show, Access::GlobalAdmin("upstream-show"))
             .summary("Get an upstream registry")
             .response::<types::Upstream>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin)
+        Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
             .summary("Add or update an upstream registry")
             .response::<types::Upstream>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<UpstreamRequest>()
             .errors(&[409]),
-        Route::delete(UPSTREAM_PATH, remove, Access::GlobalAdmin)
-            .summary("Remove an upstream registry")
-            .response::<UpstreamRemoved>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[409]),
-        Route::post("/api/v1/upstreams/{name}/test", test, Access::GlobalAdmin)
-            .summary("Test the connection and credentials of an upstream registry")
-            .response::<UpstreamTest>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
+        Route::delete(
+            UPSTREAM_PATH,
+            remove,
+            Access::GlobalAdmin("upstream-remove"),
+        )
+        .summary("Remove an upstream registry")
+        .response::<UpstreamRemoved>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[409]),
+        Route::post(
+            "/api/v1/upstreams/{name}/test",
+            test,
+            Access::GlobalAdmin("upstream-test"),
+        )
+        .summary("Test the connection and credentials of an upstream registry")
+        .response::<UpstreamTest>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
     ]
 }
 
@@ -103,8 +115,7 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> types::Upstream {
     }
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Upstreams> {
-    caller.require_global_admin("upstream-list")?;
+async fn list(State(api): State<Api>) -> ApiResult<Upstreams> {
     let stored = api.metadata.view().upstreams()?.into_iter();
     let upstreams = stored
         .map(|upstream| describe_upstream(&api, upstream))
@@ -112,12 +123,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Upstreams> {
     Ok(Json(Upstreams { upstreams }))
 }
 
-async fn show(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<types::Upstream> {
-    caller.require_global_admin("upstream-show")?;
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Upstream> {
     let upstream = find(&api, &name)?;
     Ok(Json(describe_upstream(&api, upstream)))
 }
@@ -128,7 +134,6 @@ async fn set(
     Path(name): Path<String>,
     Body(request): Body<UpstreamRequest>,
 ) -> ApiResult<types::Upstream> {
-    caller.require_global_admin("upstream-set")?;
     let before = api.metadata.view().upstream(&name)?;
     let mut record = before.as_ref().map_or_else(
         || pb::UpstreamRecord {
@@ -276,19 +281,13 @@ async fn remove(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<UpstreamRemoved> {
-    caller.require_global_admin("upstream-remove")?;
     let prefix = find(&api, &name)?.prefix;
     let remove = Command::RemoveUpstream(pb::RemoveUpstream { name: name.clone() });
     caller.commit("upstream-remove", &name, "", remove).await?;
     Ok(Json(UpstreamRemoved { name, prefix }))
 }
 
-async fn test(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<UpstreamTest> {
-    caller.require_global_admin("upstream-test")?;
+async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<UpstreamTest> {
     let upstream = find(&api, &name)?;
     let Some(registry) = &api.registry else {
         let hint = "use `--server` to connect to a data region";

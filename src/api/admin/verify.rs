@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, NodeStatuses, Route, internal_error, node_statuses,
+    Access, Api, ApiResult, NodeStatuses, Route, internal_error, node_statuses,
 };
 use crate::api::types::{
     BlobVerification, FileCounts, MetadataVerification, NodeHash, OddFile, RegionFiles, Verdict,
@@ -26,10 +26,14 @@ use crate::state::query::NodeInfo;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/verify/metadata", metadata, Access::GlobalAdmin)
-            .summary("Verify that all nodes have the same metadata")
-            .response::<MetadataVerification>(),
-        Route::get("/api/v1/verify/blobs", blobs, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/verify/metadata",
+            metadata,
+            Access::GlobalAdmin("verify"),
+        )
+        .summary("Verify that all nodes have the same metadata")
+        .response::<MetadataVerification>(),
+        Route::get("/api/v1/verify/blobs", blobs, Access::GlobalAdmin("verify"))
             .summary("Verify that each region's blob files match the metadata; may take minutes")
             .response::<BlobVerification>(),
     ]
@@ -40,8 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Long enough for a region to list all of its blob files.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
-async fn metadata(State(api): State<Api>, caller: Caller) -> ApiResult<MetadataVerification> {
-    caller.require_global_admin("verify")?;
+async fn metadata(State(api): State<Api>) -> ApiResult<MetadataVerification> {
     let verified = compare_hashes(&api).await;
     let verified =
         verified.map_err(|error| internal_error("read metadata for verification", &error))?;
@@ -49,8 +52,7 @@ async fn metadata(State(api): State<Api>, caller: Caller) -> ApiResult<MetadataV
 }
 
 /// Compares the blob files of every data region with the metadata, concurrently.
-async fn blobs(State(api): State<Api>, caller: Caller) -> ApiResult<BlobVerification> {
-    caller.require_global_admin("verify")?;
+async fn blobs(State(api): State<Api>) -> ApiResult<BlobVerification> {
     api.metadata.refresh().await;
     let nodes = api.metadata.view().nodes()?;
     let data_nodes = nodes.iter().filter(|node| node.keeps_blobs());

@@ -34,47 +34,63 @@ const HINT: &str = "see `roadstead webhook add --help` for the available setting
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/webhooks", list, Access::GlobalAdmin)
-            .summary("List webhooks")
-            .response::<Webhooks>(),
-        Route::get(WEBHOOK_PATH, show, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/webhooks",
+            list,
+            Access::GlobalAdmin("webhook-list"),
+        )
+        .summary("List webhooks")
+        .response::<Webhooks>(),
+        Route::get(WEBHOOK_PATH, show, Access::GlobalAdmin("webhook-show"))
             .summary("Get a webhook")
             .response::<types::Webhook>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
-        Route::put(WEBHOOK_PATH, set, Access::GlobalAdmin)
+        Route::put(WEBHOOK_PATH, set, Access::GlobalAdmin("webhook-set"))
             .summary("Add or update a webhook")
             .response::<types::Webhook>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<WebhookRequest>()
             .errors(&[409]),
-        Route::delete(WEBHOOK_PATH, remove, Access::GlobalAdmin)
+        Route::delete(WEBHOOK_PATH, remove, Access::GlobalAdmin("webhook-remove"))
             .summary("Delete a webhook")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404, 409]),
-        Route::post(REPLAY_PATH, replay, Access::GlobalAdmin)
+        Route::post(REPLAY_PATH, replay, Access::GlobalAdmin("webhook-replay"))
             .summary("Redeliver a webhook's events, starting from a given event")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<WebhookReplay>()
             .errors(&[404, 409]),
-        Route::get(REJECTED_PATH, rejected, Access::GlobalAdmin)
-            .summary("List the events that a webhook's receiver rejected")
-            .response::<RejectedEvents>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::post(REPLAY_EVENT_PATH, replay_event, Access::GlobalAdmin)
-            .summary("Redeliver one event and return the receiver's response")
-            .response::<WebhookDelivery>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .path_param("event", "Event number", "1")
-            .errors(&[404]),
-        Route::post("/api/v1/webhooks/{name}/test", test, Access::GlobalAdmin)
-            .summary("Send a test event and return the receiver's response")
-            .response::<WebhookDelivery>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
+        Route::get(
+            REJECTED_PATH,
+            rejected,
+            Access::GlobalAdmin("webhook-rejected"),
+        )
+        .summary("List the events that a webhook's receiver rejected")
+        .response::<RejectedEvents>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[404]),
+        Route::post(
+            REPLAY_EVENT_PATH,
+            replay_event,
+            Access::GlobalAdmin("webhook-replay"),
+        )
+        .summary("Redeliver one event and return the receiver's response")
+        .response::<WebhookDelivery>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .path_param("event", "Event number", "1")
+        .errors(&[404]),
+        Route::post(
+            "/api/v1/webhooks/{name}/test",
+            test,
+            Access::GlobalAdmin("webhook-test"),
+        )
+        .summary("Send a test event and return the receiver's response")
+        .response::<WebhookDelivery>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[404]),
     ]
 }
 
@@ -108,8 +124,7 @@ fn find(api: &Api, name: &str) -> Result<Webhook, ApiError> {
     })
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Webhooks> {
-    caller.require_global_admin("webhook-list")?;
+async fn list(State(api): State<Api>) -> ApiResult<Webhooks> {
     let view = api.metadata.view();
     let stored_events = view.event_range()?;
     let webhooks = view.webhooks()?.into_iter();
@@ -121,12 +136,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Webhooks> {
     }))
 }
 
-async fn show(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<types::Webhook> {
-    caller.require_global_admin("webhook-show")?;
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Webhook> {
     let view = api.metadata.view();
     Ok(Json(describe_webhook(&view, find(&api, &name)?)?))
 }
@@ -137,7 +147,6 @@ async fn set(
     Path(name): Path<String>,
     request: Request,
 ) -> ApiResult<types::Webhook> {
-    caller.require_global_admin("webhook-set")?;
     let (parts, body) = request.into_parts();
     let origin = api.login.request_origin(&parts).origin;
     let Body(update) = Body::<WebhookRequest>::read(body).await?;
@@ -192,7 +201,6 @@ async fn remove(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Changed> {
-    caller.require_global_admin("webhook-remove")?;
     find(&api, &name)?;
     let remove = Command::RemoveWebhook(pb::RemoveWebhook { name: name.clone() });
     let index = caller.commit("webhook-remove", &name, "", remove).await?;
@@ -205,7 +213,6 @@ async fn replay(
     Path(name): Path<String>,
     Body(replay): Body<WebhookReplay>,
 ) -> ApiResult<Changed> {
-    caller.require_global_admin("webhook-replay")?;
     find(&api, &name)?;
     // `NoteDelivery` sets the delivery position, and `again` allows it to move backward.
     let command = Command::NoteDelivery(pb::NoteDelivery {
@@ -222,12 +229,7 @@ async fn replay(
     Ok(Json(Changed { name, index }))
 }
 
-async fn rejected(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<RejectedEvents> {
-    caller.require_global_admin("webhook-rejected")?;
+async fn rejected(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<RejectedEvents> {
     find(&api, &name)?;
     let records = api.metadata.view().rejected_events(&name)?.into_iter();
     let events = records.map(|record| {
@@ -254,7 +256,6 @@ async fn replay_event(
     caller: Caller,
     Path((name, number)): Path<(String, String)>,
 ) -> ApiResult<WebhookDelivery> {
-    caller.require_global_admin("webhook-replay")?;
     let hint = format!("list the rejected events with `roadstead webhook rejected {name}`");
     let number: u64 = number
         .parse()
@@ -281,7 +282,6 @@ async fn test(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<WebhookDelivery> {
-    caller.require_global_admin("webhook-test")?;
     let webhook = find(&api, &name)?;
     let payload = webhook.test_body(caller.now_ms());
     let payload = payload.ok_or_else(|| io::Error::other("the system clock is out of range"))?;

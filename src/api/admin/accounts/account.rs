@@ -46,7 +46,7 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/accounts", list, Access::Authenticated)
             .summary("List accounts")
             .response::<Accounts>(),
-        Route::get(ACCOUNT_PATH, show, Access::PrefixAdmin)
+        Route::get(ACCOUNT_PATH, show, Access::Authenticated)
             .summary("Get an account")
             .response::<types::Account>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
@@ -68,13 +68,13 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<NewPassword>()
             .errors(&[404]),
-        Route::put(PROVIDER_PATH, link, Access::GlobalAdmin)
+        Route::put(PROVIDER_PATH, link, Access::GlobalAdmin("user-link"))
             .summary("Link an account to a user of an identity provider")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ProviderOfAccount>()
             .errors(&[404, 409]),
-        Route::delete(PROVIDER_PATH, unlink, Access::GlobalAdmin)
+        Route::delete(PROVIDER_PATH, unlink, Access::GlobalAdmin("user-link"))
             .summary("Unlink an account from its identity provider")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)

@@ -30,13 +30,13 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/groups", list, Access::Authenticated)
             .summary("List groups")
             .response::<Groups>(),
-        Route::put(GROUP_PATH, create, Access::GlobalAdmin)
+        Route::put(GROUP_PATH, create, Access::GlobalAdmin("group-add"))
             .summary("Create a group")
             .response::<Changed>()
             .path_param("name", "Group name", "devs")
             .body::<NewGroup>()
             .errors(&[409]),
-        Route::delete(GROUP_PATH, remove, Access::GlobalAdmin)
+        Route::delete(GROUP_PATH, remove, Access::GlobalAdmin("group-remove"))
             .summary("Delete a group")
             .response::<Changed>()
             .path_param("name", "Group name", "devs")

@@ -32,30 +32,42 @@ pub const LDAP_NAME_CLAIM: &str = "uid";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/providers", list, Access::GlobalAdmin)
-            .summary("List identity providers")
-            .response::<Providers>(),
-        Route::get(PROVIDER_PATH, show, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/providers",
+            list,
+            Access::GlobalAdmin("provider-list"),
+        )
+        .summary("List identity providers")
+        .response::<Providers>(),
+        Route::get(PROVIDER_PATH, show, Access::GlobalAdmin("provider-show"))
             .summary("Get an identity provider")
             .response::<types::Provider>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
-        Route::put(PROVIDER_PATH, set, Access::GlobalAdmin)
+        Route::put(PROVIDER_PATH, set, Access::GlobalAdmin("provider-set"))
             .summary("Add or update an identity provider")
             .response::<types::Provider>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ProviderRequest>()
             .errors(&[409]),
-        Route::delete(PROVIDER_PATH, remove, Access::GlobalAdmin)
-            .summary("Remove an identity provider")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404, 409]),
-        Route::post("/api/v1/providers/{name}/test", test, Access::GlobalAdmin)
-            .summary("Test that an identity provider is reachable and supports sign-in")
-            .response::<ProviderTest>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
+        Route::delete(
+            PROVIDER_PATH,
+            remove,
+            Access::GlobalAdmin("provider-remove"),
+        )
+        .summary("Remove an identity provider")
+        .response::<Changed>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[404, 409]),
+        Route::post(
+            "/api/v1/providers/{name}/test",
+            test,
+            Access::GlobalAdmin("provider-test"),
+        )
+        .summary("Test that an identity provider is reachable and supports sign-in")
+        .response::<ProviderTest>()
+        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+        .errors(&[404]),
     ]
 }
 
@@ -134,8 +146,7 @@ fn describe_stored(view: &View, name: &str) -> ApiResult<types::Provider> {
     Ok(Json(describe_provider(provider, &users_by_provider(view)?)))
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Providers> {
-    caller.require_global_admin("provider-list")?;
+async fn list(State(api): State<Api>) -> ApiResult<Providers> {
     let view = api.metadata.view();
     let user_counts = users_by_provider(&view)?;
     let stored = view.providers()?.into_iter();
@@ -145,12 +156,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Providers> {
     Ok(Json(Providers { providers }))
 }
 
-async fn show(
-    State(api): State<Api>,
-    caller: Caller,
-    Path(name): Path<String>,
-) -> ApiResult<types::Provider> {
-    caller.require_global_admin("provider-show")?;
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Provider> {
     describe_stored(&api.metadata.view(), &name)
 }
 
@@ -160,7 +166,6 @@ async fn set(
     Path(name): Path<String>,
     Body(request): Body<ProviderRequest>,
 ) -> ApiResult<types::Provider> {
-    caller.require_global_admin("provider-set")?;
     let view = api.metadata.view();
     let existing = view.provider(&name)?;
     let old_issuer = existing
@@ -328,7 +333,6 @@ async fn remove(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Changed> {
-    caller.require_global_admin("provider-remove")?;
     let view = api.metadata.view();
     find(&view, &name)?;
     check_no_account_is_revived(&view, &name, caller.now_ms())?;
@@ -342,11 +346,9 @@ async fn remove(
 
 async fn test(
     State(api): State<Api>,
-    caller: Caller,
     Path(name): Path<String>,
     request: Request,
 ) -> ApiResult<ProviderTest> {
-    caller.require_global_admin("provider-test")?;
     let provider = find(&api.metadata.view(), &name)?;
     let (parts, _) = request.into_parts();
     let result = api.login.diagnose_provider(&provider).await;

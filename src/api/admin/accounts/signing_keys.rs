@@ -13,21 +13,28 @@ use crate::util::clock::wall_ms;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/signing-keys", list, Access::GlobalAdmin)
-            .summary("List token signing keys")
-            .response::<SigningKeys>(),
-        Route::post("/api/v1/signing-keys", rotate, Access::GlobalAdmin)
-            .summary("Rotate the token signing key")
-            .response::<SigningKeys>()
-            .query_param(
-                "drop_old",
-                "If `true`, invalidate all tokens signed with older keys",
-            ),
+        Route::get(
+            "/api/v1/signing-keys",
+            list,
+            Access::GlobalAdmin("signing-key-list"),
+        )
+        .summary("List token signing keys")
+        .response::<SigningKeys>(),
+        Route::post(
+            "/api/v1/signing-keys",
+            rotate,
+            Access::GlobalAdmin("signing-key-rotate"),
+        )
+        .summary("Rotate the token signing key")
+        .response::<SigningKeys>()
+        .query_param(
+            "drop_old",
+            "If `true`, invalidate all tokens signed with older keys",
+        ),
     ]
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<SigningKeys> {
-    caller.require_global_admin("signing-key-list")?;
+async fn list(State(api): State<Api>) -> ApiResult<SigningKeys> {
     let keys = api.metadata.view().signing_keys()?;
     let describe = |key: crate::state::query::accounts::SigningKey| SigningKey {
         kid: key.kid,
@@ -54,7 +61,6 @@ async fn rotate(
     caller: Caller,
     query: QueryParams<RotateQuery>,
 ) -> ApiResult<SigningKeys> {
-    caller.require_global_admin("signing-key-rotate")?;
     let RotateQuery { drop_old } = parse_query(query, HINT)?;
     let mut put = new_signing_key(wall_ms(), false)?;
     put.drop_others = drop_old;
@@ -64,5 +70,5 @@ async fn rotate(
     caller
         .commit("signing-key-rotate", kid, detail, put)
         .await?;
-    list(State(api), caller).await
+    list(State(api)).await
 }

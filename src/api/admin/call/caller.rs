@@ -1,7 +1,7 @@
 //! Authenticates admin API requests, checks admin permissions and writes the audit log.
 //!
-//! Handlers take a [`Caller`], which can be extracted only from an authenticated request, and check
-//! its permissions before they act.
+//! The router authenticates a [`Caller`] for every route that needs one. Handlers take it to check
+//! the permissions that depend on the request, and to commit changes.
 //!
 //! Everything is allowed on the node's admin socket and in a registry without accounts. All other
 //! requests must authenticate. A short-lived registry token has no admin permissions.
@@ -30,6 +30,7 @@ use crate::util::budget::Budget;
 const BASIC_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"registry\"");
 
 /// The authenticated sender of a request.
+#[derive(Clone)]
 pub struct Caller {
     api: Api,
     pub principal: Principal,
@@ -55,6 +56,9 @@ impl FromRequestParts<Api> for Caller {
     type Rejection = ApiError;
 
     async fn from_request_parts(request: &mut Parts, api: &Api) -> Result<Caller, ApiError> {
+        if let Some(authenticated) = request.extensions.remove() {
+            return Ok(authenticated);
+        }
         // Boxed, so that the authentication code is not part of every handler's future.
         Caller::authenticate(request, api).boxed().await
     }

@@ -3,7 +3,13 @@
 //! Each resource module lists its routes in a `routes` function. The router and the OpenAPI
 //! document are both built from those lists, so they cannot disagree.
 
+use crate::api::admin::call::caller::Caller;
+use crate::api::admin::call::error::ApiError;
+
+use axum::extract::{FromRequestParts, Request, State};
 use axum::handler::Handler;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
 use axum::routing::{self, MethodRouter};
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -17,7 +23,8 @@ pub const REPOSITORY_PARAM: &str = "Repository name, with slashes unescaped";
 pub const PREFIX_PARAM: &str =
     "Repository prefix (whole path components), or `*` for all repositories";
 
-/// The permission that a route requires. This only documents it: the handler must enforce it.
+/// The permission that a route requires. The router enforces authentication and `GlobalAdmin`. The
+/// other permissions depend on the repository or object that the handler finds in the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// No authentication.
@@ -32,8 +39,8 @@ pub enum Access {
     Delete,
     /// The admin permission on the affected repositories.
     PrefixAdmin,
-    /// The `*:admin` permission.
-    GlobalAdmin,
+    /// The `*:admin` permission. A denial is audited as this action.
+    GlobalAdmin(&'static str),
     /// The permission depends on the request, as this text describes.
     Custom(&'static str),
 }
@@ -52,10 +59,25 @@ impl Access {
                 "Requires the admin permission on the affected repositories, or `*:admin` if the \
                  request has a wider effect."
             }
-            Access::GlobalAdmin => "Requires the `*:admin` permission.",
+            Access::GlobalAdmin(_) => "Requires the `*:admin` permission.",
             Access::Custom(description) => description,
         }
     }
+}
+
+/// Authenticates a request, and passes its [`Caller`] to the handler if `access` allows it.
+async fn check_access(
+    State((api, access)): State<(Api, Access)>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (mut parts, body) = request.into_parts();
+    let caller = Caller::from_request_parts(&mut parts, &api).await?;
+    if let Access::GlobalAdmin(action) = access {
+        caller.require_global_admin(action)?;
+    }
+    parts.extensions.insert(caller);
+    Ok(next.run(Request::from_parts(parts, body)).await)
 }
 
 /// One method on one path, with its handler and its OpenAPI description.
@@ -67,7 +89,7 @@ pub struct Route {
     /// The path in axum's syntax, where a `{*name}` parameter may contain slashes.
     pub path: &'static str,
     /// The handler, bound to `method`.
-    pub service: MethodRouter<Api>,
+    service: MethodRouter<Api>,
     access: Access,
     summary: &'static str,
     /// Generates the OpenAPI content object of a successful response.
@@ -131,6 +153,15 @@ impl Route {
         Route::new("delete", path, routing::delete(handler), access)
     }
 
+    /// Returns the handler behind the check of the route's permission.
+    pub fn into_service(self, api: &Api) -> MethodRouter<Api> {
+        if self.access == Access::Anyone {
+            return self.service;
+        }
+        let check = from_fn_with_state((api.clone(), self.access), check_access);
+        self.service.route_layer(check)
+    }
+
     /// Sets the one-line description of the route.
     pub fn summary(mut self, summary: &'static str) -> Route {
         self.summary = summary;
@@ -192,7 +223,7 @@ impl Route {
             Access::Push
             | Access::Delete
             | Access::PrefixAdmin
-            | Access::GlobalAdmin
+            | Access::GlobalAdmin(_)
             | Access::Custom(_) => statuses.push(403),
         }
         if self.method != "get" {

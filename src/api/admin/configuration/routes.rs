@@ -21,15 +21,23 @@ const PLAN_ACTION: &str = "configuration-plan";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(CONFIGURATION_PATH, show, Access::GlobalAdmin)
-            .summary("Get the configuration, with placeholders for secrets")
-            .response::<Configuration>(),
-        Route::post("/api/v1/configuration/plan", preview, Access::GlobalAdmin)
-            .summary("Validate a configuration and list the changes that it would make")
-            .response::<ConfigurationPlan>()
-            .body::<ConfigurationRequest>()
-            .errors(&[409]),
-        Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin)
+        Route::get(
+            CONFIGURATION_PATH,
+            show,
+            Access::GlobalAdmin("configuration-show"),
+        )
+        .summary("Get the configuration, with placeholders for secrets")
+        .response::<Configuration>(),
+        Route::post(
+            "/api/v1/configuration/plan",
+            preview,
+            Access::GlobalAdmin(PLAN_ACTION),
+        )
+        .summary("Validate a configuration and list the changes that it would make")
+        .response::<ConfigurationPlan>()
+        .body::<ConfigurationRequest>()
+        .errors(&[409]),
+        Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin(APPLY_ACTION))
             .summary("Apply a configuration in one transaction")
             .response::<ConfigurationPlan>()
             .body::<ConfigurationRequest>()
@@ -44,8 +52,7 @@ async fn catch_up(api: &Api) -> Result<bool, ApiError> {
     Ok(api.metadata.confirm(Budget::default(), read).await?)
 }
 
-async fn show(State(api): State<Api>, caller: Caller) -> ApiResult<Configuration> {
-    caller.require_global_admin("configuration-show")?;
+async fn show(State(api): State<Api>) -> ApiResult<Configuration> {
     catch_up(&api).await?;
     Ok(Json(api.walk(dump).await?))
 }
@@ -109,7 +116,6 @@ async fn preview(
     caller: Caller,
     request: Request,
 ) -> ApiResult<ConfigurationPlan> {
-    caller.require_global_admin(PLAN_ACTION)?;
     let (mut planned, _) = plan_request(&api, &caller, request).await?;
     audit_secret_comparison(&caller, &planned.plan);
     if planned.plan.problems.is_empty() {
@@ -136,7 +142,6 @@ async fn apply(
     caller: Caller,
     request: Request,
 ) -> ApiResult<ConfigurationPlan> {
-    caller.require_global_admin(APPLY_ACTION)?;
     let (planned, reviewed) = plan_request(&api, &caller, request).await?;
     let mut plan = planned.plan;
     if let Some(problem) = plan.problems.first() {

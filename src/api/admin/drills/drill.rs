@@ -38,30 +38,34 @@ pub fn routes() -> Vec<Route> {
             .summary("List the running drill and the reports of earlier drills")
             .response::<Drills>()
             .query_param("scenarios", SCENARIOS_DESCRIPTION),
-        Route::post(DRILLS_PATH, start, Access::GlobalAdmin)
+        Route::post(DRILLS_PATH, start, Access::GlobalAdmin("drill-start"))
             .summary("Start a drill")
             .response::<DrillStarted>()
             .body::<DrillRequest>()
             .errors(&[409]),
-        Route::put(DRILL_PATH, set_outage, Access::GlobalAdmin)
+        Route::put(DRILL_PATH, set_outage, Access::GlobalAdmin("drill-go-on"))
             .summary("Extend a drill's outage by ten seconds, or return the region to service")
             .response::<GoOn>()
             .path_param("id", ID_DESCRIPTION, "d1")
             .body::<GoOn>()
             .errors(&[404, 409]),
-        Route::delete(DRILL_PATH, abort, Access::GlobalAdmin)
+        Route::delete(DRILL_PATH, abort, Access::GlobalAdmin("drill-abort"))
             .summary("Abort a drill")
             .response::<Drills>()
             .path_param("id", ID_DESCRIPTION, "d1")
             .query_param("scenarios", SCENARIOS_DESCRIPTION)
             .errors(&[404]),
-        Route::post("/api/v1/drills/{id}/report", report, Access::GlobalAdmin)
-            .summary("Finish a drill and save its report")
-            .response::<Drills>()
-            .path_param("id", ID_DESCRIPTION, "d1")
-            .query_param("scenarios", SCENARIOS_DESCRIPTION)
-            .body::<DrillReport>()
-            .errors(&[404]),
+        Route::post(
+            "/api/v1/drills/{id}/report",
+            report,
+            Access::GlobalAdmin("drill-report"),
+        )
+        .summary("Finish a drill and save its report")
+        .response::<Drills>()
+        .path_param("id", ID_DESCRIPTION, "d1")
+        .query_param("scenarios", SCENARIOS_DESCRIPTION)
+        .body::<DrillReport>()
+        .errors(&[404]),
     ]
 }
 
@@ -112,7 +116,6 @@ async fn start(
     caller: Caller,
     Body(request): Body<DrillRequest>,
 ) -> ApiResult<DrillStarted> {
-    caller.require_global_admin("drill-start")?;
     let plan = make_plan(&api, &request).await?;
     let failed: Vec<String> = plan
         .failed()
@@ -191,7 +194,6 @@ async fn set_outage(
     Path(id): Path<String>,
     Body(request): Body<GoOn>,
 ) -> ApiResult<GoOn> {
-    caller.require_global_admin("drill-go-on")?;
     let drill = drill(&api, &id)?;
     let duration = if request.away {
         FAULT_LEASE
@@ -209,7 +211,6 @@ async fn abort(
     readable: Readable,
     Path(id): Path<String>,
 ) -> ApiResult<Drills> {
-    caller.require_global_admin("drill-abort")?;
     finish(&api, &caller, &id, None, "drill-abort").await?;
     Ok(Json(drills(&api, readable)?))
 }
@@ -221,7 +222,6 @@ async fn report(
     Path(id): Path<String>,
     Body(report): Body<DrillReport>,
 ) -> ApiResult<Drills> {
-    caller.require_global_admin("drill-report")?;
     finish(&api, &caller, &id, Some(&report), "drill-report").await?;
     Ok(Json(drills(&api, readable)?))
 }

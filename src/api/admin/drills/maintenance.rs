@@ -20,14 +20,22 @@ pub fn routes() -> Vec<Route> {
         Route::get(MAINTENANCE_PATH, show, Access::Authenticated)
             .summary("Get the region that is out of service for maintenance or a drill")
             .response::<Option<Maintenance>>(),
-        Route::put(MAINTENANCE_PATH, start, Access::GlobalAdmin)
-            .summary("Start maintenance on a region")
-            .response::<Option<Maintenance>>()
-            .body::<MaintenanceRequest>()
-            .errors(&[409]),
-        Route::delete(MAINTENANCE_PATH, stop, Access::GlobalAdmin)
-            .summary("End maintenance and return the region to service")
-            .response::<Option<Maintenance>>(),
+        Route::put(
+            MAINTENANCE_PATH,
+            start,
+            Access::GlobalAdmin("maintenance-start"),
+        )
+        .summary("Start maintenance on a region")
+        .response::<Option<Maintenance>>()
+        .body::<MaintenanceRequest>()
+        .errors(&[409]),
+        Route::delete(
+            MAINTENANCE_PATH,
+            stop,
+            Access::GlobalAdmin("maintenance-end"),
+        )
+        .summary("End maintenance and return the region to service")
+        .response::<Option<Maintenance>>(),
     ]
 }
 
@@ -45,7 +53,6 @@ async fn start(
     Body(request): Body<MaintenanceRequest>,
 ) -> ApiResult<Option<Maintenance>> {
     const DEFAULT_SECONDS: u64 = 4 * 3600;
-    caller.require_global_admin("maintenance-start")?;
     let seconds = request.seconds.unwrap_or(DEFAULT_SECONDS);
     if !(1..=MAX_OUTAGE_SECONDS).contains(&seconds) {
         let message = "the maintenance duration must be between 1 second and 24 hours";
@@ -160,7 +167,6 @@ fn danger_without(inputs: &StatusInputs, status: &Status, region: &str) -> Optio
 }
 
 async fn stop(State(api): State<Api>, caller: Caller) -> ApiResult<Option<Maintenance>> {
-    caller.require_global_admin("maintenance-end")?;
     // A node with stale metadata would find no maintenance to end, and report success.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     if let Some(current) = running(&api)?.filter(|current| current.what == MAINTENANCE_KIND) {

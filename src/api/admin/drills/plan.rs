@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, active_node, node_statuses,
+    Access, Api, ApiError, ApiResult, Body, Route, active_node, node_statuses,
 };
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
 use crate::api::admin::status::status;
@@ -18,7 +18,7 @@ use crate::model::topology::NodeId;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::post("/api/v1/drills/plan", plan, Access::GlobalAdmin)
+        Route::post("/api/v1/drills/plan", plan, Access::GlobalAdmin("drill"))
             .summary("Check whether a drill can start, without changing anything")
             .response::<DrillPlan>()
             .body::<DrillRequest>()
@@ -26,12 +26,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn plan(
-    State(api): State<Api>,
-    caller: Caller,
-    Body(request): Body<DrillRequest>,
-) -> ApiResult<DrillPlan> {
-    caller.require_global_admin("drill")?;
+async fn plan(State(api): State<Api>, Body(request): Body<DrillRequest>) -> ApiResult<DrillPlan> {
     Ok(Json(make_plan(&api, &request).await?))
 }
 

@@ -28,7 +28,7 @@ pub fn routes() -> Vec<Route> {
             .path_param("image", IMAGE_PARAM, "team/app:v1")
             .body::<NewHold>()
             .errors(&[404, 409]),
-        Route::delete(HOLD_PATH, release, Access::GlobalAdmin)
+        Route::delete(HOLD_PATH, release, Access::GlobalAdmin("hold-end"))
             .summary("Release a legal hold early")
             .response::<Hold>()
             .path_param("image", IMAGE_PARAM, "team/app:v1")
@@ -68,7 +68,6 @@ async fn set(
 }
 
 async fn release(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<Hold> {
-    caller.require_global_admin("hold-end")?;
     update_hold(api, caller, path, 0, 0).await
 }
 

@@ -34,13 +34,13 @@ const NAME_DESCRIPTION: &str = "Region name";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::delete(NODE_PATH, remove_node, Access::GlobalAdmin)
+        Route::delete(NODE_PATH, remove_node, Access::GlobalAdmin("region-remove-node"))
             .summary("Remove a standby node")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
             .path_param("node", "Node ID", "0000000000000001")
             .errors(&[404, 409]),
-        Route::delete(REGION_PATH, remove, Access::GlobalAdmin)
+        Route::delete(REGION_PATH, remove, Access::GlobalAdmin("region-remove"))
             .summary("Remove a region")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
@@ -49,18 +49,18 @@ pub fn routes() -> Vec<Route> {
                 "If `true`, remove the region even if data stored only there is lost, or it is the only relay of a broken link",
             )
             .errors(&[404, 409]),
-        Route::post(DRAIN_PATH, drain, Access::GlobalAdmin)
+        Route::post(DRAIN_PATH, drain, Access::GlobalAdmin("region-drain"))
             .summary("Drain a region")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
             .body::<DrainRequest>()
             .errors(&[404, 409]),
-        Route::post(RESUME_PATH, resume, Access::GlobalAdmin)
+        Route::post(RESUME_PATH, resume, Access::GlobalAdmin("region-resume"))
             .summary("Stop draining a region")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
             .errors(&[404, 409]),
-        Route::put(ROLE_PATH, set_role, Access::GlobalAdmin)
+        Route::put(ROLE_PATH, set_role, Access::GlobalAdmin("region-role"))
             .summary("Change a region's role")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
@@ -87,7 +87,6 @@ async fn drain(
 ) -> ApiResult<RegionChanged> {
     const DEFAULT_GRACE_SECONDS: u64 = 600;
     const MAX_GRACE_SECONDS: u64 = 7 * 24 * 3600;
-    caller.require_global_admin("region-drain")?;
     let node = member_node(&api, &name)?;
     let seconds = request.grace_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
     if seconds > MAX_GRACE_SECONDS {
@@ -129,7 +128,6 @@ async fn resume(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<RegionChanged> {
-    caller.require_global_admin("region-resume")?;
     let node = member_node(&api, &name)?;
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit("region-resume", &name, "", resume).await?;
@@ -143,7 +141,6 @@ async fn set_role(
     Path(name): Path<String>,
     Body(RoleRequest { role }): Body<RoleRequest>,
 ) -> ApiResult<RegionChanged> {
-    caller.require_global_admin("region-role")?;
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
     if node.target_role() != role
@@ -178,7 +175,6 @@ async fn remove_node(
     caller: Caller,
     Path((name, node)): Path<(String, String)>,
 ) -> ApiResult<RegionChanged> {
-    caller.require_global_admin("region-remove-node")?;
     let active = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
     let is_requested = |candidate: &&NodeInfo| {
@@ -216,7 +212,6 @@ async fn remove(
     Path(name): Path<String>,
     Query(Force { force }): Query<Force>,
 ) -> ApiResult<RegionChanged> {
-    caller.require_global_admin("region-remove")?;
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
     let inputs = gather(&api, true).await?;

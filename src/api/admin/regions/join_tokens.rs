@@ -27,16 +27,20 @@ const JOIN_TOKEN_PATH: &str = "/api/v1/regions/{name}/join-token";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::post(JOIN_TOKEN_PATH, create, Access::GlobalAdmin)
+        Route::post(JOIN_TOKEN_PATH, create, Access::GlobalAdmin("region-add"))
             .summary("Create a join token for a new region or for a region's standby nodes")
             .response::<JoinInvitation>()
             .path_param("name", "Region name", "r9")
             .body::<JoinTokenRequest>()
             .errors(&[409]),
-        Route::delete(JOIN_TOKEN_PATH, cancel, Access::GlobalAdmin)
-            .summary("Cancel a region's pending joins and revoke its standby tokens")
-            .response::<CanceledJoin>()
-            .path_param("name", "Region name", "r9"),
+        Route::delete(
+            JOIN_TOKEN_PATH,
+            cancel,
+            Access::GlobalAdmin("region-add-cancel"),
+        )
+        .summary("Cancel a region's pending joins and revoke its standby tokens")
+        .response::<CanceledJoin>()
+        .path_param("name", "Region name", "r9"),
     ]
 }
 
@@ -56,7 +60,6 @@ async fn create(
     Path(name): Path<String>,
     body: Bytes,
 ) -> ApiResult<JoinInvitation> {
-    caller.require_global_admin("region-add")?;
     let region = name.parse::<RegionName>();
     let region = region.map_err(|error| ApiError::invalid(error, HINT))?;
     let request = if body.is_empty() {
@@ -128,7 +131,6 @@ async fn cancel(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<CanceledJoin> {
-    caller.require_global_admin("region-add-cancel")?;
     let tokens = revoke_all(&api, &caller, &name).await?;
     let can_block =
         active_node(&api, &name)?.is_none() && api.metadata.view().can_block_regions()?;

@@ -14,13 +14,13 @@ const LOCATION_PATH: &str = "/api/v1/regions/{name}/place";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::put(LOCATION_PATH, set, Access::GlobalAdmin)
+        Route::put(LOCATION_PATH, set, Access::GlobalAdmin("region-place"))
             .summary("Set a region's location on the map")
             .response::<Placed>()
             .path_param("name", "Region name", "r1")
             .body::<PlaceRequest>()
             .errors(&[409]),
-        Route::delete(LOCATION_PATH, unset, Access::GlobalAdmin)
+        Route::delete(LOCATION_PATH, unset, Access::GlobalAdmin("region-place"))
             .summary("Unset a region's location on the map")
             .response::<Placed>()
             .path_param("name", "Region name", "r1")
@@ -53,7 +53,6 @@ async fn set_location(
     region: &str,
     location: Option<pb::Place>,
 ) -> ApiResult<Placed> {
-    caller.require_global_admin("region-place")?;
     let name: RegionName = region
         .parse()
         .map_err(|error| ApiError::invalid(error, "list the regions with `roadstead status`"))?;

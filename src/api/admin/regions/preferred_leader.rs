@@ -16,13 +16,21 @@ pub fn routes() -> Vec<Route> {
         Route::get(PREFERRED_LEADER_PATH, show, Access::Authenticated)
             .summary("Get the preferred leader region")
             .response::<PreferredLeader>(),
-        Route::put(PREFERRED_LEADER_PATH, set, Access::GlobalAdmin)
-            .summary("Set the preferred leader region")
-            .response::<PreferredLeader>()
-            .body::<PreferLeader>(),
-        Route::delete(PREFERRED_LEADER_PATH, unset, Access::GlobalAdmin)
-            .summary("Unset the preferred leader region")
-            .response::<PreferredLeader>(),
+        Route::put(
+            PREFERRED_LEADER_PATH,
+            set,
+            Access::GlobalAdmin("prefer-leader"),
+        )
+        .summary("Set the preferred leader region")
+        .response::<PreferredLeader>()
+        .body::<PreferLeader>(),
+        Route::delete(
+            PREFERRED_LEADER_PATH,
+            unset,
+            Access::GlobalAdmin("prefer-leader"),
+        )
+        .summary("Unset the preferred leader region")
+        .response::<PreferredLeader>(),
     ]
 }
 
@@ -48,7 +56,6 @@ async fn unset(State(api): State<Api>, caller: Caller) -> ApiResult<PreferredLea
 
 /// Sets the preferred region, or clears the preference if `region` is empty.
 async fn set_preference(api: &Api, caller: &Caller, region: String) -> ApiResult<PreferredLeader> {
-    caller.require_global_admin("prefer-leader")?;
     let target = if region.is_empty() { "none" } else { &region }.to_owned();
     let command = Command::PreferLeader(pb::PreferLeader { region });
     caller.commit("prefer-leader", &target, "", command).await?;

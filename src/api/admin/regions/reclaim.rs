@@ -15,13 +15,19 @@ use crate::model::proto::peer::v1::ReclaimBucketRequest;
 use crate::net::peers::PeerError;
 use crate::util::audit::Outcome;
 
+const ACTION: &str = "region-reclaim-blobs";
+
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::post("/api/v1/regions/{name}/reclaim", run, Access::GlobalAdmin)
-            .summary("Reclaim a region's bucket prefix after another cluster claimed it")
-            .response::<PrefixReclaimed>()
-            .path_param("name", "Region name", "r1")
-            .errors(&[404, 409]),
+        Route::post(
+            "/api/v1/regions/{name}/reclaim",
+            run,
+            Access::GlobalAdmin(ACTION),
+        )
+        .summary("Reclaim a region's bucket prefix after another cluster claimed it")
+        .response::<PrefixReclaimed>()
+        .path_param("name", "Region name", "r1")
+        .errors(&[404, 409]),
     ]
 }
 
@@ -33,8 +39,6 @@ async fn run(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<PrefixReclaimed> {
-    const ACTION: &str = "region-reclaim-blobs";
-    caller.require_global_admin(ACTION)?;
     let node = member_node(&api, &name)?;
     if !node.keeps_blobs() {
         let reason = format!("region {name} does not store blobs");

@@ -14,9 +14,11 @@ use crate::util::audit::Outcome;
 
 const STORE_PATH: &str = "/api/v1/regions/{name}/store";
 
+const ACTION: &str = "region-move-blobs";
+
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::put(STORE_PATH, set, Access::GlobalAdmin)
+        Route::put(STORE_PATH, set, Access::GlobalAdmin(ACTION))
             .summary(
                 "Move a region's blobs to object storage or local disk without downtime, or \
                  cancel a move by naming its source",
@@ -45,8 +47,6 @@ async fn set(
     Query(Force { force }): Query<Force>,
     Body(request): Body<StoreRequest>,
 ) -> ApiResult<StoreRequest> {
-    const ACTION: &str = "region-move-blobs";
-    caller.require_global_admin(ACTION)?;
     let node = member_node(&api, &name)?;
     if !node.keeps_blobs() {
         return Err(ApiError::conflict(

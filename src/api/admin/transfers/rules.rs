@@ -24,24 +24,28 @@ const HINT: &str = "see `roadstead replication add --help` for the available set
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/replication-rules", list, Access::GlobalAdmin)
-            .summary("List replication rules")
-            .response::<ReplicationRules>(),
-        Route::get(RULE_PATH, show, Access::GlobalAdmin)
+        Route::get(
+            "/api/v1/replication-rules",
+            list,
+            Access::GlobalAdmin("replication-list"),
+        )
+        .summary("List replication rules")
+        .response::<ReplicationRules>(),
+        Route::get(RULE_PATH, show, Access::GlobalAdmin("replication-show"))
             .summary("Get a replication rule")
             .response::<ReplicationRule>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::put(RULE_PATH, set, Access::GlobalAdmin)
+        Route::put(RULE_PATH, set, Access::GlobalAdmin("replication-set"))
             .summary("Add or update a replication rule")
             .response::<ReplicationRule>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ReplicationRuleRequest>()
             .errors(&[409]),
-        Route::delete(RULE_PATH, remove, Access::GlobalAdmin)
+        Route::delete(RULE_PATH, remove, Access::GlobalAdmin("replication-remove"))
             .summary("Remove a replication rule and cancel its run")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin)
+        Route::post(RUN_PATH, run, Access::GlobalAdmin("replication-run"))
             .summary("Request a run of a replication rule")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
@@ -95,7 +99,6 @@ fn describe(name: String, record: pb::ReplicationRuleRecord, now_ms: u64) -> Rep
 }
 
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<ReplicationRules> {
-    caller.require_global_admin("replication-list")?;
     let stored = api.metadata.view().replication_rules()?.into_iter();
     let rules = stored
         .map(|(name, record)| describe(name, record, caller.now_ms()))
@@ -108,7 +111,6 @@ async fn show(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<ReplicationRule> {
-    caller.require_global_admin("replication-show")?;
     let record = find(&api, &name)?;
     Ok(Json(describe(name, record, caller.now_ms())))
 }
@@ -119,7 +121,6 @@ async fn set(
     Path(name): Path<String>,
     Body(request): Body<ReplicationRuleRequest>,
 ) -> ApiResult<ReplicationRule> {
-    caller.require_global_admin("replication-set")?;
     let invalid = |reason: String| ApiError::invalid(reason, HINT);
     check_rule_name(&name).map_err(invalid)?;
     let before = api.metadata.view().replication_rule(&name)?;
@@ -225,7 +226,6 @@ async fn remove(
     Path(name): Path<String>,
 ) -> ApiResult<Changed> {
     let action = "replication-remove";
-    caller.require_global_admin(action)?;
     find(&api, &name)?;
     let remove = Command::RemoveReplicationRule(pb::RemoveReplicationRule { name: name.clone() });
     let index = caller.commit(action, &name, "", remove).await?;
@@ -237,7 +237,6 @@ async fn run(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Changed> {
-    caller.require_global_admin("replication-run")?;
     find(&api, &name)?;
     let request = Command::RequestReplicationRun(pb::RequestReplicationRun {
         name: name.clone(),
