@@ -20,15 +20,16 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, PathParam, QueryParams, Route,
     milliseconds, parse_query,
 };
-use crate::api::admin::policy_preview;
+use crate::api::admin::configuration::{check_new_values, policy_step};
+use crate::api::admin::effects::Transition;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
 use crate::model::access::Pattern;
-use crate::model::policy::{Effective, Key, Prefix, Settings, Unsigned};
+use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::scanner::Scanner;
 use crate::state::View;
 use crate::util::audit::Outcome;
+use crate::util::budget::Budget;
 
 const POLICY_PATH: &str = "/api/v1/policies/{*prefix}";
 
@@ -64,6 +65,9 @@ pub fn routes() -> Vec<Route> {
 
 const HINT: &str = "see `roadstead policy set --help` for valid prefixes, keys and values";
 const MAX_BODY_BYTES: usize = 16 << 10;
+/// Of the cluster's 1000 policies, prefix administrators can fill this many.
+const MAX_DELEGATED_POLICIES: usize = 900;
+const MAX_TEAM_POLICIES: usize = 300;
 
 fn invalid(message: impl ToString) -> ApiError {
     ApiError::invalid(message, HINT)
@@ -232,6 +236,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
 /// earlier release would ignore a dry-run parameter on a PUT, and apply the change.
 async fn preview(
     api: &Api,
+    caller: &Caller,
     prefix: &Prefix,
     before: &Settings,
     query: Vec<(String, String)>,
@@ -254,10 +259,8 @@ async fn preview(
     if keys.is_empty() {
         return Ok(None);
     }
-    if let Some(refused) = api.metadata.view().check_policy(prefix, &after)? {
-        return Err(ApiError::from_rejection(&refused));
-    }
-    describe_change(api, prefix, &keys, before, &after)
+    check_new_values(&after, before).map_err(|(_, message)| invalid(message))?;
+    describe_change(api, caller, prefix, &keys, &after)
         .await
         .map(Some)
 }
@@ -276,7 +279,7 @@ async fn show(
     let editable_keys = editable_keys(&api.metadata.view(), &caller, &prefix)?;
     Ok(Json(PolicyAt {
         editable_keys,
-        preview: preview(&api, &prefix, &set, parse_query(query, HINT)?).await?,
+        preview: preview(&api, &caller, &prefix, &set, parse_query(query, HINT)?).await?,
         prefix: prefix.to_string(),
         set: settings_json(&set),
         effective: effective_json(&policy),
@@ -293,31 +296,14 @@ async fn set(
     let prefix = parse_prefix(path)?;
     let changes = parse_settings(&read_body(body).await?)?;
     let keys = Key::all().filter(|key| changes.get(*key).is_some());
-    let keys: Vec<Key> = keys.collect();
-    let view = api.metadata.view();
-    let permission = authorize_change(&view, &caller, &prefix, &keys, "policy-set")?;
-    let detail = keys
-        .iter()
-        .filter_map(|key| Some(format!("{key}={}", changes.get(*key)?)));
-    let detail: Vec<String> = detail.collect();
-    let set = Some(pb::PolicyRecord::from(&changes));
-    let command = match permission {
-        Permission::Grant => Command::SetPolicy(pb::SetPolicy {
-            prefix: prefix.to_string(),
-            set,
-        }),
-        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
-            prefix: prefix.to_string(),
-            set,
-            unset: Vec::new(),
-            authority: Some(caller.authority()),
-        }),
-    };
-    let before = view.policy_set(&prefix)?;
-    caller
-        .commit("policy-set", &prefix, detail.join(" "), command)
-        .await?;
-    change_response(&api, &prefix, &keys, &before).await
+    change(
+        &api,
+        &caller,
+        &prefix,
+        &keys.collect::<Vec<_>>(),
+        changes.clone(),
+    )
+    .await
 }
 
 async fn unset(
@@ -339,197 +325,124 @@ async fn unset(
     if keys.is_empty() {
         return Err(invalid("specify at least one policy key"));
     }
-    let view = api.metadata.view();
-    let permission = authorize_change(&view, &caller, &prefix, &keys, "policy-unset")?;
-    let key_names: Vec<String> = keys.iter().map(Key::to_string).collect();
-    let detail = key_names.join(" ");
-    let command = match permission {
-        Permission::Grant => Command::UnsetPolicy(pb::UnsetPolicy {
-            prefix: prefix.to_string(),
-            keys: key_names,
-        }),
-        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
-            prefix: prefix.to_string(),
-            set: None,
-            unset: key_names,
-            authority: Some(caller.authority()),
-        }),
-    };
-    let before = view.policy_set(&prefix)?;
-    caller
-        .commit("policy-unset", &prefix, detail, command)
-        .await?;
-    change_response(&api, &prefix, &keys, &before).await
+    change(&api, &caller, &prefix, &keys, Settings::default()).await
 }
 
-/// Builds the response to a committed change. Unlike a preview, it does not list each deletion.
-async fn change_response(
-    api: &Api,
-    prefix: &Prefix,
-    keys: &[Key],
-    before: &Settings,
-) -> ApiResult<PolicyChange> {
-    let after = api.metadata.view().policy_set(prefix)?;
-    let mut change = describe_change(api, prefix, keys, before, &after).await?;
-    if let Some(deletions) = &mut change.deletions {
-        deletions.items.clear();
-    }
-    Ok(Json(change))
-}
-
-/// Describes a change of `keys` from `before` to `after`, with its warnings and deletions.
+/// Describes the change of `keys` that gives `prefix` the settings `after`. Fails if it is invalid.
 async fn describe_change(
     api: &Api,
+    caller: &Caller,
     prefix: &Prefix,
     keys: &[Key],
-    before: &Settings,
     after: &Settings,
 ) -> Result<PolicyChange, ApiError> {
-    let view = api.metadata.view();
-    let policy = view.policy_with(prefix, (prefix, after))?;
-    let mut warnings = value_warnings(keys, &policy, &view)?;
-    warnings.extend(override_warnings(prefix, keys, &view)?);
-    let now_ms = api.metadata.wall_ms();
-    warnings.extend(pull_policy_warnings(&view, prefix, keys, after, now_ms)?);
-    let deletions = policy_preview::deletions(api, prefix, keys, before, after, &mut warnings);
+    let before = api.metadata.view();
+    let steps = vec![pb::ConfigurationStep {
+        prune: false,
+        body: Some(policy_step(prefix, after)),
+    }];
+    let command = pb::ApplyConfiguration {
+        steps,
+        now_ms: caller.now_ms(),
+    };
+    let view = api
+        .walk(move |view| view.after_configuration(&command))
+        .await?;
+    let view = view.map_err(|(_, refused)| ApiError::from_rejection(&refused))?;
+    let change = Transition::new(before.clone(), view.clone())?.naming(prefix, keys);
+    let mut effects = change.effects(api, caller).await?;
+    let own = effects
+        .remove(&("policies", prefix.to_string()))
+        .unwrap_or_default();
     Ok(PolicyChange {
-        deletions: deletions.await?,
         prefix: prefix.to_string(),
-        before: settings_json(before),
+        before: settings_json(&before.policy_set(prefix)?),
         set: settings_json(after),
-        effective: effective_json(&policy),
-        warnings,
+        effective: effective_json(&view.policy(prefix)?),
+        warnings: own.warnings,
+        deletions: own.deletions,
     })
 }
 
-/// Warns about effects of changing `keys` that the operator may not intend.
-pub fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    let (ack, copies) = (policy.ack.value, policy.copies.value);
-    let data_regions = view.regions_with_blobs()?;
-    let regions = data_regions
-        .iter()
-        .filter(|r| policy.regions.value.has(r))
-        .count();
-    let is_changed = |key| keys.contains(&key);
-    if is_changed(Key::Ack) || is_changed(Key::Copies) {
-        if copies < ack {
-            warnings.push(format!(
-                "copies={copies} is below ack={ack}: a push waits for {ack} regions, but the \
-                 cluster maintains only {copies} replica(s) afterward"
-            ));
-        }
-        if data_regions.len() > 1 && (ack == 1 || copies == 1) {
-            warnings.push(format!(
-                "with ack={ack} and copies={copies}, acknowledged images can be lost if one region is lost"
-            ));
-        }
-    }
-    for (key, number) in [(Key::Ack, ack), (Key::Copies, copies)] {
-        if is_changed(key) && number as usize > regions {
-            warnings.push(format!(
-                "{key}={number} exceeds the number of regions that can store these blobs; the \
-                 effective value is {regions} until more regions join"
-            ));
-        }
-    }
-    if is_changed(Key::OnUnmet) && policy.accept_unmet.value {
-        warnings.push(
-            "on-unmet=accept: if no other region is reachable, a push is acknowledged with a \
-             single replica and is lost if that region is lost"
-                .to_owned(),
-        );
-    }
-    if is_changed(Key::Untagged) && policy.untagged_days.value > 0 {
-        warnings.push(
-            "untagged images are deleted even if clients pull them by digest; `roadstead repo \
-             untagged REPOSITORY` lists them with their expiration times"
-                .to_owned(),
-        );
-    }
-    Ok(warnings)
-}
-
-/// Warns about the nested prefixes that override `keys`.
-fn override_warnings(prefix: &Prefix, keys: &[Key], view: &View) -> io::Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    for (other, settings) in view.policies()? {
-        let is_below = match prefix {
-            Prefix::All => other != crate::model::policy::ALL,
-            Prefix::Under(name) => {
-                let rest = other.strip_prefix(name.as_str());
-                rest.is_some_and(|rest| rest.starts_with('/'))
-            }
-        };
-        let overrides = keys
-            .iter()
-            .filter_map(|key| Some((key, settings.get(*key)?)));
-        for (key, value) in overrides.filter(|_| is_below) {
-            warnings.push(format!("{other} overrides this setting with {key}={value}"));
-        }
-    }
-    Ok(warnings)
-}
-
-/// Warns about pull policies that cannot work once `prefix` has the settings `after`.
-pub fn pull_policy_warnings(
-    view: &View,
+/// Sets the keys in `changes` and unsets the rest of `keys`. Unlike a preview, the response does not
+/// list each deletion.
+async fn change(
+    api: &Api,
+    caller: &Caller,
     prefix: &Prefix,
     keys: &[Key],
-    after: &Settings,
-    now_ms: u64,
-) -> io::Result<Vec<String>> {
-    const MAX_NAMES: usize = 10;
-    let mut warnings = Vec::new();
-    if keys.contains(&Key::Unsigned) || keys.contains(&Key::SignedBy) {
-        // A nested prefix may inherit its `signed-by` key from this prefix.
-        let others = view.policies()?.into_iter();
-        let others = others.filter(|(_, settings)| settings.unsigned.is_some());
-        let others = others.filter_map(|(other, _)| other.parse::<Prefix>().ok());
-        let below =
-            others.filter(|other| other.ancestors().skip(1).any(|up| up == prefix.as_str()));
-        for affected in std::iter::once(prefix.clone()).chain(below) {
-            let policy = view.policy_with(&affected, (prefix, after))?;
-            if policy.unsigned.value != Unsigned::Allow && !policy.checks_signatures() {
-                warnings.push(format!(
-                    "unsigned={} has no effect for {affected} without a trusted key, so unsigned \
-                     images can be pulled; set signed-by=@FILE",
-                    policy.unsigned.value.as_str()
-                ));
-            }
-        }
+    changes: Settings,
+) -> ApiResult<PolicyChange> {
+    let action = if changes.is_empty() {
+        "policy-unset"
+    } else {
+        "policy-set"
+    };
+    let view = api.metadata.view();
+    let permission = authorize_change(&view, caller, prefix, keys, action)?;
+    let read = |view: &View| view.policy_set(prefix);
+    let mut after = api.metadata.confirm(Budget::default(), read).await?;
+    check_new_values(&changes, &after).map_err(|(_, message)| invalid(message))?;
+    if after.is_empty() && !changes.is_empty() && !caller.is_global_admin() {
+        check_team_capacity(&view, prefix)?;
     }
-    let policy = view.policy_with(prefix, (prefix, after))?;
-    let covers = |scanner: &Scanner| prefix.ancestors().any(|up| up == scanner.settings.prefix);
-    if keys.contains(&Key::Findings)
-        && policy.findings.value.from.is_some()
-        && !view.scanners()?.iter().any(covers)
-    {
-        warnings.push(format!(
-            "no scanner covers all of {prefix}, and an image without a scan result violates \
-             findings={}; add a scanner with `roadstead scanner add`",
-            policy.findings.value
-        ));
-    }
-    if keys.contains(&Key::Scanners) {
-        let mut ignored = Vec::new();
-        for account in view.accounts()? {
-            if ignored.len() < MAX_NAMES
-                && policy.scanners.value.has(account.name.as_str())
-                && !view.is_admin_issued(&account, now_ms)?
-            {
-                ignored.push(account.name.to_string());
-            }
+    keys.iter().for_each(|key| after.unset(*key));
+    after.merge(changes.clone());
+    let mut response = describe_change(api, caller, prefix, keys, &after).await?;
+    let describe = |key: &Key| {
+        changes
+            .get(*key)
+            .map_or(key.to_string(), |value| format!("{key}={value}"))
+    };
+    let detail: Vec<String> = keys.iter().map(describe).collect();
+    let set = (!changes.is_empty()).then(|| pb::PolicyRecord::from(&changes));
+    let (name, unset) = (
+        prefix.to_string(),
+        if set.is_none() {
+            detail.clone()
+        } else {
+            Vec::new()
+        },
+    );
+    let command = match permission {
+        Permission::Grant if set.is_some() => {
+            Command::SetPolicy(pb::SetPolicy { prefix: name, set })
         }
-        if !ignored.is_empty() {
-            warnings.push(format!(
-                "scanners does not exempt {} from the pull policies: list a robot account that \
-                 was created with `*:admin`",
-                ignored.join(", ")
-            ));
-        }
+        Permission::Grant => Command::UnsetPolicy(pb::UnsetPolicy {
+            prefix: name,
+            keys: unset,
+        }),
+        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
+            prefix: name,
+            set,
+            unset,
+            authority: Some(caller.authority()),
+        }),
+    };
+    caller
+        .commit(action, prefix, detail.join(" "), command)
+        .await?;
+    if let Some(deletions) = &mut response.deletions {
+        deletions.items.clear();
     }
-    Ok(warnings)
+    Ok(Json(response))
+}
+
+/// Fails if a policy for one more prefix would leave too few for other teams or the registry.
+fn check_team_capacity(view: &View, prefix: &Prefix) -> Result<(), ApiError> {
+    let (policies, team) = (view.policies()?, prefix.as_str().split('/').next());
+    let own = policies
+        .iter()
+        .filter(|(name, _)| name.split('/').next() == team);
+    if own.count() < MAX_TEAM_POLICIES && policies.len() < MAX_DELEGATED_POLICIES {
+        return Ok(());
+    }
+    Err(ApiError::conflict(
+        format!(
+            "without `*:admin`, at most {MAX_TEAM_POLICIES} prefixes under one top-level name, and {MAX_DELEGATED_POLICIES} in all, can have a policy"
+        ),
+        "set the policy on a shorter prefix, which the longer ones inherit, and unset theirs",
+    ))
 }
 
 #[cfg(test)]

@@ -84,8 +84,13 @@ pub fn scan_writes<'a>(writes: &'a MergedWrites, range: &'a KeyRange) -> Scan<'a
 }
 
 /// Iterates over the pairs of `tree` in `range`, which it reads in pages of growing size.
-pub fn scan_tree(
-    tree: &engine::Tree,
+pub fn scan_tree(tree: &engine::Tree, range: KeyRange) -> impl Iterator<Item = io::Result<Pair>> {
+    scan_pages(|from, to, limit| tree.page(from, to, limit), range)
+}
+
+/// Like [`scan_tree`], for any source of pages.
+pub(super) fn scan_pages(
+    read_page: impl Fn(Bound<&[u8]>, Bound<&[u8]>, usize) -> io::Result<Vec<Pair>>,
     mut range: KeyRange,
 ) -> impl Iterator<Item = io::Result<Pair>> {
     let (mut page, mut next_size) = (Vec::<Pair>::new().into_iter(), Some(MIN_PAGE_SIZE));
@@ -93,7 +98,7 @@ pub fn scan_tree(
         if page.as_slice().is_empty() {
             let size = next_size.take()?;
             let (from, to) = range.bounds();
-            let pairs = match tree.page(from, to, size) {
+            let pairs = match read_page(from, to, size) {
                 Ok(pairs) => pairs,
                 Err(error) => return Some(Err(error)),
             };

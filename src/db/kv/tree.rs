@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::db::kv::batch::{Batch, Pair, prefix_end};
-use crate::db::kv::{engine, journal, write_behind};
+use crate::db::kv::{engine, journal, memory, write_behind};
 
 /// A handle to one tree. The variant determines how writes reach the storage engine.
 #[derive(Clone)]
@@ -20,7 +20,25 @@ pub enum Tree {
     Deferred(Arc<write_behind::Tree>),
 }
 
+impl write_behind::Base for Tree {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Tree::get(self, key)
+    }
+
+    fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, limit: usize) -> io::Result<Vec<Pair>> {
+        Tree::page(self, from, to, limit)
+    }
+}
+
 impl Tree {
+    /// Returns this tree as it would be after `batch`, without changing it.
+    pub(crate) fn overlaid(&self, batch: Batch) -> io::Result<Tree> {
+        let scratch = engine::Tree::Memory(memory::Store::default().tree("overlay"));
+        let overlay = write_behind::Tree::overlay(scratch, Arc::new(self.clone()))?;
+        overlay.apply(batch)?;
+        Ok(Tree::Deferred(Arc::new(overlay)))
+    }
+
     /// Adds a write-behind buffer to a direct tree, and caches the keys with the given one-byte
     /// prefixes in memory. Other handles must no longer write to the tree.
     pub fn with_write_behind(self, cached_prefixes: &'static [u8]) -> io::Result<Tree> {

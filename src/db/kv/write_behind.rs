@@ -24,6 +24,7 @@ use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write, is_inverted_range, 
 use crate::db::kv::engine;
 use crate::db::kv::gaps::Gaps;
 use crate::db::kv::layered::layers::Layers;
+use crate::db::kv::scan::scan_pages;
 use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, scan_writes, successor};
 use crate::util::disk_io::{Waiters, may_block};
 
@@ -40,11 +41,18 @@ const MIN_GAP_TOMBSTONES: usize = 32;
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const PAGE_SIZE: usize = 16;
 
+/// The tree below an overlay, which is only read.
+pub(super) trait Base: Send + Sync {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
+    fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, limit: usize) -> io::Result<Vec<Pair>>;
+}
+
 /// The destination of flushed writes.
 #[derive(Clone)]
 enum Backing {
     Plain(engine::Tree),
     Layered(Layers),
+    Borrowed(Arc<dyn Base>),
 }
 
 impl Backing {
@@ -52,6 +60,7 @@ impl Backing {
         match self {
             Backing::Plain(tree) => tree.get(key),
             Backing::Layered(layers) => layers.get(key),
+            Backing::Borrowed(tree) => tree.get(key),
         }
     }
 
@@ -62,6 +71,10 @@ impl Backing {
                 Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))))
             }
             Backing::Layered(layers) => layers.scan(range),
+            Backing::Borrowed(tree) => {
+                let pairs = scan_pages(|from, to, limit| tree.page(from, to, limit), range.clone());
+                Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))))
+            }
         }
     }
 
@@ -69,6 +82,7 @@ impl Backing {
         match self {
             Backing::Plain(tree) => tree.apply(writes),
             Backing::Layered(layers) => layers.apply(writes),
+            Backing::Borrowed(_) => Err(io::Error::other("an overlay cannot be flushed")),
         }
     }
 }
@@ -199,6 +213,12 @@ impl Tree {
         capacity: usize,
     ) -> io::Result<Tree> {
         Tree::start(inner, Backing::Layered(layers), cached_prefixes, capacity)
+    }
+
+    /// Returns a tree whose writes hide those of `base`, and stay in memory. `scratch` must be an
+    /// in-memory tree.
+    pub(super) fn overlay(scratch: engine::Tree, base: Arc<dyn Base>) -> io::Result<Tree> {
+        Tree::start(scratch, Backing::Borrowed(base), &[], usize::MAX / 4)
     }
 
     fn start(

@@ -16,6 +16,7 @@ use crate::consensus::{Metadata, WriteError};
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation, to_due_tag};
 use crate::model::oci::{Digest, RepositoryName};
+use crate::model::policy::Immutable;
 use crate::model::policy::{Keep, PullCoverage, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -192,6 +193,7 @@ pub(super) fn leftover_manifests(
 pub fn start(metadata: &Metadata, audit: &Audit, tasks: &Tasks) {
     let job = Retention {
         delay: RuleDelay::start(metadata, tasks, |settings| settings.keep),
+        immutable_delay: RuleDelay::start(metadata, tasks, |settings| settings.immutable),
         metadata: metadata.clone(),
         audit: audit.clone(),
         tasks: tasks.clone(),
@@ -256,6 +258,8 @@ struct Retention {
     tasks: Tasks,
     /// Suspends deletions for an hour after `keep` changes, so that a mistake can be corrected.
     delay: Arc<RuleDelay<Keep>>,
+    /// The same for `immutable`, which overrides `keep`.
+    immutable_delay: Arc<RuleDelay<Immutable>>,
     last_full_pass: Option<FullPass>,
 }
 
@@ -274,6 +278,7 @@ impl Job for Retention {
         if let Some(last) = &self.last_full_pass
             && !last.is_next_due(self.metadata.tuning().retention_interval)
             && !self.delay.any_ended_since(last.started_at)
+            && !self.immutable_delay.any_ended_since(last.started_at)
         {
             let pass = Pass::NearlyFull(self.metadata.view().nearly_full()?);
             self.run_pass(&pass).await?;
@@ -354,7 +359,10 @@ impl Retention {
 
     async fn execute_if_due(&self, plan: Plan) -> Result<(), RunError> {
         let view = self.metadata.view();
-        if !self.delay.has_elapsed(&view, &plan.repository)? || plan.is_outdated(&view)? {
+        if !self.delay.has_elapsed(&view, &plan.repository)?
+            || !self.immutable_delay.has_elapsed(&view, &plan.repository)?
+            || plan.is_outdated(&view)?
+        {
             return Ok(());
         }
         let job = self.clone();

@@ -197,6 +197,22 @@ impl Keep {
         unmatched.map(|rule| rule.text.as_str()).collect()
     }
 
+    /// Returns whether a `highest=` rule selects some of `tags`, but finds no version among them.
+    pub(crate) fn ranks_nothing(&self, tags: &[&Tag]) -> bool {
+        let mut rules = self
+            .rules
+            .iter()
+            .filter(|rule| matches!(rule.condition, Condition::Highest(_)));
+        rules.any(|rule| {
+            let (prefixes, mut selected) = (
+                rule.prefixes(),
+                tags.iter().filter(|tag| rule.selects(tag)).peekable(),
+            );
+            selected.peek().is_some()
+                && !selected.any(|tag| ranking::is_version(tag.as_str(), &prefixes))
+        })
+    }
+
     fn pull_rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules
             .iter()
@@ -319,6 +335,14 @@ impl Rule {
         is_included && !self.exclude.iter().any(is_match)
     }
 
+    /// Returns the literal text before the first wildcard of each glob.
+    fn prefixes(&self) -> Vec<&str> {
+        let globs = self.include.iter();
+        globs
+            .filter_map(|glob| Some(glob.split_once(['*', '?'])?.0))
+            .collect()
+    }
+
     /// Returns the images at the top of this rule's ranking, if it has one.
     fn rank<'a>(&self, tags: impl Iterator<Item = (&'a Candidate, Times)>) -> HashSet<&'a Digest> {
         match self.condition {
@@ -326,7 +350,9 @@ impl Rule {
                 let dated = tags.filter_map(|(tag, times)| Some((tag, times.tagged_ms?)));
                 ranking::newest(dated, count)
             }
-            Condition::Highest(count) => ranking::highest(tags.map(|(tag, _)| tag), count),
+            Condition::Highest(count) => {
+                ranking::highest(tags.map(|(tag, _)| tag), &self.prefixes(), count)
+            }
             _ => HashSet::new(),
         }
     }
@@ -364,6 +390,7 @@ impl Rule {
             }
             (Condition::Newest(_) | Condition::Highest(_), ..) => match tag.class {
                 RankClass::Unranked => keep_because("not ranked"),
+                _ if top.is_empty() => keep_because("not ranked"),
                 _ if top.contains(&tag.digest) => RetentionDecision::Stays(self.text.clone()),
                 _ => RetentionDecision::Goes,
             },

@@ -121,14 +121,33 @@ pub(super) fn newest<'a>(
     top_images(entries.collect(), count)
 }
 
-/// Returns the images with the `count` highest versions of each numbering scheme.
+/// Parses `tag` as a version, or else the text after the first of `prefixes` that leaves one. Also
+/// returns that prefix.
+fn parse_after<'p>(tag: &str, prefixes: &[&'p str]) -> Option<(&'p str, Scheme, Version)> {
+    std::iter::once(&"").chain(prefixes).find_map(|prefix| {
+        let rest = tag.strip_prefix(prefix)?;
+        let rest = rest
+            .strip_prefix(['-', '_', '.'])
+            .filter(|_| !prefix.is_empty())
+            .unwrap_or(rest);
+        parse(rest).map(|(scheme, version)| (*prefix, scheme, version))
+    })
+}
+
+/// Returns whether [`highest`] can rank `tag`.
+pub(super) fn is_version(tag: &str, prefixes: &[&str]) -> bool {
+    parse_after(tag, prefixes).is_some()
+}
+
+/// Returns the images with the `count` highest versions of each numbering scheme and prefix.
 pub(super) fn highest<'a>(
     tags: impl Iterator<Item = &'a Candidate>,
+    prefixes: &[&str],
     count: usize,
 ) -> HashSet<&'a Digest> {
     let mut rankings: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for tag in tags.filter(|tag| tag.class != RankClass::Unranked) {
-        let Some((scheme, version)) = parse(tag.tag.as_str()) else {
+        let Some((prefix, scheme, version)) = parse_after(tag.tag.as_str(), prefixes) else {
             continue;
         };
         let stable = (!version.is_prerelease()).then(|| (Order::Stable, version.clone()));
@@ -138,7 +157,7 @@ pub(super) fn highest<'a>(
         ];
         for (order, low) in orders.into_iter().chain(stable) {
             let high = low.clone();
-            let ranking = rankings.entry((scheme, order)).or_default();
+            let ranking = rankings.entry((prefix, scheme, order)).or_default();
             ranking.push(Entry { tag, low, high });
         }
     }

@@ -8,6 +8,7 @@ use std::io;
 use std::net::IpAddr;
 
 use crate::model::access::{Principal, Rights, Who};
+use crate::model::oci::Digest;
 use crate::model::oci::Kind;
 use crate::model::policy::Effective;
 use crate::model::policy::admission::{
@@ -20,6 +21,8 @@ use crate::state::query::StoredManifest;
 use crate::state::query::accounts::password_id;
 use crate::util::audit::{Event, Outcome};
 
+/// The most manifests and blobs that are read to find the platforms of an image.
+const MAX_IMAGE_PARTS: usize = 100_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Keeps a warning within the size limit for `Warning` headers.
 const MAX_WARNING_CHARS: usize = 1500;
@@ -46,6 +49,42 @@ impl Repository {
     pub async fn check_pull(&self, manifest: &StoredManifest) -> Result<Admission, Error> {
         let has_accounts = self.registry.inner.has_accounts;
         self.decide_pull(manifest, None, has_accounts).await
+    }
+
+    /// Returns why the policies in `view` block `image` or one of its platforms, if they do. `view`
+    /// may be the preview of a change.
+    pub(crate) async fn denial_in(
+        &self,
+        view: &View,
+        image: &Digest,
+    ) -> Result<Option<String>, Error> {
+        let (policy, now_ms) = (
+            view.policy(&(&self.name).into())?,
+            self.registry.metadata().wall_ms(),
+        );
+        if !policy.checks_pulls() {
+            return Ok(None);
+        }
+        let caller = Caller {
+            is_unauthenticated: !self.registry.inner.has_accounts,
+            ..Caller::default()
+        };
+        let mut remaining = MAX_IMAGE_PARTS;
+        let parts = view.image(&self.name, image, &mut remaining)?;
+        for digest in parts.map_or(vec![image.clone()], |parts| {
+            parts.manifests.into_keys().collect()
+        }) {
+            let Some(manifest) = view.manifest(&self.name, &digest)? else {
+                continue;
+            };
+            let facts = Box::pin(self.gather_image_facts(view, &policy, &manifest, now_ms)).await?;
+            if let Admission::Deny(reason) =
+                evaluate(&policy, &caller, &facts).map_err(Error::Unavailable)?
+            {
+                return Ok(Some(reason));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether the policies admit the manifest. Unlike [`Self::check_pull`], it rejects an

@@ -111,7 +111,7 @@ impl Repository {
             warnings.extend(pushed.warnings);
             index = Some(pushed.index);
         }
-        if let Ok(Admission::Deny(reason)) = self.check_pull(&image).await {
+        if let Ok(Some(reason)) = self.denial_in(&view, &image.digest).await {
             warnings.insert(0, format!("pulls of the copy are blocked: {reason}"));
         }
         let mut seen = BTreeSet::new();

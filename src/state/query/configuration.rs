@@ -4,6 +4,8 @@ use std::io;
 
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
+use crate::state::machine::context::Apply;
+use crate::state::machine::transaction::Pending;
 use crate::state::query::view::View;
 
 impl View {
@@ -12,12 +14,17 @@ impl View {
         Ok(self.tree.get(&keys::managed(key))?.is_some())
     }
 
-    /// Returns the reason why `command` would be refused, with the position of the step at fault.
-    pub(crate) fn check_configuration(
+    /// Returns the state as it would be after `command`, or else the refusal, with the position of
+    /// the step at fault.
+    pub(crate) fn after_configuration(
         &self,
         command: &pb::ApplyConfiguration,
-    ) -> io::Result<Option<(Option<usize>, String)>> {
-        let refusal = self.dry_run(|apply| apply.run_configuration_steps(command))?;
-        Ok(refusal.map(|(position, refusal)| (position, refusal.shown().message)))
+    ) -> io::Result<Result<View, (Option<usize>, pb::Refused)>> {
+        let before = Pending::new(&self.tree);
+        let mut apply = Apply::new(&before, self.applied_index()? + 1);
+        Ok(match apply.run_configuration_steps(command)? {
+            Some((position, refusal)) => Err((position, refusal.shown())),
+            None => Ok(View::new(self.tree.overlaid(apply.tx.finish()?)?)),
+        })
     }
 }

@@ -8,8 +8,9 @@ mod integrations;
 mod kind;
 mod plan;
 mod policies;
-mod previews;
 mod providers;
 mod replication;
 pub mod routes;
 mod values;
+
+pub use policies::{check_new_values, policy_step};

@@ -28,6 +28,8 @@ pub struct Planned {
     pub command: pb::ApplyConfiguration,
     /// The audit action of each change in the plan.
     pub audit_actions: Vec<&'static str>,
+    /// The state after the command, unless the plan has problems.
+    pub after: Option<View>,
 }
 
 fn dump_section<K: Kind>(view: &View) -> io::Result<BTreeMap<String, K>> {
@@ -208,18 +210,23 @@ impl Planner<'_> {
         }
         let now_ms = self.context.now_ms;
         let command = pb::ApplyConfiguration { steps, now_ms };
-        if plan.problems.is_empty()
-            && let Some((position, message)) = self.context.view.check_configuration(&command)?
-        {
-            let path = position.map(|position| step_paths.swap_remove(position));
-            let path = path.unwrap_or_default();
-            plan.problems.push(ConfigurationProblem { path, message });
+        let mut after = None;
+        if plan.problems.is_empty() {
+            match self.context.view.after_configuration(&command)? {
+                Ok(view) => after = Some(view),
+                Err((position, pb::Refused { message, .. })) => {
+                    let path =
+                        position.map_or_else(Vec::new, |position| step_paths.swap_remove(position));
+                    plan.problems.push(ConfigurationProblem { path, message });
+                }
+            }
         }
         plan.id = Digest::of(Algorithm::Sha256, &serde_json::to_vec(&plan.changes)?).to_string();
         Ok(Planned {
             plan,
             command,
             audit_actions,
+            after,
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::api::admin::configuration::kind::{
     Context, Error, Kind, Object, Placeholders, invalid, is_prunable,
 };
 use crate::api::types::PolicySpec;
+use crate::model::policy::Immutable;
 use crate::model::policy::{Delegate, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
@@ -37,6 +38,36 @@ pub fn delegated_prefixes(
         *name != "*" && delegate.is_some_and(|delegate| delegate.has_retention())
     };
     Ok(declared.keys().filter(is_delegated).cloned().collect())
+}
+
+/// Returns the step that gives `prefix` exactly `settings`.
+pub fn policy_step(prefix: &Prefix, settings: &Settings) -> Step {
+    Step::ReplacePolicy(pb::SetPolicy {
+        prefix: prefix.to_string(),
+        set: Some(pb::PolicyRecord::from(settings)),
+    })
+}
+
+/// Rejects the values of `new` that are valid in a stored policy, but surely a mistake in a new one.
+pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, String)> {
+    let words = [
+        "yes", "no", "on", "off", "true", "false", "all", "none", "0", "1",
+    ];
+    match &new.immutable {
+        Some(Immutable::Matching(pattern))
+            if new.immutable != old.immutable
+                && words.contains(&pattern.as_str().to_ascii_lowercase().as_str()) =>
+        {
+            Err((
+                Key::Immutable,
+                format!(
+                    "{:?} would match only that tag; write true or false",
+                    pattern.as_str()
+                ),
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl Kind for PolicySpec {
@@ -89,22 +120,14 @@ impl Kind for PolicySpec {
                     ));
                 }
             };
-            // Older YAML reads these words as booleans, but here they would be tag patterns.
-            let words = ["yes", "no", "on", "off", "true", "false"];
-            if key == Key::Immutable
-                && words.contains(&text.to_ascii_lowercase().as_str())
-                && text.parse::<bool>().is_err()
-                && old.and_then(|old| old.get(key)).as_ref() != Some(&text)
-            {
-                let message = format!("{text:?} would match only that tag; write true or false");
-                return Err(invalid(name, message));
-            }
             let result = settings.set(key, &text);
             result.map_err(|error| invalid(name, error))?;
         }
         if settings.is_empty() {
             return Err(invalid("", "a policy must set at least one key"));
         }
+        let checked = check_new_values(&settings, &old.cloned().unwrap_or_default());
+        checked.map_err(|(key, message)| invalid(key.as_str(), message))?;
         // Removing a team's rule would subject its tags to the rule of a shorter prefix.
         if let Some(old) = old.filter(|_| object.delegated.contains(object.name)) {
             for key in Delegate::RETENTION_KEYS {
@@ -114,10 +137,7 @@ impl Kind for PolicySpec {
                 }
             }
         }
-        let step = Step::ReplacePolicy(pb::SetPolicy {
-            prefix: prefix.to_string(),
-            set: Some(pb::PolicyRecord::from(&settings)),
-        });
+        let step = policy_step(&prefix, &settings);
         Ok((settings, vec![step]))
     }
 

@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
-use crate::api::admin::configuration::previews::add_previews;
+use crate::api::admin::effects::Transition;
 use crate::api::types::{
     Configuration, ConfigurationChange, ConfigurationPlan, ConfigurationRequest,
 };
@@ -111,6 +111,26 @@ fn audit_secret_comparison(caller: &Caller, plan: &ConfigurationPlan) {
     }
 }
 
+/// Adds its warnings and deletions to each change of a valid plan.
+async fn add_effects(api: &Api, caller: &Caller, planned: &mut Planned) -> Result<(), ApiError> {
+    let Some(after) = planned.after.take() else {
+        return Ok(());
+    };
+    let all = Transition::new(api.metadata.view(), after)?
+        .effects(api, caller)
+        .await?;
+    for ((section, name), effects) in all {
+        let mut changes = planned.plan.changes.iter_mut();
+        if let Some(change) =
+            changes.find(|change| change.section == section && change.name == name)
+        {
+            change.warnings.extend(effects.warnings);
+            change.deletions = effects.deletions.unwrap_or_default().items;
+        }
+    }
+    Ok(())
+}
+
 async fn preview(
     State(api): State<Api>,
     caller: Caller,
@@ -118,9 +138,7 @@ async fn preview(
 ) -> ApiResult<ConfigurationPlan> {
     let (mut planned, _) = plan_request(&api, &caller, request).await?;
     audit_secret_comparison(&caller, &planned.plan);
-    if planned.plan.problems.is_empty() {
-        add_previews(&api, &mut planned).await?;
-    }
+    add_effects(&api, &caller, &mut planned).await?;
     Ok(Json(planned.plan))
 }
 
@@ -142,7 +160,11 @@ async fn apply(
     caller: Caller,
     request: Request,
 ) -> ApiResult<ConfigurationPlan> {
-    let (planned, reviewed) = plan_request(&api, &caller, request).await?;
+    let (mut planned, reviewed) = plan_request(&api, &caller, request).await?;
+    // A client that has reviewed the plan has seen the effects.
+    if reviewed.is_none() {
+        add_effects(&api, &caller, &mut planned).await?;
+    }
     let mut plan = planned.plan;
     if let Some(problem) = plan.problems.first() {
         let mut parts = problem.path.clone();

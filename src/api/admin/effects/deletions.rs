@@ -1,0 +1,219 @@
+//! The images that a change lets retention delete, or a pull-through cache evict.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::api::admin::call::{Api, ApiError, milliseconds};
+use crate::api::admin::effects::transition::{Transition, examples};
+use crate::api::types::{DeletionPreview, PlannedDeletion};
+use crate::jobs::retention::days;
+use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation};
+use crate::jobs::retention::untagged::remaining_ms_with;
+use crate::model::policy::{Keep, Key, Prefix};
+use crate::model::upstream::Upstream;
+use crate::state::{Cause, Deletion};
+
+const PAGE_SIZE: usize = 1000;
+/// Immutability overrides `keep`, so it decides which tags expire too.
+const TAG_KEYS: &[Key] = &[Key::Keep, Key::Immutable];
+
+/// Returns what retention deletes after the edit of `keys` on `prefix`, or `None` if they concern no
+/// rule that deletes.
+pub(super) async fn preview(
+    api: &Api,
+    change: &Arc<Transition>,
+    prefix: &Prefix,
+    keys: &[Key],
+    warnings: &mut Vec<String>,
+) -> Result<Option<DeletionPreview>, ApiError> {
+    let (old, new) = (change.before.policy(prefix)?, change.after.policy(prefix)?);
+    let (tuning, now_ms) = (api.metadata.tuning(), api.metadata.wall_ms());
+    let (day_ms, delay_ms) = (tuning.day_ms, milliseconds(tuning.retention_interval));
+    if keys.contains(&Key::Bin) && new.bin_days.value < old.bin_days.value {
+        let (change, prefix) = (change.clone(), prefix.clone());
+        let count = api.walk(move |_| purged(&change, &prefix, delay_ms, day_ms));
+        warnings.push(format!(
+            "the shorter period also applies to images already in the recycle bin: {} manifest(s) \
+             will be deleted permanently, no sooner than an hour after the change",
+            count.await?
+        ));
+    }
+    // A longer prefix can have a rule of its own, and still inherit `immutable`.
+    let mut rules = vec![new.keep.value.clone()];
+    if keys.contains(&Key::Immutable) {
+        for (name, settings) in change.after.policies()? {
+            let is_affected = change.cause_of(&name, TAG_KEYS)? == Some(prefix.as_str());
+            rules.extend(settings.keep.filter(|_| is_affected));
+        }
+    }
+    let expires_tags =
+        TAG_KEYS.iter().any(|key| keys.contains(key)) && !rules.iter().all(Keep::is_all);
+    let expires_untagged = keys.contains(&Key::Untagged) && new.untagged_days.value > 0;
+    if !expires_tags && !expires_untagged {
+        return Ok(None);
+    }
+    if change.after.collection_pause()?.is_some() {
+        warnings.push("nothing is deleted until you run `roadstead gc resume`".to_owned());
+    }
+    if new.bin_days.value == 0 {
+        warnings.push("bin=none: images that this rule deletes cannot be undeleted".to_owned());
+    }
+    // The period for which every node has reported its pulls, which `pulled=` rules depend on.
+    let mut coverage = None;
+    if expires_tags && rules.iter().any(Keep::has_pull_rule) {
+        coverage = api.metadata.collect_pulls().await;
+        if coverage.is_none() {
+            warnings.push(
+                "pulled= keeps every matching tag for now, because a node has not reported its pulls \
+                 or the upgrade is not finalized; more tags may be deleted later"
+                    .to_owned(),
+            );
+        }
+    }
+    let is_new = (expires_tags && (&old.keep, &old.immutable) != (&new.keep, &new.immutable))
+        || (expires_untagged && old.untagged_days != new.untagged_days);
+    let (change, prefix, sets_keep) = (change.clone(), prefix.clone(), keys.contains(&Key::Keep));
+    let walk = api.walk(move |_| {
+        let (view, mut warnings) = (&change.after, Vec::new());
+        let mut preview = DeletionPreview {
+            first_run_at_ms: is_new.then_some(now_ms + delay_ms),
+            ..DeletionPreview::default()
+        };
+        if expires_tags {
+            let planner = Planner { view, now_ms, coverage, proposal: None };
+            let Some(mut plans) = planner.plan(&prefix)? else {
+                let warning = format!("retention cannot evaluate more than {MAX_PLAN_TAGS} tags; set keep on longer prefixes");
+                return Ok((None, vec![warning]));
+            };
+            let affected = change.repositories(&prefix, TAG_KEYS)?;
+            let affected: std::collections::HashSet<_> = affected.into_iter().collect();
+            plans.retain(|plan| affected.contains(&plan.repository));
+            // The limit applies to all tags under the prefix that sets the rule.
+            preview.needs_confirmation = view.policy_set(&prefix)?.keep.is_some() && needs_confirmation(&plans);
+            for plan in &plans {
+                preview.total_tags += plan.tags.len();
+                preview.items.extend(plan.tags_to_delete().map(|tag| PlannedDeletion {
+                    reference: format!("{}:{}", plan.repository, tag.tag),
+                    due_at_ms: None,
+                }));
+            }
+            preview.tags = Some(preview.items.len());
+            if sets_keep {
+                warnings = idle_rules(&new.keep.value, &plans);
+            }
+        }
+        if expires_untagged {
+            let found = untagged(&change, &prefix, now_ms, day_ms)?;
+            preview.untagged = Some(found.len());
+            preview.items.extend(found);
+        }
+        Ok((Some(preview), warnings))
+    });
+    let (preview, more) = walk.await?;
+    warnings.extend(more);
+    Ok(preview)
+}
+
+/// Warns about the rules of `keep` that select or rank nothing.
+fn idle_rules(keep: &Keep, plans: &[Plan]) -> Vec<String> {
+    let (mut all, mut unranked) = (Vec::new(), Vec::new());
+    for plan in plans {
+        let tags: Vec<_> = plan.tags.iter().map(|tag| &tag.tag).collect();
+        unranked.extend(
+            keep.ranks_nothing(&tags)
+                .then(|| plan.repository.to_string()),
+        );
+        all.extend(tags);
+    }
+    let unmatched = keep.unmatched_rules(&all).into_iter().map(|rule| {
+        format!("the rule {rule:?} matches no existing tag; rules are tag globs, and keep=all turns retention off")
+    });
+    let unranked = (!unranked.is_empty()).then(|| {
+        format!(
+            "a highest= rule finds no version in {}, so it keeps all tags that it matches there",
+            examples(&unranked)
+        )
+    });
+    unmatched.chain(unranked).collect()
+}
+
+/// Counts the manifests in the recycle bin that the first run with a shorter `bin` period deletes.
+fn purged(change: &Transition, prefix: &Prefix, delay_ms: u64, day_ms: u64) -> io::Result<usize> {
+    let (view, mut after, mut count) = (&change.after, None, 0);
+    let (bin_days, first_run_ms) = (
+        view.policy(prefix)?.bin_days.value,
+        view.log_time_ms()? + delay_ms,
+    );
+    loop {
+        let mut page = view.binned(after.as_ref(), PAGE_SIZE)?;
+        for item in &page {
+            let is_purged =
+                days::remaining_ms_with(item.record.at_ms, bin_days, first_run_ms, day_ms) == 0
+                    && change.cause_of(item.repository.as_str(), &[Key::Bin])?
+                        == Some(prefix.as_str());
+            count += usize::from(is_purged);
+        }
+        after = page.pop();
+        if after.is_none() {
+            return Ok(count);
+        }
+    }
+}
+
+/// Returns the untagged images that the `untagged` rule of `prefix` deletes.
+fn untagged(
+    change: &Transition,
+    prefix: &Prefix,
+    now_ms: u64,
+    day_ms: u64,
+) -> io::Result<Vec<PlannedDeletion>> {
+    let (view, mut found) = (&change.after, Vec::new());
+    let (days, log_time_ms) = (
+        view.policy(prefix)?.untagged_days.value,
+        view.log_time_ms()?,
+    );
+    for repository in change.repositories(prefix, &[Key::Untagged])? {
+        for image in view.untagged(&repository)? {
+            let deletion = Deletion::Manifest(&image.digest);
+            if view
+                .check_delete(&repository, deletion, Cause::Policy)?
+                .is_ok()
+            {
+                let left_ms =
+                    remaining_ms_with(&image, days, log_time_ms, day_ms).filter(|ms| *ms > 0);
+                found.push(PlannedDeletion {
+                    reference: format!("{repository}@{}", image.digest),
+                    due_at_ms: left_ms.map(|ms| now_ms + ms),
+                });
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Warns about the images that are lost if the upstream `old` becomes `new`, or is removed.
+pub(super) fn evictions(old: &Upstream, new: Option<&Upstream>) -> Vec<String> {
+    let Some(new) = new else {
+        return vec![format!(
+            "images under {} that are not fully cached can no longer be pulled",
+            old.prefix
+        )];
+    };
+    let (old, new, mut warnings) = (&old.settings, &new.settings, Vec::new());
+    let images = old.pins.iter().map(|pin| pin.image.clone());
+    let unpinned: Vec<_> = images
+        .filter(|image| new.pins.iter().all(|pin| pin.image != *image))
+        .collect();
+    if !unpinned.is_empty() {
+        warnings.push(format!(
+            "no longer pinned, and can be evicted without the recycle bin: {}",
+            examples(&unpinned)
+        ));
+    }
+    // 0 stands for no limit.
+    let is_lower = |old: u64, new: u64| new != 0 && (old == 0 || new < old);
+    if is_lower(old.most_bytes, new.most_bytes) || is_lower(old.keep_ms, new.keep_ms) {
+        warnings.push("the lower limit evicts cached images without the recycle bin; pin those that the upstream may delete".to_owned());
+    }
+    warnings
+}

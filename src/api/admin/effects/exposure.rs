@@ -1,0 +1,162 @@
+//! The repositories that a change makes public, and the images whose pulls it blocks.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::admin::call::{Api, ApiError, Caller};
+use crate::api::admin::effects::transition::{Transition, examples};
+use crate::model::access::Action;
+use crate::model::oci::RepositoryName;
+use crate::model::policy::{Key, Prefix};
+use crate::state::View;
+
+/// The policy keys that decide whether an image can be pulled.
+pub(super) const PULL_KEYS: &[Key] = &[Key::Findings, Key::Excepted, Key::Unsigned, Key::SignedBy];
+/// The time for all pull checks of one request, which may need signatures from other regions.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const PAGE_SIZE: usize = 100;
+
+/// Warns about the private repositories that the edit of `prefix` makes public.
+pub(super) fn newly_public(change: &Transition, prefix: &Prefix) -> io::Result<Option<String>> {
+    let mut names = Vec::new();
+    for repository in change.repositories(prefix, &[Key::Visibility])? {
+        let is_public =
+            |view: &View| io::Result::Ok(view.policy(&(&repository).into())?.public.value);
+        if is_public(&change.after)? && !is_public(&change.before)? {
+            names.push(repository.to_string());
+        }
+    }
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "anyone can pull these private repositories after the change: {}",
+            examples(&names)
+        )
+    }))
+}
+
+/// Returns the repositories that each added, removed or moved scanner covers or covered, except those
+/// whose pull policy changes too.
+pub(super) fn rescanned(change: &Transition) -> io::Result<BTreeMap<String, Vec<RepositoryName>>> {
+    let coverage = |view: &View| {
+        let scanners = view.scanners()?.into_iter();
+        io::Result::Ok(Vec::from_iter(
+            scanners.map(|scanner| (scanner.name, scanner.settings.prefix)),
+        ))
+    };
+    let (old, new, mut covered) = (
+        coverage(&change.before)?,
+        coverage(&change.after)?,
+        BTreeMap::new(),
+    );
+    let changed = old
+        .iter()
+        .chain(&new)
+        .filter(|scanner| old.contains(scanner) != new.contains(scanner));
+    for (name, prefix) in changed {
+        let repositories: &mut Vec<_> = covered.entry(name.clone()).or_default();
+        for repository in change
+            .after
+            .repositories_under(&prefix.parse().map_err(io::Error::other)?)?
+        {
+            if change.cause_of(repository.as_str(), PULL_KEYS)?.is_none() {
+                repositories.push(repository);
+            }
+        }
+        repositories.sort();
+        repositories.dedup();
+    }
+    Ok(covered)
+}
+
+/// Runs pull admission on the states before and after a change, until a deadline.
+pub(super) struct PullCheck<'a> {
+    api: &'a Api,
+    caller: &'a Caller,
+    deadline: Option<Instant>,
+}
+
+impl<'a> PullCheck<'a> {
+    pub fn new(api: &'a Api, caller: &'a Caller) -> PullCheck<'a> {
+        PullCheck {
+            api,
+            caller,
+            deadline: None,
+        }
+    }
+
+    /// Warns about the tags in `repositories` that can be pulled before the change, but not after it.
+    pub async fn newly_blocked(
+        &mut self,
+        change: &Transition,
+        repositories: &[RepositoryName],
+    ) -> Result<Vec<String>, ApiError> {
+        let (mut blocked, mut unchecked, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        for name in repositories {
+            if !change.after.policy(&name.into())?.checks_pulls() {
+                continue;
+            }
+            let deadline = *self
+                .deadline
+                .get_or_insert_with(|| Instant::now() + CHECK_TIMEOUT);
+            let check = timeout_at(deadline, Box::pin(self.check(change, name, &mut blocked)));
+            if Instant::now() >= deadline || !matches!(check.await, Ok(Some(()))) {
+                unchecked.push(name.to_string());
+            }
+        }
+        if !blocked.is_empty() {
+            warnings.push(format!("the change blocks pulls of {}", examples(&blocked)));
+        }
+        if !unchecked.is_empty() {
+            warnings.push(format!(
+                "the change may block pulls from {}, which could not be checked in full",
+                examples(&unchecked)
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// Adds the newly blocked tags of one repository to `blocked`. Returns `None` if any is unknown.
+    async fn check(
+        &self,
+        change: &Transition,
+        name: &RepositoryName,
+        blocked: &mut Vec<String>,
+    ) -> Option<()> {
+        let registry = self.api.registry.as_ref()?;
+        let repository = registry
+            .authorize(&self.caller.principal, Action::Pull, name)
+            .ok()?;
+        let mut after: Option<String> = None;
+        loop {
+            let mut page = change
+                .after
+                .tag_records(name, after.as_deref(), PAGE_SIZE)
+                .ok()?;
+            for (tag, record) in &page {
+                let digest = record.digest.parse().ok()?;
+                if repository
+                    .denial_in(&change.after, &digest)
+                    .await
+                    .ok()?
+                    .is_some()
+                    && repository
+                        .denial_in(&change.before, &digest)
+                        .await
+                        .ok()?
+                        .is_none()
+                {
+                    blocked.push(format!("{name}:{tag}"));
+                }
+                // Most checks never wait, and the deadline must still apply.
+                tokio::task::yield_now().await;
+            }
+            after = page.pop().map(|(tag, _)| tag);
+            if after.is_none() {
+                return Some(());
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Computes what a change of the configuration does to images, by comparing the states before and
+//! after it. The policy, upstream and scanner routes and `apply` all report these effects.
+
+mod deletions;
+mod exposure;
+mod policy_values;
+mod report;
+mod transition;
+
+pub use transition::Transition;

@@ -1,0 +1,179 @@
+//! Warnings about policy values that are valid, but probably not what the operator intends.
+
+use std::io;
+
+use crate::model::policy::{ALL, Effective, Immutable, Key, Prefix, Unsigned};
+use crate::model::scanner::Scanner;
+use crate::state::View;
+
+const PAGE_SIZE: usize = 1000;
+
+/// Returns the warnings for `keys` on `prefix`. `view` is the state after their change.
+pub(super) fn warnings(
+    view: &View,
+    prefix: &Prefix,
+    keys: &[Key],
+    now_ms: u64,
+) -> io::Result<Vec<String>> {
+    let policy = view.policy(prefix)?;
+    let mut warnings = value_warnings(keys, &policy, view)?;
+    warnings.extend(override_warnings(prefix, keys, view)?);
+    warnings.extend(pull_policy_warnings(view, prefix, keys, now_ms)?);
+    if let Immutable::Matching(pattern) = &policy.immutable.value
+        && keys.contains(&Key::Immutable)
+        && protects_no_tag(view, prefix, &policy.immutable.value)?
+    {
+        warnings.push(format!(
+            "immutable={pattern} matches no existing tag; immutable=true protects all tags"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Returns whether there are tags under `prefix`, and `immutable` applies to none of them.
+fn protects_no_tag(view: &View, prefix: &Prefix, immutable: &Immutable) -> io::Result<bool> {
+    let mut has_tags = false;
+    for repository in view.repositories_under(prefix)? {
+        let mut page = view.tag_records(&repository, None, PAGE_SIZE)?;
+        while let Some((last, _)) = page.last() {
+            if page
+                .iter()
+                .flat_map(|(tag, _)| tag.parse())
+                .any(|tag| immutable.applies_to(&tag))
+            {
+                return Ok(false);
+            }
+            (has_tags, page) = (true, view.tag_records(&repository, Some(last), PAGE_SIZE)?);
+        }
+    }
+    Ok(has_tags)
+}
+
+/// Warns about effects of changing `keys` that the operator may not intend.
+fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let (ack, copies) = (policy.ack.value, policy.copies.value);
+    let data_regions = view.regions_with_blobs()?;
+    let regions = data_regions
+        .iter()
+        .filter(|r| policy.regions.value.has(r))
+        .count();
+    let is_changed = |key| keys.contains(&key);
+    if is_changed(Key::Ack) || is_changed(Key::Copies) {
+        if copies < ack {
+            warnings.push(format!(
+                "copies={copies} is below ack={ack}: a push waits for {ack} regions, but the \
+                 cluster maintains only {copies} replica(s) afterward"
+            ));
+        }
+        if data_regions.len() > 1 && (ack == 1 || copies == 1) {
+            warnings.push(format!(
+                "with ack={ack} and copies={copies}, acknowledged images can be lost if one region is lost"
+            ));
+        }
+    }
+    for (key, number) in [(Key::Ack, ack), (Key::Copies, copies)] {
+        if is_changed(key) && number as usize > regions {
+            warnings.push(format!(
+                "{key}={number} exceeds the number of regions that can store these blobs; the \
+                 effective value is {regions} until more regions join"
+            ));
+        }
+    }
+    if is_changed(Key::OnUnmet) && policy.accept_unmet.value {
+        warnings.push(
+            "on-unmet=accept: if no other region is reachable, a push is acknowledged with a \
+             single replica and is lost if that region is lost"
+                .to_owned(),
+        );
+    }
+    if is_changed(Key::Untagged) && policy.untagged_days.value > 0 {
+        warnings.push(
+            "untagged images are deleted even if clients pull them by digest; `roadstead repo \
+             untagged REPOSITORY` lists them with their expiration times"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
+}
+
+/// Warns about the nested prefixes that override `keys`.
+fn override_warnings(prefix: &Prefix, keys: &[Key], view: &View) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for (other, settings) in view.policies()? {
+        let is_below = match prefix {
+            Prefix::All => other != ALL,
+            Prefix::Under(name) => {
+                let rest = other.strip_prefix(name.as_str());
+                rest.is_some_and(|rest| rest.starts_with('/'))
+            }
+        };
+        let overrides = keys
+            .iter()
+            .filter_map(|key| Some((key, settings.get(*key)?)));
+        for (key, value) in overrides.filter(|_| is_below) {
+            warnings.push(format!("{other} overrides this setting with {key}={value}"));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Warns about pull policies that cannot work.
+fn pull_policy_warnings(
+    view: &View,
+    prefix: &Prefix,
+    keys: &[Key],
+    now_ms: u64,
+) -> io::Result<Vec<String>> {
+    const MAX_NAMES: usize = 10;
+    let mut warnings = Vec::new();
+    if keys.contains(&Key::Unsigned) || keys.contains(&Key::SignedBy) {
+        // A nested prefix may inherit its `signed-by` key from this prefix.
+        let others = view.policies()?.into_iter();
+        let others = others.filter(|(_, settings)| settings.unsigned.is_some());
+        let others = others.filter_map(|(other, _)| other.parse::<Prefix>().ok());
+        let below =
+            others.filter(|other| other.ancestors().skip(1).any(|up| up == prefix.as_str()));
+        for affected in std::iter::once(prefix.clone()).chain(below) {
+            let policy = view.policy(&affected)?;
+            if policy.unsigned.value != Unsigned::Allow && !policy.checks_signatures() {
+                warnings.push(format!(
+                    "unsigned={} has no effect for {affected} without a trusted key, so unsigned \
+                     images can be pulled; set signed-by=@FILE",
+                    policy.unsigned.value.as_str()
+                ));
+            }
+        }
+    }
+    let policy = view.policy(prefix)?;
+    let covers = |scanner: &Scanner| prefix.ancestors().any(|up| up == scanner.settings.prefix);
+    if keys.contains(&Key::Findings)
+        && policy.findings.value.from.is_some()
+        && !view.scanners()?.iter().any(covers)
+    {
+        warnings.push(format!(
+            "no scanner covers all of {prefix}, and an image without a scan result violates \
+             findings={}; add a scanner with `roadstead scanner add`",
+            policy.findings.value
+        ));
+    }
+    if keys.contains(&Key::Scanners) {
+        let mut ignored = Vec::new();
+        for account in view.accounts()? {
+            if ignored.len() < MAX_NAMES
+                && policy.scanners.value.has(account.name.as_str())
+                && !view.is_admin_issued(&account, now_ms)?
+            {
+                ignored.push(account.name.to_string());
+            }
+        }
+        if !ignored.is_empty() {
+            warnings.push(format!(
+                "scanners does not exempt {} from the pull policies: list a robot account that \
+                 was created with `*:admin`",
+                ignored.join(", ")
+            ));
+        }
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,64 @@
+//! Collects all effects of a change, by the object that causes them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use crate::api::admin::call::{Api, ApiError, Caller};
+use crate::api::admin::effects::transition::Transition;
+use crate::api::admin::effects::{deletions, exposure, policy_values};
+use crate::api::types::DeletionPreview;
+use crate::model::policy::Prefix;
+
+/// A changed object: its section in a configuration file, and its name.
+pub type Cause = (&'static str, String);
+
+/// The effects of the change of one object.
+#[derive(Default)]
+pub struct Effects {
+    pub warnings: Vec<String>,
+    /// Present if the change concerns a retention rule that deletes images.
+    pub deletions: Option<DeletionPreview>,
+}
+
+impl Transition {
+    /// Returns the effects of each changed object that has any.
+    pub async fn effects(
+        self,
+        api: &Api,
+        caller: &Caller,
+    ) -> Result<BTreeMap<Cause, Effects>, ApiError> {
+        let (change, mut all) = (Arc::new(self), BTreeMap::<Cause, Effects>::new());
+        let (now_ms, mut pulls) = (caller.now_ms(), exposure::PullCheck::new(api, caller));
+        for (name, keys) in &change.edits {
+            let prefix: Prefix = name.parse().map_err(io::Error::other)?;
+            let (shared, edit) = (change.clone(), (prefix.clone(), keys.clone()));
+            let walk = api.walk(move |_| {
+                let (prefix, keys) = &edit;
+                let mut warnings = policy_values::warnings(&shared.after, prefix, keys, now_ms)?;
+                warnings.extend(exposure::newly_public(&shared, prefix)?);
+                Ok((warnings, shared.repositories(prefix, exposure::PULL_KEYS)?))
+            });
+            let (mut warnings, gated) = walk.await?;
+            warnings.extend(pulls.newly_blocked(&change, &gated).await?);
+            let deletions = deletions::preview(api, &change, &prefix, keys, &mut warnings).await?;
+            all.insert(
+                ("policies", name.clone()),
+                Effects {
+                    warnings,
+                    deletions,
+                },
+            );
+        }
+        let shared = change.clone();
+        for (name, covered) in api.walk(move |_| exposure::rescanned(&shared)).await? {
+            let warnings = pulls.newly_blocked(&change, &covered).await?;
+            all.entry(("scanners", name)).or_default().warnings = warnings;
+        }
+        for old in change.before.upstreams()? {
+            let warnings = deletions::evictions(&old, change.after.upstream(&old.name)?.as_ref());
+            all.entry(("upstreams", old.name)).or_default().warnings = warnings;
+        }
+        Ok(all)
+    }
+}
