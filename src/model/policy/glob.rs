@@ -29,8 +29,38 @@ impl TagPattern {
     }
 
     pub fn matches(&self, tag: &Tag) -> bool {
-        let tag = tag.as_str().as_bytes();
-        self.0.split(',').any(|glob| matches(glob.as_bytes(), tag))
+        let any = |globs: &str| {
+            globs
+                .split('|')
+                .any(|glob| matches(glob.as_bytes(), tag.as_str().as_bytes()))
+        };
+        self.0
+            .split(',')
+            .any(|selector| match selector.split_once('!') {
+                Some((included, excluded)) => {
+                    (included.is_empty() || any(included)) && !any(excluded)
+                }
+                None => any(selector),
+            })
+    }
+
+    /// Like `from_str`, but each item may also be a selector `A|B!C|D`, as in `keep`.
+    pub(super) fn parse_selectors(text: &str) -> Result<TagPattern, PatternInvalid> {
+        let invalid = || PatternInvalid(text.chars().take(80).collect());
+        for selector in text.split(',') {
+            let globs = match selector.split_once('!') {
+                Some(("", excluded)) => excluded.to_owned(),
+                Some((included, excluded)) => format!("{included}|{excluded}"),
+                None => selector.to_owned(),
+            };
+            globs
+                .replace('|', ",")
+                .parse::<TagPattern>()
+                .map_err(|_| invalid())?;
+        }
+        (text.len() <= MAX_PATTERN_LEN)
+            .then(|| TagPattern(text.into()))
+            .ok_or_else(invalid)
     }
 }
 

@@ -40,7 +40,7 @@ impl FromStr for Immutable {
         match text {
             "true" => Ok(Immutable::All),
             "false" => Ok(Immutable::None),
-            pattern => match pattern.parse() {
+            pattern => match TagPattern::parse_selectors(pattern) {
                 Ok(pattern) => Ok(Immutable::Matching(pattern)),
                 Err(error) => Err(Invalid(format!(
                     "immutable must be true, false or a tag pattern: {error}"

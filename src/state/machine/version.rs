@@ -11,6 +11,7 @@
 use crate::model::policy::{Keep, Key, Signers};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::webhook::subscribes_to_pullable;
 
 /// The implied version of clusters whose record has none.
@@ -54,6 +55,14 @@ const VERSION_WITH_PROVENANCE: u32 = 13;
 pub(super) const VERSION_WITH_QUORUM_MAINTENANCE: u32 = 14;
 /// Adds blocked region names, which certificates from the operator's CA cannot join.
 pub(crate) const VERSION_WITH_BLOCKED_REGIONS: u32 = 14;
+
+/// Adds exclusions in `immutable`.
+const VERSION_WITH_IMMUTABLE_EXCLUSIONS: u32 = 14;
+/// `ApplyConfiguration` checks `ack` against `regions` only after its last step.
+pub(super) const VERSION_WITH_END_STATE_CHECK: u32 = 14;
+/// Apply guards the last administrator and the expiry of prefix administrators, and records the
+/// secrets and memberships that they issue.
+pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -100,6 +109,12 @@ fn sets_extended_keep(set: &pb::PolicyRecord) -> bool {
     keep.is_some_and(|keep| keep.uses_extended_syntax())
 }
 
+fn sets_immutable_exclusion(set: &pb::SetPolicy) -> bool {
+    set.set
+        .as_ref()
+        .is_some_and(|set| set.immutable().contains(['!', '|']))
+}
+
 fn sets_admission_keys(set: &pb::PolicyRecord) -> bool {
     set.findings.is_some() || set.excepted.is_some() || set.unsigned.is_some()
 }
@@ -134,6 +149,12 @@ pub fn of_command(body: &Body) -> u32 {
     match body {
         Body::RaiseVersion(raise) => raise.to,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
+        Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,
+        Body::ApplyConfiguration(apply)
+            if apply.steps.iter().any(|step| matches!(&step.body, Some(Step::ReplacePolicy(set)) if sets_immutable_exclusion(set))) =>
+        {
+            VERSION_WITH_IMMUTABLE_EXCLUSIONS
+        }
         Body::DeleteImages(_)
         | Body::CollectPulls(_)
         | Body::PullsReported(_)
