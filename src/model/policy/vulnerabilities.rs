@@ -131,7 +131,8 @@ impl Excepted {
 
     /// Returns whether `id` is excepted at the wall-clock time `now_ms`.
     pub fn has(&self, id: &str, now_ms: u64) -> bool {
-        self.active(now_ms).any(|excepted| excepted == id)
+        self.active(now_ms)
+            .any(|excepted| excepted.eq_ignore_ascii_case(id))
     }
 
     fn active(&self, now_ms: u64) -> impl Iterator<Item = &str> {
@@ -162,11 +163,14 @@ pub fn blocking(
     if count == 0 {
         return None;
     }
-    let excepted: HashSet<&str> = excepted.active(now_ms).collect();
+    let excepted: HashSet<String> = excepted
+        .active(now_ms)
+        .map(str::to_ascii_uppercase)
+        .collect();
     let mut worst = None;
     let listed = result.worst.iter();
     for finding in listed.filter(|finding| finding.severity >= threshold as u32) {
-        if excepted.contains(finding.id.as_str()) {
+        if excepted.contains(&finding.id.to_ascii_uppercase()) {
             count = count.saturating_sub(1 + finding.duplicates as usize);
         } else {
             worst = worst.or(Some(finding));
