@@ -18,6 +18,7 @@ use crate::state::keys;
 use crate::state::machine::accounts::{invalid, parse_grants, unknown};
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal};
 use crate::state::machine::groups::MAX_GROUPS_PER_USER;
+use crate::state::machine::version;
 
 /// A refusal, with the position of the step that caused it, if a single step did.
 pub type StepRefusal = (Option<usize>, Refusal);
@@ -83,10 +84,24 @@ impl Apply<'_> {
         command: &pb::ApplyConfiguration,
     ) -> io::Result<Option<StepRefusal>> {
         let level_before = self.admin_level(command.now_ms)?;
+        let checks_end =
+            version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_END_STATE_CHECK;
+        let previous = checks_end.then(|| self.all_requirements()).transpose()?;
         for (position, step) in command.steps.iter().enumerate() {
-            if let Err(refusal) = self.configuration_step(step)? {
+            if let Err(refusal) = self.configuration_step(step, !checks_end)? {
                 return Ok(Some((Some(position), refusal)));
             }
+        }
+        if let Some(previous) = previous
+            && let Some((prefix, refusal)) =
+                self.newly_unsatisfiable(&previous, self.all_requirements()?)?
+        {
+            let key = Some(keys::policy(&prefix));
+            let mut steps = command.steps.iter();
+            return Ok(Some((
+                steps.position(|step| step.body.as_ref().map(object_key) == key),
+                refusal,
+            )));
         }
         if self.admin_level(command.now_ms)? < level_before {
             let refusal = invalid("last administrator").shown_as(
@@ -118,7 +133,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn configuration_step(&mut self, step: &pb::ConfigurationStep) -> Decision {
+    fn configuration_step(&mut self, step: &pb::ConfigurationStep, checks_ack: bool) -> Decision {
         let Some(body) = &step.body else {
             return Ok(Err(invalid("a configuration step is empty")));
         };
@@ -139,7 +154,7 @@ impl Apply<'_> {
                 self.put_group(put)
             }
             Step::RemoveGroup(remove) => self.remove_group(remove),
-            Step::ReplacePolicy(set) => self.replace_all_policy_keys(set),
+            Step::ReplacePolicy(set) => self.replace_all_policy_keys(set, checks_ack),
             Step::PutUpstream(put) => self.put_upstream(put),
             Step::RemoveUpstream(remove) => self.remove_upstream(remove),
             Step::PutWebhook(put) => self.put_webhook(put),
@@ -159,7 +174,7 @@ impl Apply<'_> {
         Ok(decision)
     }
 
-    fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy) -> Decision {
+    fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy, checks_ack: bool) -> Decision {
         let settings = Settings::try_from(&set.set.clone().unwrap_or_default());
         let (Ok(prefix), Ok(settings)) = (set.prefix.parse::<Prefix>(), settings) else {
             return Ok(Err(invalid("the policy or its prefix is not valid")));
@@ -167,7 +182,7 @@ impl Apply<'_> {
         let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
         let regions = settings.regions.as_ref();
         let new_regions = regions.filter(|_| settings.regions != before.regions);
-        self.replace_policy(&prefix, new_regions, &settings)
+        self.replace_policy_with(&prefix, new_regions, &settings, checks_ack)
     }
 
     fn update_account(&mut self, update: &pb::UpdateAccount) -> Decision {

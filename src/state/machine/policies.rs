@@ -13,6 +13,7 @@ use crate::model::policy::{ALL, Key, Prefix, Regions, Settings, resolve};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
+use crate::state::machine::context::Refusal;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::links::RepositoryManifest;
 use crate::state::machine::placements;
@@ -69,6 +70,18 @@ impl Apply<'_> {
         new_regions: Option<&Regions>,
         settings: &Settings,
     ) -> Decision {
+        self.replace_policy_with(prefix, new_regions, settings, true)
+    }
+
+    /// Like [`Self::replace_policy`]. Unless `checks_ack` is set, the caller must call
+    /// [`Self::newly_unsatisfiable`] afterward.
+    pub(super) fn replace_policy_with(
+        &mut self,
+        prefix: &Prefix,
+        new_regions: Option<&Regions>,
+        settings: &Settings,
+        checks_ack: bool,
+    ) -> Decision {
         let invalid = |message: String| refuse(pb::Reason::Invalid, message);
         let before = self.settings_of(prefix.as_str())?;
         if before.is_none() && self.tx.scan(keys::POLICIES)?.len() >= MAX_POLICIES {
@@ -90,7 +103,11 @@ impl Apply<'_> {
                 "there is no region {unknown}; `roadstead status` lists the regions"
             ))));
         }
-        self.change_policy(prefix, &before, settings)
+        if checks_ack {
+            return self.change_policy(prefix, &before, settings);
+        }
+        self.put_policy(prefix, &before, settings);
+        Ok(Ok(DONE))
     }
 
     pub fn unset_policy(&mut self, unset: &pb::UnsetPolicy) -> Decision {
@@ -127,8 +144,24 @@ impl Apply<'_> {
         settings: &Settings,
     ) -> Decision {
         let previous = self.requirements_under(prefix, before)?;
+        if let Some((_, refusal)) =
+            self.newly_unsatisfiable(&previous, self.requirements_under(prefix, settings)?)?
+        {
+            return Ok(Err(refusal));
+        }
+        self.put_policy(prefix, before, settings);
+        Ok(Ok(DONE))
+    }
+
+    /// Returns the first prefix in `current` that has fewer data regions than `ack`, unless it is in
+    /// `previous` too.
+    pub(super) fn newly_unsatisfiable(
+        &self,
+        previous: &[AckRequirement],
+        current: Vec<AckRequirement>,
+    ) -> io::Result<Option<(String, Refusal)>> {
         let data_regions = placements::data_regions(&self.nodes()?, None, self.is_at_least_v5()?);
-        for requirement in self.requirements_under(prefix, settings)? {
+        for requirement in current {
             let (prefix, ack, regions) = &requirement;
             let within = within(&data_regions, regions);
             if is_unsatisfiable(&requirement, &data_regions) && !previous.contains(&requirement) {
@@ -136,15 +169,19 @@ impl Apply<'_> {
                     "ack={ack} and regions={regions} would count for {prefix}, but only {within} of these regions \
                      keep blobs: name more regions, or set a lower ack in the same command"
                 );
-                return Ok(Err(refuse(pb::Reason::Invalid, message).shown_as(format!(
+                return Ok(Some((prefix.clone(), refuse(pb::Reason::Invalid, message).shown_as(format!(
                     "ack={ack} and regions={regions} would apply to {prefix}, but only {within} \
                      of these regions can store blobs; list more regions, or lower `ack` in the \
                      same command"
-                ))));
+                )))));
             }
         }
-        self.put_policy(prefix, before, settings);
-        Ok(Ok(DONE))
+        Ok(None)
+    }
+
+    /// Returns the requirements of every prefix that has a policy.
+    pub(super) fn all_requirements(&self) -> io::Result<Vec<AckRequirement>> {
+        self.requirements_under(&Prefix::All, &self.settings_of(ALL)?.unwrap_or_default())
     }
 
     /// Returns the first prefix whose policy `data_regions` cannot satisfy.
@@ -152,9 +189,8 @@ impl Apply<'_> {
         &self,
         data_regions: &BTreeSet<RegionName>,
     ) -> io::Result<Option<AckRequirement>> {
-        let root_settings = self.settings_of(ALL)?.unwrap_or_default();
-        let requirements = self.requirements_under(&Prefix::All, &root_settings)?;
-        let mut unsatisfiable = requirements
+        let mut unsatisfiable = self
+            .all_requirements()?
             .into_iter()
             .filter(|requirement| is_unsatisfiable(requirement, data_regions));
         Ok(unsatisfiable.next())
