@@ -66,7 +66,7 @@ async fn session_is_console_only_and_ends_on_password_change() {
         refused
     );
     let body = json!({"password": "another password"});
-    // A session can change its own account's password, and so can an administrator.
+    // A session cannot change its own account's password, but an administrator can.
     let change = admin
         .anonymous()
         .request(Method::PUT, "/api/v1/accounts/mia/password");
@@ -75,7 +75,7 @@ async fn session_is_console_only_and_ends_on_password_change() {
         .header("roadstead-console", "1");
     let change = change.header("content-type", "application/json");
     let response = change.body(body.to_string()).send().await.unwrap();
-    assert_eq!(response.status(), StatusCode::OK);
+    assert_eq!(response.status(), StatusCode::FORBIDDEN);
     expect_ok(call(&admin, Method::PUT, "/api/v1/accounts/mia/password", &body).await);
     for i in 0..3 {
         eventually(

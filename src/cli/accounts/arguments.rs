@@ -40,6 +40,9 @@ pub struct GrantArgs {
     /// Expire the grant after this time, for example 30d
     #[arg(long, value_name = "TIME", value_parser = output::duration)]
     pub expires: Option<Duration>,
+    /// Also widen a robot account or group whose secret or members came from a prefix administrator
+    #[arg(long)]
+    pub consent: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -135,7 +135,8 @@ impl Session {
             grant: grant.grant.clone(),
             expires_in_seconds: seconds(grant.expires),
         };
-        let path = format!("{path}/grants");
+        let query = if grant.consent { "?consent=true" } else { "" };
+        let path = format!("{path}/grants{query}");
         let message = format!("Granted {} to {} in all regions.", grant.grant, grant.name);
         self.put::<Changed>(&path, &body, &message).await
     }

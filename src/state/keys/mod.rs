@@ -534,6 +534,12 @@ pub(crate) fn managed(key: &[u8]) -> Vec<u8> {
     with_name(MANAGED, key)
 }
 
+/// Returns the key that says who issued the membership of `account` in `group`, or its secret if
+/// `group` is empty.
+pub(crate) fn issuer(account: &str, group: &str) -> Vec<u8> {
+    [b"3", account.as_bytes(), &[0], group.as_bytes()].concat()
+}
+
 pub fn account(name: &str) -> Vec<u8> {
     with_name(ACCOUNTS, name.as_bytes())
 }

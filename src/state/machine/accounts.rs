@@ -264,7 +264,7 @@ impl Apply<'_> {
             Ok(record) => record,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        self.delete_account_records(&remove.name, &record);
+        self.delete_account_records(&remove.name, &record)?;
         if record.kind() == pb::AccountKind::User {
             for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
                 let other = decode::<pb::AccountRecord>("account", &value)?;
@@ -273,20 +273,24 @@ impl Apply<'_> {
                     && other.owner == remove.name
                 {
                     let name = name.to_owned();
-                    self.delete_account_records(&name, &other);
+                    self.delete_account_records(&name, &other)?;
                 }
             }
         }
         Ok(Ok(DONE))
     }
 
-    fn delete_account_records(&mut self, name: &str, record: &pb::AccountRecord) {
+    fn delete_account_records(&mut self, name: &str, record: &pb::AccountRecord) -> io::Result<()> {
+        for (key, _) in self.tx.scan(&keys::issuer(name, ""))? {
+            self.tx.delete(key);
+        }
         for secret in &record.secrets {
             self.tx.delete(keys::secret(&secret.hash));
         }
         self.delete_identity_mapping(record);
         self.tx.delete(keys::account(name));
         self.tx.delete(keys::used(name));
+        Ok(())
     }
 
     pub fn set_password(&mut self, set: &pb::SetPassword) -> Decision {

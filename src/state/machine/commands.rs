@@ -101,14 +101,17 @@ impl Apply<'_> {
             Body::UnsetPolicy(unset) => self.unset_policy(unset),
             Body::ChangeDelegatedPolicy(change) => self.change_delegated_policy(change),
             Body::CountCopies(count) => self.count_copies(count),
-            Body::PutAccount(put) => self.put_account(put),
-            Body::RemoveAccount(remove) => self.remove_account(remove),
             Body::SetPassword(set) => self.set_password(set),
-            Body::RotateSecret(rotate) => self.rotate_secret(rotate),
-            Body::SetGrant(set) => self.set_grant(set),
+            Body::PutAccount(_)
+            | Body::RemoveAccount(_)
+            | Body::RotateSecret(_)
+            | Body::SetGrant(_)
+            | Body::RemoveGroup(_)
+            | Body::SetMember(_)
+            | Body::LinkAccount(_)
+            | Body::PutProvider(_)
+            | Body::RemoveProvider(_) => self.change_access(body),
             Body::PutGroup(put) => self.put_group(put),
-            Body::RemoveGroup(remove) => self.remove_group(remove),
-            Body::SetMember(set) => self.set_member(set),
             Body::PutSigningKey(put) => self.put_signing_key(put),
             Body::Used(used) => self.used(used),
             Body::PutCa(put) => self.put_ca(put),
@@ -156,10 +159,7 @@ impl Apply<'_> {
             Body::RecordBackup(backup) => self.record_backup(backup),
             Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
             Body::CountUsage(_) => self.backfill_usage(),
-            Body::PutProvider(put) => self.put_provider(put),
-            Body::RemoveProvider(remove) => self.remove_provider(remove),
             Body::SignIn(sign_in) => self.sign_in(sign_in),
-            Body::LinkAccount(link) => self.link_account(link),
             Body::PutWebhook(put) => self.put_webhook(put),
             Body::RemoveWebhook(remove) => self.remove_webhook(remove),
             Body::NoteDelivery(note) => self.record_delivery(note),

@@ -8,7 +8,9 @@
 //! the node stops instead of skipping the entry.
 
 mod accounts;
+mod administrators;
 pub(crate) mod applied;
+pub(crate) mod authority;
 mod backups;
 mod buckets;
 mod cluster;

@@ -17,6 +17,7 @@ mod exemptions;
 mod gc;
 mod history;
 mod images;
+pub(crate) mod issuers;
 mod join_tokens;
 mod maintenance;
 mod manifests;

@@ -316,6 +316,11 @@ async fn set_password(
     Body(request): Body<NewPassword>,
 ) -> ApiResult<Made> {
     caller.guard_exempt_account(&name, "user-password")?;
+    if caller.is_session && caller.principal.as_str() == name {
+        return Err(ApiError::denied(
+            "a console session cannot change its own password; authenticate with the current password",
+        ));
+    }
     let set = Command::SetPassword(pb::SetPassword {
         name: name.clone(),
         password: hash_in_background(&api, check_password(&request.password)?).await?,

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 
 use crate::api::admin::accounts::records::{
     HINT, describe_grants, invalid, parse_grant, parse_grants,
 };
+use crate::api::admin::call::ApiError;
 use crate::api::admin::call::{
     Access, Api, ApiResult, Body, Caller, QueryParams, Route, parse_query,
 };
@@ -18,11 +20,15 @@ use crate::api::types::{Changed, GrantOf, Group, Groups, NewGroup};
 use crate::model::access::{Grant, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::View;
+use crate::util::budget::Budget;
 
 const GROUP_PATH: &str = "/api/v1/groups/{name}";
 const GROUP_GRANTS_PATH: &str = "/api/v1/groups/{name}/grants";
 const ACCOUNT_GRANTS_PATH: &str = "/api/v1/accounts/{name}/grants";
 const MEMBER_PATH: &str = "/api/v1/groups/{name}/members/{account}";
+const CONSENT_DESCRIPTION: &str =
+    "`true` to widen the access of a secret or of members that a prefix administrator issued";
 const PATTERN_DESCRIPTION: &str = "Repository pattern of the grant to revoke";
 
 pub fn routes() -> Vec<Route> {
@@ -45,8 +51,9 @@ pub fn routes() -> Vec<Route> {
             .summary("Grant permissions to a group")
             .response::<Changed>()
             .path_param("name", "Group name", "devs")
+            .query_param("consent", CONSENT_DESCRIPTION)
             .body::<GrantOf>()
-            .errors(&[404]),
+            .errors(&[404, 409]),
         Route::delete(GROUP_GRANTS_PATH, revoke_from_group, Access::PrefixAdmin)
             .summary("Revoke a group's grant")
             .response::<Changed>()
@@ -57,8 +64,9 @@ pub fn routes() -> Vec<Route> {
             .summary("Grant permissions to an account")
             .response::<Changed>()
             .path_param("name", "Account name", "robot")
+            .query_param("consent", CONSENT_DESCRIPTION)
             .body::<GrantOf>()
-            .errors(&[404]),
+            .errors(&[404, 409]),
         Route::delete(
             ACCOUNT_GRANTS_PATH,
             revoke_from_account,
@@ -211,9 +219,37 @@ async fn set_grant(
     Ok(Json(Changed { name, index }))
 }
 
-async fn add_grant(caller: &Caller, grantee: Grantee, request: &GrantOf) -> ApiResult<Changed> {
+async fn add_grant(
+    api: &Api,
+    caller: &Caller,
+    grantee: Grantee,
+    query: QueryPairs,
+    request: &GrantOf,
+) -> ApiResult<Changed> {
     let grant = parse_grant(request, caller.now_ms())?;
-    set_grant(caller, grantee, (&grant).into(), grant.to_string()).await
+    let (record, mut detail) = (pb::GrantRecord::from(&grant), grant.to_string());
+    let has_consent = parse_query(query, HINT)?
+        .iter()
+        .any(|(name, value)| name == "consent" && value == "true");
+    let check = |view: &View| match &grantee {
+        Grantee::Account(name) => view.consent_for_robot(name, &record, caller.now_ms()),
+        Grantee::Group(name) => view.consent_for_group(name, &record),
+    };
+    if caller.is_global_admin()
+        && let Some(reason) = api.metadata.confirm(Budget::default(), check).await?
+    {
+        if !has_consent {
+            let hint = "repeat the command with `--consent`, or first rotate the secret or remove those members";
+            return Err(ApiError::new(
+                StatusCode::CONFLICT,
+                "CONSENT_REQUIRED",
+                reason,
+                hint,
+            ));
+        }
+        detail += &format!(", with consent: {reason}");
+    }
+    set_grant(caller, grantee, record, detail).await
 }
 
 type QueryPairs = QueryParams<Vec<(String, String)>>;
@@ -233,11 +269,13 @@ async fn revoke_grant(caller: &Caller, grantee: Grantee, query: QueryPairs) -> A
 }
 
 async fn grant_to_account(
+    State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
+    query: QueryPairs,
     Body(request): Body<GrantOf>,
 ) -> ApiResult<Changed> {
-    add_grant(&caller, Grantee::Account(name), &request).await
+    add_grant(&api, &caller, Grantee::Account(name), query, &request).await
 }
 
 async fn revoke_from_account(
@@ -249,11 +287,13 @@ async fn revoke_from_account(
 }
 
 async fn grant_to_group(
+    State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
+    query: QueryPairs,
     Body(request): Body<GrantOf>,
 ) -> ApiResult<Changed> {
-    add_grant(&caller, Grantee::Group(name), &request).await
+    add_grant(&api, &caller, Grantee::Group(name), query, &request).await
 }
 
 async fn revoke_from_group(

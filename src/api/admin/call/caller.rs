@@ -23,6 +23,8 @@ use crate::model::access::{AccountName, Grant, Pattern, Principal, Who};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::AdminSocket;
+use crate::state::View;
+use crate::state::machine::authority::changes_access;
 use crate::state::query::accounts::Account;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
@@ -43,6 +45,8 @@ pub struct Caller {
     pub(super) stale_permissions_reason: Option<&'static str>,
     /// The client's address, for the audit log.
     client_ip: Option<IpAddr>,
+    /// Whether the request carries a console session instead of credentials.
+    pub is_session: bool,
 }
 
 fn unauthorized(message: impl ToString) -> ApiError {
@@ -106,6 +110,7 @@ impl Caller {
             account,
             stale_permissions_reason,
             client_ip,
+            is_session: login.has_accounts() && session_token(&request.headers).is_some(),
         })
     }
 }
@@ -288,6 +293,27 @@ impl Caller {
         }
     }
 
+    /// Commits a command, unless a guard refuses it that the cluster version may not have yet.
+    async fn write(&self, command: Command) -> Result<u64, WriteError> {
+        let (metadata, budget) = (&self.api.metadata, Budget::default());
+        if changes_access(&command) {
+            let check = |view: &View| {
+                Ok((
+                    view.check_access_change(&command, self.now_ms())?,
+                    view.applied_index()?,
+                ))
+            };
+            if let (Some(refused), index) = metadata
+                .confirm(budget, check)
+                .await
+                .map_err(WriteError::Failed)?
+            {
+                return Err(WriteError::Refused(refused, index));
+            }
+        }
+        metadata.commit(command, budget).await
+    }
+
     /// Commits a command, records the outcome in the audit log, and returns the log index.
     ///
     /// `detail` goes into the audit log and must not contain secrets.
@@ -299,8 +325,7 @@ impl Caller {
         command: Command,
     ) -> Result<u64, ApiError> {
         let event = |outcome| self.event(action, target.to_string(), outcome);
-        let write = self.api.metadata.commit(command, Budget::default()).boxed();
-        let write = self.audit_if_canceled(action, target.to_string(), write);
+        let write = self.audit_if_canceled(action, target.to_string(), self.write(command).boxed());
         match write.await {
             Ok(index) => {
                 self.audit(event(Outcome::Done).with_detail(detail).at_index(index));

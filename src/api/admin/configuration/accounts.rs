@@ -13,6 +13,7 @@ use crate::api::types::{GroupSpec, RobotSpec, UserSpec};
 use crate::auth::{SECRET_PREFIX, hash_password, new_secret, secret_hash, verify_password};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::query::issuers::widens;
 use crate::state::{View, keys};
 
 /// A robot account's secret is stored as a fast hash, so it must be too long to guess.
@@ -50,6 +51,17 @@ impl Kind for GroupSpec {
             grants: parse_grants(&self.grants)?,
             created_at_ms: old.map_or(object.context.now_ms, |old| old.created_at_ms),
         };
+        if old.is_some_and(|old| widens(&old.grants, &record.grants)) {
+            let mut members = object.context.view.delegated_members(object.name)?;
+            members.retain(|member| !object.users.contains(member));
+            if !members.is_empty() {
+                let message = format!(
+                    "a prefix administrator added {} to this group; declare them in `users`, or first run `roadstead group grant --consent`",
+                    members.join(", ")
+                );
+                return Err(invalid("grants", message));
+            }
+        }
         let step = Step::ReplaceGroup(pb::PutGroup {
             name: object.name.to_owned(),
             record: Some(record.clone()),
@@ -258,6 +270,17 @@ impl Kind for RobotSpec {
             }),
             ..pb::UpdateAccount::default()
         };
+        let (view, now_ms) = (&object.context.view, object.context.now_ms);
+        if let (Ok(name), Some(old), None) = (object.name.parse(), old, &update.secret)
+            && (widens(&old.grants, &update.grants)
+                || old.expires_at_ms != 0
+                    && !(1..=old.expires_at_ms).contains(&update.expires_at_ms))
+            && let Some(account) = view.account(&name)?
+            && view.has_delegated_secret(&account, now_ms)?
+        {
+            let message = "a prefix administrator issued this account's secret, and would gain the new access too; supply a new `secret`, or choose another name";
+            return Err(invalid("", message));
+        }
         Ok(put_account(
             object.context,
             pb::AccountKind::Token,

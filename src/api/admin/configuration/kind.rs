@@ -95,6 +95,8 @@ pub struct Object<'a> {
     pub name: &'a str,
     /// The groups that exist once the configuration is applied.
     pub groups: &'a BTreeSet<String>,
+    /// The declared users, whose memberships the configuration decides.
+    pub users: &'a BTreeSet<String>,
     /// The declared prefixes whose retention is then delegated.
     pub delegated: &'a BTreeSet<String>,
     pub changed_secrets: Vec<FieldChange>,

@@ -127,6 +127,7 @@ struct Planner<'a> {
     context: &'a Context,
     /// The groups that exist once the configuration is applied.
     groups: BTreeSet<String>,
+    users: BTreeSet<String>,
     /// The declared prefixes whose retention is then delegated.
     delegated: BTreeSet<String>,
     deletions: Vec<Entry>,
@@ -172,6 +173,7 @@ impl Planner<'_> {
             context: self.context,
             name,
             groups: &self.groups,
+            users: &self.users,
             delegated: &self.delegated,
             changed_secrets: Vec::new(),
             warnings: Vec::new(),
@@ -242,6 +244,7 @@ pub fn plan(context: &Context, configuration: &Configuration) -> io::Result<Plan
     let mut planner = Planner {
         context,
         groups,
+        users: configuration.users.keys().cloned().collect(),
         delegated: delegated_prefixes(context, &configuration.policies)?,
         deletions: Vec::new(),
         puts: Vec::new(),

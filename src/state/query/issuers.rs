@@ -1,0 +1,101 @@
+//! Checks a change of access before it is proposed, and finds the access that prefix administrators
+//! have issued.
+
+use std::io;
+
+use crate::model::access::Grant;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
+use crate::state::keys;
+use crate::state::query::accounts::Account;
+use crate::state::query::view::View;
+
+/// Returns whether one of `new` applies to more repositories, or for longer, than any of `old`.
+pub(crate) fn widens(old: &[pb::GrantRecord], new: &[pb::GrantRecord]) -> bool {
+    let parse =
+        |records: &[pb::GrantRecord]| Vec::from_iter(records.iter().flat_map(Grant::try_from));
+    let covers = |old: &Grant, new: &Grant| {
+        old.pattern.covers(&new.pattern)
+            && (old.expires_at_ms == 0 || (1..=old.expires_at_ms).contains(&new.expires_at_ms))
+    };
+    let old = parse(old);
+    parse(new)
+        .iter()
+        .any(|new| !old.iter().any(|old| covers(old, new)))
+}
+
+impl View {
+    /// Returns the refusal that the guards of cluster version 14 have for `body`, at any version.
+    pub(crate) fn check_access_change(
+        &self,
+        body: &Body,
+        now_ms: u64,
+    ) -> io::Result<Option<pb::Refused>> {
+        let guarded = self.dry_run(|apply| apply.guard_access_change(body, Some(now_ms)))?;
+        Ok(guarded.err().map(|refusal| refusal.shown()))
+    }
+
+    /// Returns why giving `grant` to the account `name` needs consent, if it does.
+    pub(crate) fn consent_for_robot(
+        &self,
+        name: &str,
+        grant: &pb::GrantRecord,
+        now_ms: u64,
+    ) -> io::Result<Option<String>> {
+        let Some(account) = name
+            .parse()
+            .ok()
+            .map(|name| self.account(&name))
+            .transpose()?
+            .flatten()
+        else {
+            return Ok(None);
+        };
+        let is_needed = widens(&account.record.grants, std::slice::from_ref(grant))
+            && self.has_delegated_secret(&account, now_ms)?;
+        Ok(is_needed.then(|| {
+            format!(
+                "a prefix administrator issued the secret of {name}, and would gain this access too"
+            )
+        }))
+    }
+
+    /// Returns why giving `grant` to the group `name` needs consent, if it does.
+    pub(crate) fn consent_for_group(
+        &self,
+        name: &str,
+        grant: &pb::GrantRecord,
+    ) -> io::Result<Option<String>> {
+        let group: Option<pb::GroupRecord> = self.message(&keys::group(name))?;
+        let members = self.delegated_members(name)?.join(", ");
+        let is_needed = !members.is_empty()
+            && widens(
+                &group.unwrap_or_default().grants,
+                std::slice::from_ref(grant),
+            );
+        Ok(is_needed.then(|| format!("a prefix administrator added {members} to {name}, and they would gain this access too")))
+    }
+
+    /// Returns whether a prefix administrator may know a secret of the robot account `account`.
+    pub(crate) fn has_delegated_secret(&self, account: &Account, now_ms: u64) -> io::Result<bool> {
+        Ok(account.kind() == pb::AccountKind::Token
+            && match self.tree.get(&keys::issuer(account.name.as_str(), ""))? {
+                Some(mark) => mark[..] == [1],
+                None => !self.is_admin_issued(account, now_ms)?,
+            })
+    }
+
+    /// Returns the members of `group` whom a prefix administrator has added.
+    pub(crate) fn delegated_members(&self, group: &str) -> io::Result<Vec<String>> {
+        let mut members = Vec::new();
+        for account in self.accounts()? {
+            let name = account.name.to_string();
+            if account.record.groups.iter().any(|own| own == group)
+                && self.tree.get(&keys::issuer(&name, group))?.is_some()
+            {
+                members.push(name);
+            }
+        }
+        Ok(members)
+    }
+}
