@@ -22,7 +22,6 @@ mod regions;
 mod retention;
 mod risk;
 mod router;
-mod scanner_account;
 mod scanners;
 mod scrub;
 mod status;

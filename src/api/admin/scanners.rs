@@ -6,14 +6,12 @@ use axum::extract::{Path, Request, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, node_statuses, update_field,
 };
-use crate::api::admin::scanner_account;
+use crate::api::admin::configuration::{Edit, respond};
 use crate::api::types;
 use crate::api::types::{Changed, ScannerRequest, ScannerStatus, ScannerTest, Scanners};
+use crate::api::types::{ScannerSpec, WithEffects};
 use crate::jobs::scanning;
-use crate::model::policy::ALL;
 use crate::model::proto::peer::v1 as peer;
-use crate::model::proto::state::v1 as pb;
-use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::scanner::Scanner;
 use crate::state::View;
 
@@ -38,13 +36,13 @@ pub fn routes() -> Vec<Route> {
             .errors(&[404]),
         Route::put(SCANNER_PATH, set, Access::GlobalAdmin("scanner-set"))
             .summary("Add or update a vulnerability scanner")
-            .response::<types::Scanner>()
+            .response::<WithEffects<types::Scanner>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ScannerRequest>()
             .errors(&[409]),
         Route::delete(SCANNER_PATH, remove, Access::GlobalAdmin("scanner-remove"))
             .summary("Remove a vulnerability scanner")
-            .response::<Changed>()
+            .response::<WithEffects<Changed>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404, 409]),
         Route::post(
@@ -119,74 +117,34 @@ async fn set(
     caller: Caller,
     Path(name): Path<String>,
     request: Request,
-) -> ApiResult<types::Scanner> {
+) -> ApiResult<WithEffects<types::Scanner>> {
     let (parts, body) = request.into_parts();
-    let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
     let Body(update) = Body::<ScannerRequest>::read(body).await?;
-    let view = api.metadata.view();
-    let mut stored = view.scanners()?.into_iter();
-    let before = stored.find(|scanner| scanner.name == name);
-    let mut record = before.map_or_else(
-        || pb::ScannerRecord {
-            prefix: ALL.to_owned(),
-            registry: origin.clone(),
-            ..pb::ScannerRecord::default()
-        },
-        |before| before.settings,
-    );
-    if let Some(url) = &update.url
-        && update.authorization.is_none()
-        && !record.authorization.is_empty()
-        && !crate::model::origin::is_same_origin(&record.url, url)
-    {
-        return Err(ApiError::invalid(
-            "the new URL has a different scheme, host or port, so the stored Authorization value \
-             cannot be kept",
-            "supply the value again with `--authorization-stdin`; an empty value clears it",
-        ));
-    }
-    update_field(&mut record.url, update.url);
-    update_field(&mut record.prefix, update.prefix);
-    if let Some(registry) = update.registry {
-        // `registry_fixed` forbids falling back to other regions' URLs. Below cluster version 13
-        // (`is_at_least_v13`) the flag cannot be stored, so the URL is only preferred.
-        record.registry_fixed = !registry.is_empty() && view.is_at_least_v13()?;
-        record.registry = if registry.is_empty() {
-            origin
-        } else {
-            registry
-        };
-    }
-    update_field(&mut record.authorization, update.authorization);
-    update_field(&mut record.ca, update.ca);
-    let mut scanner =
-        Scanner::from_record(&name, record).map_err(|error| ApiError::invalid(error, HINT))?;
-    if api.login.has_accounts() {
-        scanner_account::provision(&caller, &view, &mut scanner).await?;
-    }
-    let detail = format!(
-        "URL {}, prefix {}",
-        scanner.settings.url, scanner.settings.prefix
-    );
-    let put = Command::PutScanner(pb::PutScanner {
-        name: name.clone(),
-        scanner: Some(scanner.settings),
-    });
-    caller.commit("scanner-set", &name, detail, put).await?;
-    let stored = find(&api.metadata.view(), &name)?;
-    Ok(Json(describe_scanner(stored, &[])))
+    let mut edit = Edit::<ScannerSpec>::open(&api, &caller, &name, Some(&parts))?;
+    edit.spec.authorization = edit.secret(update.authorization);
+    update_field(&mut edit.spec.url, update.url);
+    update_field(&mut edit.spec.prefix, update.prefix.map(Some));
+    update_field(&mut edit.spec.registry, update.registry.map(Some));
+    update_field(&mut edit.spec.ca, update.ca);
+    let checked = edit.check(&api, HINT).await?;
+    let settings = &checked.record.settings;
+    let detail = format!("URL {}, prefix {}", settings.url, settings.prefix);
+    let effects = checked.commit(&api, &caller, &detail).await?;
+    respond(
+        describe_scanner(find(&api.metadata.view(), &name)?, &[]),
+        effects,
+    )
 }
 
 async fn remove(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<Changed> {
-    let stored = find(&api.metadata.view(), &name)?;
-    let remove = Command::RemoveScanner(pb::RemoveScanner { name: name.clone() });
-    let index = caller.commit("scanner-remove", &name, "", remove).await?;
-    scanner_account::remove(&caller, &api.metadata.view(), &stored).await?;
-    Ok(Json(Changed { name, index }))
+) -> ApiResult<WithEffects<Changed>> {
+    find(&api.metadata.view(), &name)?;
+    let edit = Edit::<ScannerSpec>::open(&api, &caller, &name, None)?;
+    let (index, effects) = edit.remove(&api, &caller).await?;
+    respond(Changed { name, index }, effects)
 }
 
 async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<ScannerTest> {

@@ -25,6 +25,8 @@ const SAVED_HINT: &str = "the pin is saved and fetching continues in the backgro
 pub fn pins_to_verify(before: &Upstream, after: &Upstream) -> Vec<Pinned> {
     let mut settings = after.settings.clone();
     settings.pins.clone_from(&before.settings.pins);
+    // Rate limits are recorded with the settings, but are not part of a change.
+    settings.allowances.clone_from(&before.settings.allowances);
     if settings != before.settings {
         return Vec::new();
     }

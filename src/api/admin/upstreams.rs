@@ -9,13 +9,14 @@ use axum::extract::{Path, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
 };
+use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
 use crate::api::types;
 use crate::api::types::{
     Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
 };
+use crate::api::types::{UpstreamSpec, WithEffects};
 use crate::model::proto::state::v1 as pb;
-use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::upstream::{EcrApi, Upstream, parse_address};
 use crate::util::budget::REQUEST_BUDGET;
 
@@ -38,7 +39,7 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
         Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
             .summary("Add or update an upstream registry")
-            .response::<types::Upstream>()
+            .response::<WithEffects<types::Upstream>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<UpstreamRequest>()
             .errors(&[409]),
@@ -48,7 +49,7 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("upstream-remove"),
         )
         .summary("Remove an upstream registry")
-        .response::<UpstreamRemoved>()
+        .response::<WithEffects<UpstreamRemoved>>()
         .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
         .errors(&[409]),
         Route::post(
@@ -133,146 +134,97 @@ async fn set(
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<UpstreamRequest>,
-) -> ApiResult<types::Upstream> {
-    let before = api.metadata.view().upstream(&name)?;
-    let mut record = before.as_ref().map_or_else(
-        || pb::UpstreamRecord {
-            prefix: name.clone(),
-            ..pb::UpstreamRecord::default()
-        },
-        |before| before.settings.clone(),
-    );
-    let sets_pins = request.pins.is_some();
-    apply_request(&mut record, request)?;
-    let mut updated =
-        Upstream::from_record(&name, record).map_err(|error| ApiError::invalid(error, HINT))?;
-    if let Some(registry) = &api.registry {
-        let usable = registry.upstream_cache().check_settings(&updated);
-        usable.map_err(|error| ApiError::invalid(error, HINT))?;
-    }
-    let (prefix, is_open) = (updated.prefix.clone(), updated.settings.open);
-    let pushed = api.walk(move |view| view.pushed_under(&prefix)).await?;
-    if let Some(repository) = pushed.filter(|_| !is_open) {
-        let reason = format!(
-            "{repository} contains pushed images, so it cannot become part of a pull-through cache"
-        );
-        return Err(ApiError::conflict(
-            reason,
-            "choose another prefix with `--prefix`",
-        ));
-    }
+) -> ApiResult<WithEffects<types::Upstream>> {
+    let (before, pins) = (api.metadata.view().upstream(&name)?, request.pins.clone());
+    let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+    apply_request(&mut edit, request)?;
+    let mut checked = edit.check(&api, HINT).await?;
     let deadline = tokio::time::Instant::now() + REQUEST_BUDGET;
     let mut images = Vec::new();
-    if let Some(before) = before.filter(|_| sets_pins) {
+    if let (Some(before), Some(pins)) = (before, pins) {
+        let updated = Upstream::from_record(&name, checked.record.clone());
+        let updated = updated.map_err(|error| ApiError::invalid(error, HINT))?;
         for pinned in upstream_pins::pins_to_verify(&before, &updated) {
             let digests = upstream_pins::resolve(&api, &pinned, deadline).await?;
             images.push((pinned, digests));
         }
         if !images.is_empty() {
             // Do not overwrite changes that were made while waiting for the upstream.
-            let mut current = find(&api, &name)?;
-            if current.settings.pins != before.settings.pins {
+            let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+            if find(&api, &name)?.settings.pins != before.settings.pins {
                 return Err(ApiError::conflict(
                     "another request changed the pins",
                     "run the command again",
                 ));
             }
-            current.settings.pins = std::mem::take(&mut updated.settings.pins);
-            updated = current;
+            edit.spec.pins = pins;
+            checked = edit.check(&api, HINT).await?;
         }
     }
-    let detail = format!("{} under {}", updated.settings.host, updated.prefix);
-    let put = Command::PutUpstream(pb::PutUpstream {
-        name: name.clone(),
-        upstream: Some(updated.settings),
-    });
-    caller.commit("upstream-set", &name, detail, put).await?;
+    let detail = format!("{} under {}", checked.record.host, checked.record.prefix);
+    let effects = checked.commit(&api, &caller, &detail).await?;
     for (pinned, digests) in images {
         upstream_pins::fetch(&api, &pinned, digests, deadline).await?;
     }
-    let upstream = find(&api, &name)?;
-    Ok(Json(describe_upstream(&api, upstream)))
+    respond(describe_upstream(&api, find(&api, &name)?), effects)
 }
 
-/// Applies the fields that `request` sets to `record`.
-fn apply_request(
-    record: &mut pb::UpstreamRecord,
-    request: UpstreamRequest,
-) -> Result<(), ApiError> {
-    let parse = |text: &str| parse_address(text).map_err(|error| ApiError::invalid(error, HINT));
-    let request_host =
-        |record: &pb::UpstreamRecord| parse_address(&record.address).ok().map(|(_, host)| host);
-    let before = request_host(record);
-    let registry = request.registry.as_deref().unwrap_or(&record.host);
-    if registry.is_empty() {
-        return Err(ApiError::invalid("a registry address is required", HINT));
-    }
-    let (address, host) = parse(registry)?;
-    // Repeating the same registry name must not reset a custom address.
-    let has_custom_address = record.host == host && before.as_ref() != Some(&host);
-    record.address = match request.address.as_deref() {
-        Some("") => address,
-        Some(mirror) => parse(mirror)?.0,
-        None if request.registry.is_none() || has_custom_address => {
-            std::mem::take(&mut record.address)
+/// Applies the fields that `request` sets.
+fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Result<(), ApiError> {
+    edit.spec.password = edit.secret(
+        request
+            .user
+            .as_ref()
+            .map(|_| request.password.unwrap_or_default()),
+    );
+    let spec = &mut edit.spec;
+    let host = |text: &str| parse_address(text).ok().map(|(_, host)| host);
+    let server = |spec: &UpstreamSpec| host(spec.address.as_ref().unwrap_or(&spec.registry));
+    let before = server(spec);
+    if let Some(registry) = request.registry {
+        // Repeating the same registry name must not reset a custom address.
+        if host(&registry) != host(&spec.registry) || before == host(&registry) {
+            spec.address = None;
         }
-        None => address,
-    };
-    record.host = host;
+        spec.registry = registry;
+    }
+    update_field(
+        &mut spec.address,
+        request
+            .address
+            .map(|address| Some(address).filter(|address| !address.is_empty())),
+    );
     // Credentials are valid for one server and one purpose: an AWS secret key must never be sent
     // as a registry password.
-    if request_host(record) != before || request.ecr.is_some_and(|ecr| ecr != record.ecr.is_some())
-    {
-        record.user.clear();
-        record.password.clear();
+    if server(spec) != before || request.ecr.is_some_and(|ecr| ecr != spec.ecr) {
         // Otherwise a new access key for a moved ECR upstream would be used as a registry password.
-        if record.ecr.is_some() && request.ecr.is_none() {
+        if spec.ecr && request.ecr.is_none() {
             let hint = "set the credentials again with `--ecr true`, or pass `--ecr false`";
             return Err(ApiError::invalid(
                 "changing the address of an ECR upstream resets its authentication",
                 hint,
             ));
         }
-        record.ecr = (request.ecr == Some(true)).then(pb::EcrAuth::default);
+        (spec.user, spec.ecr_region, spec.ecr_endpoint) = Default::default();
+        spec.ecr = request.ecr == Some(true);
     }
-    if request.ecr_region.is_some() || request.ecr_endpoint.is_some() {
-        let Some(ecr) = &mut record.ecr else {
-            return Err(ApiError::invalid(
-                "an ECR region or endpoint requires ECR authentication",
-                "add `--ecr true`",
-            ));
-        };
-        update_field(&mut ecr.region, request.ecr_region);
-        match request.ecr_endpoint.as_deref() {
-            None => {}
-            Some("") => ecr.endpoint.clear(),
-            Some(endpoint) => ecr.endpoint = parse(endpoint)?.0,
-        }
-    }
-    if let Some(user) = request.user {
-        record.user = user;
-        record.password = request.password.unwrap_or_default();
-    }
-    update_field(&mut record.prefix, request.prefix);
-    update_field(&mut record.ca, request.ca);
-    update_field(&mut record.mirrors, request.mirrors);
-    update_field(&mut record.allow, request.allow);
-    update_field(&mut record.needs_login, request.needs_login);
-    update_field(&mut record.open, request.open);
-    if let Some(seconds) = request.keep_seconds {
-        record.keep_ms = seconds.saturating_mul(1000);
-    }
-    update_field(&mut record.most_bytes, request.max_bytes);
-    if let Some(pins) = request.pins {
-        let pin = |pin: UpstreamPin| pb::Pin {
-            image: pin.image,
-            platforms: pin.platforms,
-        };
-        record.pins = pins.into_iter().map(pin).collect();
-    }
-    if let Some(seconds) = request.tag_age_seconds {
-        record.tag_age_ms = seconds.saturating_mul(1000);
-    }
+    let duration = |seconds: u64| Some(format!("{seconds}s"));
+    update_field(&mut spec.ecr_region, request.ecr_region);
+    update_field(&mut spec.ecr_endpoint, request.ecr_endpoint);
+    update_field(&mut spec.user, request.user);
+    update_field(&mut spec.prefix, request.prefix.map(Some));
+    update_field(&mut spec.ca, request.ca);
+    update_field(&mut spec.mirrors, request.mirrors);
+    update_field(&mut spec.allow, request.allow);
+    update_field(&mut spec.needs_login, request.needs_login);
+    update_field(&mut spec.open, request.open);
+    update_field(&mut spec.keep, request.keep_seconds.map(duration));
+    update_field(&mut spec.tag_age, request.tag_age_seconds.map(duration));
+    update_field(
+        &mut spec.max_size,
+        request.max_bytes.map(|bytes| Some(format!("{bytes}B"))),
+    );
+    update_field(&mut spec.pins, request.pins);
     Ok(())
 }
 
@@ -280,11 +232,11 @@ async fn remove(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<UpstreamRemoved> {
+) -> ApiResult<WithEffects<UpstreamRemoved>> {
     let prefix = find(&api, &name)?.prefix;
-    let remove = Command::RemoveUpstream(pb::RemoveUpstream { name: name.clone() });
-    caller.commit("upstream-remove", &name, "", remove).await?;
-    Ok(Json(UpstreamRemoved { name, prefix }))
+    let edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+    let (_, effects) = edit.remove(&api, &caller).await?;
+    respond(UpstreamRemoved { name, prefix }, effects)
 }
 
 async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<UpstreamTest> {
@@ -311,18 +263,18 @@ mod tests {
     use super::*;
 
     fn updated_record(
-        mut record: pb::UpstreamRecord,
+        record: Option<pb::UpstreamRecord>,
         request: &Value,
     ) -> Option<pb::UpstreamRecord> {
-        let request = serde_json::from_value(request.clone()).unwrap();
-        apply_request(&mut record, request).ok()?;
-        Some(record)
+        Edit::simulate(record, |edit| {
+            apply_request(edit, serde_json::from_value(request.clone()).unwrap())
+        })
     }
 
     #[test]
     fn never_uses_aws_secret_key_as_registry_password() {
-        let add = json!({"registry": "a.example", "ecr": true, "user": "KEY", "password": "old"});
-        let added = updated_record(pb::UpstreamRecord::default(), &add).unwrap();
+        let add = json!({"registry": "a.example", "ecr": true, "ecr_region": "eu-west-1", "user": "KEY", "password": "old"});
+        let added = updated_record(None, &add).unwrap();
         for (request, expected) in [
             (json!({"ecr": true}), Some((true, "old"))),
             (
@@ -331,8 +283,8 @@ mod tests {
             ),
             (json!({"ecr": false}), Some((false, ""))),
             (
-                json!({"address": "b.example", "ecr": true}),
-                Some((true, "")),
+                json!({"address": "b.example", "ecr": true, "ecr_region": "eu-west-1"}),
+                None,
             ),
             (
                 json!({"address": "b.example", "user": "KEY", "password": "new"}),
@@ -340,7 +292,7 @@ mod tests {
             ),
             (json!({"ecr": false, "ecr_region": "eu-west-1"}), None),
         ] {
-            let record = updated_record(added.clone(), &request);
+            let record = updated_record(Some(added.clone()), &request);
             let login = record
                 .as_ref()
                 .map(|record| (record.ecr.is_some(), record.password.as_str()));

@@ -11,7 +11,9 @@ use axum::extract::{Path, Request, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
 };
+use crate::api::admin::configuration::Edit;
 use crate::api::types;
+use crate::api::types::WebhookSpec;
 use crate::api::types::{
     Changed, RejectedEvent, RejectedEvents, WebhookDelivery, WebhookReplay, WebhookRequest,
     WebhookTrouble, Webhooks,
@@ -20,7 +22,7 @@ use crate::jobs::webhooks::{Endpoint, TEST_EVENT, clear_rejection};
 use crate::model::origin;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::webhook::{Format, RequestBody, Webhook};
+use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::View;
 use crate::util::audit::Outcome;
 
@@ -148,50 +150,29 @@ async fn set(
     request: Request,
 ) -> ApiResult<types::Webhook> {
     let (parts, body) = request.into_parts();
-    let origin = api.login.request_origin(&parts).origin;
     let Body(update) = Body::<WebhookRequest>::read(body).await?;
-    let before = api.metadata.view().webhook(&name)?;
-    let mut record = before.map_or_else(
-        || pb::WebhookRecord {
-            prefix: crate::model::policy::ALL.to_owned(),
-            format: Format::Harbor.as_str().to_owned(),
-            registry: origin.unwrap_or_default(),
-            ..pb::WebhookRecord::default()
-        },
-        |before| before.settings,
-    );
-    let old_url = record.url.clone();
-    let keeps_credential = update.secret.is_none() && !record.secret.is_empty()
-        || update.authorization.is_none() && !record.authorization.is_empty();
-    update_field(&mut record.url, update.url);
-    update_field(&mut record.prefix, update.prefix);
-    update_field(&mut record.format, update.format);
-    update_field(&mut record.registry, update.registry);
-    update_field(&mut record.secret, update.secret);
-    update_field(&mut record.authorization, update.authorization);
-    update_field(&mut record.ca, update.ca);
-    update_field(&mut record.events, update.events);
-    let webhook =
-        Webhook::from_record(&name, record).map_err(|error| ApiError::invalid(error, HINT))?;
-    if keeps_credential && !origin::is_same_origin(&old_url, &webhook.settings.url) {
-        return Err(ApiError::invalid(
-            "the new URL has a different scheme, host or port, so the stored signing secret or \
-             Authorization value cannot be kept",
-            "supply each stored value again with `--secret-stdin` or `--authorization-stdin`; an \
-             empty value clears it",
-        ));
-    }
+    let mut edit = Edit::<WebhookSpec>::open(&api, &caller, &name, Some(&parts))?;
+    edit.spec.secret = edit.secret(update.secret);
+    edit.spec.authorization = edit.secret(update.authorization);
+    let spec = &mut edit.spec;
+    update_field(&mut spec.url, update.url);
+    update_field(&mut spec.prefix, update.prefix.map(Some));
+    update_field(&mut spec.format, update.format.map(Some));
+    update_field(&mut spec.registry, update.registry.map(Some));
+    update_field(&mut spec.ca, update.ca);
+    update_field(&mut spec.events, update.events);
+    let checked = edit.check(&api, HINT).await?;
+    let pb::WebhookRecord {
+        url,
+        prefix,
+        format,
+        ..
+    } = &checked.record;
     let detail = format!(
-        "origin {}, prefix {}, format {}",
-        webhook.origin(),
-        webhook.settings.prefix,
-        webhook.format.as_str()
+        "origin {}, prefix {prefix}, format {format}",
+        origin::origin(url).unwrap_or_default()
     );
-    let put = Command::PutWebhook(pb::PutWebhook {
-        name: name.clone(),
-        webhook: Some(webhook.settings),
-    });
-    caller.commit("webhook-set", &name, detail, put).await?;
+    checked.commit(&api, &caller, &detail).await?;
     let view = api.metadata.view();
     Ok(Json(describe_webhook(&view, find(&api, &name)?)?))
 }

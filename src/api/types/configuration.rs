@@ -1,7 +1,7 @@
 //! The file format of `roadstead apply` and `roadstead dump`, and the bodies of their routes.
 //!
 //! A configuration holds only references to secrets. Their values travel beside it, in
-//! [`ConfigurationRequest`], so no type that is printed or returned can contain one.
+//! the request, so no type that is printed or returned can contain one.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,19 +16,22 @@ use crate::api::types::replication::ReplicationDirection;
 use crate::api::types::upstreams::UpstreamPin;
 use crate::model::policy::Key;
 
+/// The size limit of a request with a configuration. It holds the dump of 20,000 accounts.
+pub(crate) const MAX_CONFIGURATION_BYTES: usize = 16 << 20;
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 /// Defines structs whose fields may be omitted, and are written only if they are set.
 macro_rules! sparse_structs {
-    ($($(#[$attribute:meta])* $name:ident {
+    ($($(#[$attribute:meta])* $visibility:vis struct $name:ident {
         $($(#[$field_attribute:meta])* $field:ident: $type:ty,)*
     })*) => {$(
         #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
         $(#[$attribute])*
-        pub struct $name {$(
+        $visibility struct $name {$(
             $(#[$field_attribute])*
             #[serde(default, skip_serializing_if = "is_default")]
             pub $field: $type,
@@ -38,7 +41,24 @@ macro_rules! sparse_structs {
 
 sparse_structs! {
     /// The configuration of a Roadstead cluster. Each section maps names to settings.
-    Configuration {
+    #[schemars(rename = "Configuration")]
+    pub(crate) struct Declared {
+        groups: BTreeMap<String, GroupSpec>,
+        users: BTreeMap<String, UserSpec>,
+        robots: BTreeMap<String, RobotSpec>,
+        /// CI identities.
+        ci: BTreeMap<String, CiSpec>,
+        /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
+        policies: BTreeMap<String, PolicySpec>,
+        upstreams: BTreeMap<String, UpstreamSpec>,
+        webhooks: BTreeMap<String, WebhookSpec>,
+        scanners: BTreeMap<String, ScannerSpec>,
+        providers: BTreeMap<String, ProviderSpec>,
+        replication: BTreeMap<String, ReplicationSpec>,
+    }
+
+    /// The sections of a configuration that release 0.3.0 has.
+    pub struct Configuration {
         groups: BTreeMap<String, GroupSpec>,
         users: BTreeMap<String, UserSpec>,
         robots: BTreeMap<String, RobotSpec>,
@@ -51,14 +71,29 @@ sparse_structs! {
         replication: BTreeMap<String, ReplicationSpec>,
     }
 
+    /// A CI system whose jobs log in with their OIDC tokens.
+    pub(crate) struct CiSpec {
+        /// The HTTPS URL of the token issuer.
+        issuer: String,
+        audience: String,
+        /// Required claims. `*` in a value matches any text.
+        claims: BTreeMap<String, String>,
+        /// The issuer's public keys as a JSON Web Key Set. If omitted, they are fetched from the issuer.
+        jwks: String,
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+        /// The expiration time in RFC 3339 format.
+        expires: Option<String>,
+    }
+
     /// A group of users.
-    GroupSpec {
+    pub struct GroupSpec {
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
         grants: Vec<String>,
     }
 
     /// A user account.
-    UserSpec {
+    pub struct UserSpec {
         /// The user's password. Required for a new user.
         password: Option<SecretRef>,
         groups: Vec<String>,
@@ -69,7 +104,7 @@ sparse_structs! {
     }
 
     /// A robot account.
-    RobotSpec {
+    pub struct RobotSpec {
         /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
         secret: Option<SecretRef>,
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
@@ -80,7 +115,7 @@ sparse_structs! {
 
     /// An upstream registry of the pull-through cache.
     #[schemars(extend("required" = ["registry"]))]
-    UpstreamSpec {
+    pub struct UpstreamSpec {
         /// The registry name used in image references, such as `docker.io`.
         registry: String,
         /// The URL to fetch images from, such as a mirror. Defaults to the address of `registry`.
@@ -115,7 +150,7 @@ sparse_structs! {
 
     /// A webhook.
     #[schemars(extend("oneOf" = [{"required": ["url"]}, {"required": ["secret_url"]}]))]
-    WebhookSpec {
+    pub struct WebhookSpec {
         url: String,
         /// The webhook URL as a secret. Use instead of `url` if the URL contains a token.
         secret_url: Option<SecretRef>,
@@ -139,7 +174,7 @@ sparse_structs! {
 
     /// A vulnerability scanner.
     #[schemars(extend("required" = ["url"]))]
-    ScannerSpec {
+    pub struct ScannerSpec {
         /// The URL of the scanner adapter, without `/api/v1`.
         url: String,
         /// The prefix of the repositories to scan. Defaults to `*`.
@@ -153,7 +188,7 @@ sparse_structs! {
     }
 
     /// An identity provider. Requires either `issuer` and `client_id`, or `ldap`.
-    ProviderSpec {
+    pub struct ProviderSpec {
         /// The display name shown to users.
         title: String,
         /// The OpenID Connect issuer URL.
@@ -185,7 +220,7 @@ sparse_structs! {
 
     /// The settings of an LDAP directory.
     #[schemars(extend("required" = ["urls", "base"]))]
-    LdapSpec {
+    pub struct LdapSpec {
         /// Server URLs such as `ldaps://HOST`, tried in order.
         urls: Vec<String>,
         /// Use StartTLS with `ldap://HOST` URLs.
@@ -205,7 +240,7 @@ sparse_structs! {
 
     /// A replication rule: an import or export that the cluster runs on a schedule.
     #[schemars(extend("required" = ["direction", "remote"]))]
-    ReplicationSpec {
+    pub struct ReplicationSpec {
         direction: Option<ReplicationDirection>,
         /// The remote registry, as `[SCHEME://]HOST[:PORT][/PATH]`.
         remote: String,
@@ -244,39 +279,59 @@ sparse_structs! {
     }
 }
 
-impl Configuration {
-    /// Returns every secret reference, with the keys that lead to it.
-    pub fn secrets(&self) -> Vec<(Vec<&str>, &SecretRef)> {
-        let mut fields: Vec<(Vec<&str>, &Option<SecretRef>)> = Vec::new();
-        macro_rules! add {
-            ($section:ident: $($field:ident),+) => {
-                for (name, spec) in &self.$section {
-                    $(fields.push((
-                        vec![stringify!($section), name.as_str(), stringify!($field)],
-                        &spec.$field,
-                    ));)+
+macro_rules! impl_secrets {
+    ($name:ident) => {
+        impl $name {
+            /// Returns every secret reference, with the keys that lead to it.
+            pub fn secrets(&self) -> Vec<(Vec<&str>, &SecretRef)> {
+                let mut fields: Vec<(Vec<&str>, &Option<SecretRef>)> = Vec::new();
+                for (name, spec) in &self.users {
+                    fields.push((vec!["users", name, "password"], &spec.password));
                 }
-            };
-        }
-        add!(users: password);
-        add!(robots: secret);
-        add!(upstreams: password);
-        add!(webhooks: secret_url, secret, authorization);
-        add!(scanners: authorization);
-        add!(providers: client_secret, cli_client_secret);
-        add!(replication: password);
-        for (name, provider) in &self.providers {
-            if let Some(ldap) = &provider.ldap {
-                let path = vec!["providers", name.as_str(), "ldap", "bind_password"];
-                fields.push((path, &ldap.bind_password));
+                for (name, spec) in &self.robots {
+                    fields.push((vec!["robots", name, "secret"], &spec.secret));
+                }
+                for (name, spec) in &self.upstreams {
+                    fields.push((vec!["upstreams", name, "password"], &spec.password));
+                }
+                for (name, spec) in &self.webhooks {
+                    fields.push((vec!["webhooks", name, "secret_url"], &spec.secret_url));
+                    fields.push((vec!["webhooks", name, "secret"], &spec.secret));
+                    fields.push((vec!["webhooks", name, "authorization"], &spec.authorization));
+                }
+                for (name, spec) in &self.scanners {
+                    fields.push((vec!["scanners", name, "authorization"], &spec.authorization));
+                }
+                for (name, spec) in &self.providers {
+                    fields.push((
+                        vec!["providers", name, "client_secret"],
+                        &spec.client_secret,
+                    ));
+                    fields.push((
+                        vec!["providers", name, "cli_client_secret"],
+                        &spec.cli_client_secret,
+                    ));
+                }
+                for (name, spec) in &self.replication {
+                    fields.push((vec!["replication", name, "password"], &spec.password));
+                }
+                for (name, provider) in &self.providers {
+                    if let Some(ldap) = &provider.ldap {
+                        let path = vec!["providers", name.as_str(), "ldap", "bind_password"];
+                        fields.push((path, &ldap.bind_password));
+                    }
+                }
+                let fields = fields.into_iter();
+                fields
+                    .filter_map(|(path, secret)| Some((path, secret.as_ref()?)))
+                    .collect()
             }
         }
-        let fields = fields.into_iter();
-        fields
-            .filter_map(|(path, secret)| Some((path, secret.as_ref()?)))
-            .collect()
-    }
+    };
 }
+
+impl_secrets!(Declared);
+impl_secrets!(Configuration);
 
 /// The policy keys of one prefix, with the same values as in `roadstead policy set`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -372,8 +427,9 @@ impl<'de> Deserialize<'de> for SecretRef {
 /// Request body of `POST /api/v1/configuration` and `POST /api/v1/configuration/plan`.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ConfigurationRequest {
-    pub configuration: Configuration,
+#[schemars(rename = "ConfigurationRequest")]
+pub(crate) struct ApplyRequest {
+    pub configuration: Declared,
     /// The value of each referenced secret, by `env:NAME` or `file:PATH`.
     #[serde(default)]
     pub secrets: BTreeMap<String, String>,
@@ -381,6 +437,19 @@ pub struct ConfigurationRequest {
     #[serde(default)]
     pub prune: bool,
     /// The ID of a reviewed plan. The request fails with 409 if it would make other changes.
+    #[serde(default)]
+    pub plan: Option<String>,
+}
+
+/// The request with the sections that release 0.3.0 has.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfigurationRequest {
+    pub configuration: Configuration,
+    #[serde(default)]
+    pub secrets: BTreeMap<String, String>,
+    #[serde(default)]
+    pub prune: bool,
     #[serde(default)]
     pub plan: Option<String>,
 }
@@ -431,4 +500,14 @@ pub struct ConfigurationProblem {
     /// The keys that lead to the invalid value. Empty if the problem concerns the whole file.
     pub path: Vec<String>,
     pub message: String,
+}
+
+/// The response to a change, with what it does to images.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}WithEffects")]
+pub(crate) struct WithEffects<T> {
+    #[serde(flatten)]
+    pub value: T,
+    /// Warnings about the images that the change blocks or makes evictable.
+    pub effects: Vec<String>,
 }

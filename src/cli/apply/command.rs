@@ -6,9 +6,9 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::Value;
 
+use crate::api::types::MAX_CONFIGURATION_BYTES;
 use crate::api::types::{
-    ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
-    ConfigurationRequest,
+    ApplyRequest, ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
 };
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
@@ -22,8 +22,8 @@ const PLAN_PATH: &str = "/api/v1/configuration/plan";
 /// Allows the server to hash the password of every declared user.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The admin API's limit on a request body, less the size of a plan ID.
-const MAX_REQUEST_BYTES: usize = (256 << 10) - 100;
-const DUMP_HEADER: &str = "# Omits secret values, CI identities, access keys and SSO users.\n";
+const MAX_REQUEST_BYTES: usize = MAX_CONFIGURATION_BYTES - 100;
+const DUMP_HEADER: &str = "# Omits secret values, access keys and SSO users.\n";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -73,14 +73,14 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         invalid_file(&args.file, &lines.join("\n"))
     };
     let secrets = file.read_secrets(args.file.parent().unwrap_or(Path::new("")));
-    let mut request = ConfigurationRequest {
+    let mut request = ApplyRequest {
         configuration: file.configuration.clone(),
         secrets: secrets.map_err(|problems| reject(&problems))?,
         prune: args.prune,
         plan: None,
     };
     if serde_json::to_vec(&request).is_ok_and(|body| body.len() > MAX_REQUEST_BYTES) {
-        let problem = "the settings and secrets exceed 256 KiB; split the file, and apply the parts \
+        let problem = "the settings and secrets exceed 16 MiB; split the file, and apply the parts \
             without `--prune`";
         return Err(invalid_file(&args.file, problem));
     }
@@ -118,7 +118,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
 }
 
 pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
-    let configuration: Value = client.get(CONFIGURATION_PATH).await?;
+    let configuration: Value = client.get(&format!("{CONFIGURATION_PATH}?ci=true")).await?;
     format.show(&configuration, |value| {
         format!("{DUMP_HEADER}{}", to_yaml(value))
     })

@@ -10,7 +10,7 @@ use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error, Options, Spanned, UserMessageFormatter};
 
-use crate::api::types::{Configuration, ConfigurationProblem, SecretRef};
+use crate::api::types::{ConfigurationProblem, Declared, SecretRef};
 
 /// The keys of a YAML mapping, each with its line and its nested keys.
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl<'de> Visitor<'de> for Keys {
 
 /// A parsed configuration file.
 pub struct File {
-    pub configuration: Configuration,
+    pub configuration: Declared,
     keys: Keys,
 }
 
@@ -95,7 +95,7 @@ fn explain(error: &Error) -> String {
 impl File {
     pub fn parse(text: &str) -> Result<File, String> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-        let parsed = serde_saphyr::from_str_with_options::<Configuration>(&text, yaml_options());
+        let parsed = serde_saphyr::from_str_with_options::<Declared>(&text, yaml_options());
         let configuration = parsed.map_err(|error| explain(error.without_snippet()))?;
         let keys = serde_saphyr::from_str_with_options::<Keys>(&text, yaml_options());
         Ok(File {
@@ -106,7 +106,7 @@ impl File {
 
     /// Returns whether the file has no section, not even an empty one.
     pub fn is_blank(&self) -> bool {
-        self.keys.0.is_empty() && self.configuration == Configuration::default()
+        self.keys.0.is_empty() && self.configuration == Declared::default()
     }
 
     /// Formats a problem with the line of the innermost key of its path that the file has.

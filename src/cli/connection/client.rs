@@ -21,6 +21,7 @@ use crate::api::types::{ErrorBody, NODE_STALLED, STILL_FETCHING};
 use crate::cli::connection::credential::Credential;
 use crate::cli::output::{Failure, error_chain, with_elapsed_time};
 use crate::net::remote::Remote;
+use crate::util::terminal::escape_line;
 
 /// The default request timeout. Allows for a server that holds a write during a leader election.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(40);
@@ -264,6 +265,9 @@ impl Client {
                         body: read_body(server, response).await?,
                     };
                     if !response.allows_failover(&method) {
+                        if !method.is_safe() {
+                            response.print_effects();
+                        }
                         return Ok(response);
                     }
                     unavailable = unavailable.or(Some(response));
@@ -327,6 +331,19 @@ impl BufferedResponse {
             body.is_ok_and(|body| body.error.code == NODE_STALLED)
         };
         self.status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_stalled())
+    }
+
+    /// Prints the warnings in the `effects` of a change, if it has any.
+    fn print_effects(&self) {
+        let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        for effect in body["effects"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
+            eprintln!("warning: {}", escape_line(effect));
+        }
     }
 
     /// Decodes the JSON body, or converts an error status into a failure.

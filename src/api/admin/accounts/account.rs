@@ -16,11 +16,12 @@ use crate::api::admin::accounts::records::{
     describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
 };
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::configuration::{parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
     Accounts, Changed, Ci, Made, NewAccount, NewPassword, ProviderOfAccount, Rotation,
 };
-use crate::auth::{SECRET_PREFIX, hash_password, is_imported_hash, new_secret, secret_hash};
+use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::AccountKind;
@@ -86,25 +87,6 @@ pub fn routes() -> Vec<Route> {
             .body::<Rotation>()
             .errors(&[404, 409]),
     ]
-}
-
-const MIN_PASSWORD_CHARS: usize = 8;
-const MAX_PASSWORD_BYTES: usize = 1024;
-
-/// Checks that `text` is acceptable as a new password. The error does not quote it.
-pub fn validate_password(text: &str) -> Result<(), String> {
-    if text.starts_with(SECRET_PREFIX) {
-        return Err(format!(
-            "the password must not start with {SECRET_PREFIX}, which is reserved for generated secrets"
-        ));
-    }
-    match text.chars().count() {
-        0..MIN_PASSWORD_CHARS => Err(format!(
-            "the password must have at least {MIN_PASSWORD_CHARS} characters"
-        )),
-        _ if text.len() > MAX_PASSWORD_BYTES => Err("the password is too long".to_owned()),
-        _ => Ok(()),
-    }
 }
 
 fn check_password(text: &str) -> Result<SecretString, ApiError> {
@@ -218,7 +200,11 @@ async fn create(
             ));
         }
     };
-    record.ci = request.ci.map(parse_ci_trust).transpose()?;
+    record.ci = request
+        .ci
+        .map(parse_ci_trust)
+        .transpose()
+        .map_err(invalid)?;
     match kind {
         AccountKind::Key => {
             let caller_name = caller.principal.as_str().to_owned();
@@ -256,31 +242,6 @@ async fn create(
         name: name.to_string(),
         secret: secret.map(|s| s.expose_secret().to_owned()),
     }))
-}
-
-/// Validates the trust settings of a CI account and converts them to their stored form.
-fn parse_ci_trust(ci: Ci) -> Result<pb::CiTrust, ApiError> {
-    let is_url = ci.issuer.starts_with("https://") || ci.issuer.starts_with("http://127.0.0.1");
-    if !is_url {
-        return Err(invalid(
-            "`issuer` must be the HTTPS URL of the CI system's token issuer",
-        ));
-    }
-    if ci.audience.is_empty() || ci.claims.is_empty() {
-        return Err(invalid(
-            "an audience and at least one claim are required; otherwise any job from this issuer could log in",
-        ));
-    }
-    let jwks = ci.jwks.unwrap_or_default();
-    if !jwks.is_empty() && serde_json::from_str::<jsonwebtoken::jwk::JwkSet>(&jwks).is_err() {
-        return Err(invalid("`jwks` is not a valid JSON Web Key Set"));
-    }
-    Ok(pb::CiTrust {
-        issuer: ci.issuer,
-        audience: ci.audience,
-        claims: ci.claims,
-        jwks,
-    })
 }
 
 async fn show(

@@ -12,8 +12,10 @@ use axum::extract::{Path, Request, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
 };
+use crate::api::admin::configuration::{Edit, respond};
 use crate::api::types;
-use crate::api::types::{Changed, Ldap, LdapRequest, ProviderRequest, ProviderTest, Providers};
+use crate::api::types::{Changed, Ldap, ProviderRequest, ProviderTest, Providers};
+use crate::api::types::{ProviderSpec, WithEffects};
 use crate::model::access::Provider;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -23,12 +25,6 @@ const PROVIDER_PATH: &str = "/api/v1/providers/{name}";
 const NAME_DESCRIPTION: &str = "Identity provider name";
 const EXAMPLE_NAME: &str = "corp";
 const HINT: &str = "see `roadstead provider add --help` for the available settings";
-/// Default time that an account stays valid after a sign-in. Long enough to cover a vacation.
-const DEFAULT_VALIDITY_SECONDS: u64 = 30 * 24 * 3600;
-/// Default LDAP user filter. Matches both OpenLDAP and Active Directory schemas.
-pub const DEFAULT_USER_FILTER: &str = "(|(uid={})(sAMAccountName={}))";
-pub const DEFAULT_GROUP_FILTER: &str = "(|(member={})(uniqueMember={})(memberUid={name}))";
-pub const LDAP_NAME_CLAIM: &str = "uid";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -46,7 +42,7 @@ pub fn routes() -> Vec<Route> {
             .errors(&[404]),
         Route::put(PROVIDER_PATH, set, Access::GlobalAdmin("provider-set"))
             .summary("Add or update an identity provider")
-            .response::<types::Provider>()
+            .response::<WithEffects<types::Provider>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ProviderRequest>()
             .errors(&[409]),
@@ -69,22 +65,6 @@ pub fn routes() -> Vec<Route> {
         .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
         .errors(&[404]),
     ]
-}
-
-/// Returns the settings that a new provider starts from.
-pub fn default_settings() -> pb::ProviderRecord {
-    pb::ProviderRecord {
-        name_claim: "preferred_username".to_owned(),
-        groups_claim: "groups".to_owned(),
-        scopes: ["profile", "email"].map(str::to_owned).into(),
-        stay_ms: DEFAULT_VALIDITY_SECONDS * 1000,
-        ..pb::ProviderRecord::default()
-    }
-}
-
-/// Derives an issuer for an LDAP directory, because linked accounts are recorded by issuer.
-pub fn ldap_issuer(name: &str) -> String {
-    format!("ldap:{name}")
 }
 
 fn find(view: &View, name: &str) -> Result<Provider, ApiError> {
@@ -165,42 +145,18 @@ async fn set(
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<ProviderRequest>,
-) -> ApiResult<types::Provider> {
+) -> ApiResult<WithEffects<types::Provider>> {
     let view = api.metadata.view();
-    let existing = view.provider(&name)?;
-    let old_issuer = existing
-        .as_ref()
-        .map(|existing| existing.settings.issuer.clone());
-    let mut record = existing.map_or_else(default_settings, |existing| existing.settings);
-    if let Some(ldap) = request.ldap.clone() {
-        apply_ldap_request(&mut record, &name, ldap)?;
-    }
-    let sets_groups = request.groups.is_some();
-    apply_request(&mut record, request)?;
-    let provider =
-        Provider::from_record(&name, record).map_err(|error| ApiError::invalid(error, HINT))?;
-    if old_issuer.is_some_and(|issuer| issuer != provider.settings.issuer) {
+    let mut edit = Edit::<ProviderSpec>::open(&api, &caller, &name, None)?;
+    let old_issuer = edit.old.as_ref().map(|old| old.issuer.clone());
+    apply_request(&mut edit, request);
+    let checked = edit.check(&api, HINT).await?;
+    if old_issuer.is_some_and(|issuer| issuer != checked.record.issuer) {
         check_no_account_is_revived(&view, &name, caller.now_ms())?;
     }
-    let groups = view.groups()?;
-    let exists = |name: &str| groups.iter().any(|group| group.name.as_str() == name);
-    let mut local_groups = provider.settings.groups.iter().map(|group| &group.ours);
-    // A stored mapping to a group that was deleted later must not block other changes.
-    if sets_groups && let Some(local_group) = local_groups.find(|name| !exists(name)) {
-        let reason = format!("group {local_group:?} does not exist in this registry");
-        let hint = format!(
-            "create the group first: roadstead group add {local_group} --grant 'PATTERN:PERMISSION'"
-        );
-        return Err(ApiError::invalid(reason, &hint));
-    }
-    let detail = audit_detail(&provider.settings);
-    let put = Command::PutProvider(pb::PutProvider {
-        name: name.clone(),
-        provider: Some(provider.settings),
-        now_ms: caller.now_ms(),
-    });
-    caller.commit("provider-set", &name, detail, put).await?;
-    describe_stored(&view, &name)
+    let detail = audit_detail(&checked.record);
+    let effects = checked.commit(&api, &caller, &detail).await?;
+    respond(describe_stored(&view, &name)?.0, effects)
 }
 
 /// Describes the settings that decide who can sign in, and with which permissions.
@@ -221,99 +177,62 @@ fn audit_detail(settings: &pb::ProviderRecord) -> String {
     parts.join(", ")
 }
 
-/// Returns the error for a request that changes the server address but omits the secret. Sending
-/// the stored secret to the new server would disclose it, and clearing it would break sign-ins.
-fn secret_required(secret: &str, option: &str) -> ApiError {
-    ApiError::invalid(
-        format!("the {secret} is required, because the stored one is not sent to a new server"),
-        &format!("repeat the command with `{option}`; an empty line removes the {secret}"),
-    )
-}
-
-/// Applies the fields that `request` sets to `record`, except for the LDAP settings.
-fn apply_request(
-    record: &mut pb::ProviderRecord,
-    request: ProviderRequest,
-) -> Result<(), ApiError> {
-    let differs = |new: &Option<String>, old: &str| new.as_deref().is_some_and(|new| new != old);
-    if differs(&request.cli_client_id, &record.cli_client_id) {
-        record.cli_client_secret.clear();
+/// Applies the fields that `request` sets.
+fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
+    // A secret is dropped with the client that it belongs to.
+    let becomes_ldap = request.ldap.is_some() && edit.spec.ldap.is_none();
+    let has_new_client = request
+        .cli_client_id
+        .as_ref()
+        .is_some_and(|id| *id != edit.spec.cli_client_id);
+    edit.spec.client_secret = edit.secret(request.client_secret.or(becomes_ldap.then(String::new)));
+    edit.spec.cli_client_secret = edit.secret(
+        request
+            .cli_client_secret
+            .or((becomes_ldap || has_new_client).then(String::new)),
+    );
+    if becomes_ldap {
+        (edit.spec.issuer, edit.spec.name_claim) = Default::default();
     }
-    if differs(&request.issuer, &record.issuer) {
-        if !record.client_secret.is_empty() && request.client_secret.is_none() {
-            return Err(secret_required("client secret", "--client-secret-stdin"));
-        }
-        if !record.cli_client_secret.is_empty() && request.cli_client_secret.is_none() {
-            return Err(secret_required(
-                "CLI client secret",
-                "--cli-client-secret-stdin",
-            ));
-        }
+    if let Some(request) = request.ldap {
+        let bind_password = edit.secret(request.bind_password);
+        let ldap = edit.spec.ldap.get_or_insert_default();
+        ldap.bind_password = bind_password;
+        update_field(&mut ldap.urls, request.urls);
+        update_field(&mut ldap.start_tls, request.start_tls);
+        update_field(&mut ldap.bind_dn, request.bind_dn);
+        update_field(&mut ldap.base, request.base);
+        update_field(&mut ldap.filter, request.filter.map(Some));
+        update_field(
+            &mut ldap.group_base,
+            request
+                .group_base
+                .map(|base| Some(base).filter(|base| !base.is_empty())),
+        );
+        update_field(&mut ldap.group_filter, request.group_filter.map(Some));
     }
-    update_field(&mut record.title, request.title);
-    update_field(&mut record.issuer, request.issuer);
-    update_field(&mut record.client_id, request.client_id);
-    update_field(&mut record.client_secret, request.client_secret);
-    update_field(&mut record.cli_client_id, request.cli_client_id);
-    update_field(&mut record.cli_client_secret, request.cli_client_secret);
-    update_field(&mut record.name_claim, request.name_claim);
-    update_field(&mut record.groups_claim, request.groups_claim);
-    update_field(&mut record.ca, request.ca);
-    update_field(&mut record.groups_url, request.groups_url);
-    update_field(&mut record.scopes, request.scopes);
-    update_field(&mut record.claims, request.claims);
-    if let Some(groups) = request.groups {
-        record.groups.clear();
-        for (provider_group, local_groups) in groups {
-            for ours in local_groups {
-                let theirs = provider_group.clone();
-                record.groups.push(pb::MappedGroup { theirs, ours });
-            }
-        }
+    let spec = &mut edit.spec;
+    // A stored mapping to a group that was deleted later must not block other changes.
+    if request.groups.is_none() {
+        edit.groups.extend(spec.groups.values().flatten().cloned());
     }
-    if let Some(seconds) = request.stay_seconds {
-        record.stay_ms = seconds.saturating_mul(1000);
-    }
-    Ok(())
-}
-
-/// Applies the LDAP settings that `request` sets, and makes `record` an LDAP provider.
-fn apply_ldap_request(
-    record: &mut pb::ProviderRecord,
-    name: &str,
-    request: LdapRequest,
-) -> Result<(), ApiError> {
-    if record.ldap.is_none() {
-        record.issuer = ldap_issuer(name);
-        record.name_claim = LDAP_NAME_CLAIM.to_owned();
-        record.client_secret.clear();
-        record.cli_client_secret.clear();
-    }
-    let ldap = record.ldap.get_or_insert_with(|| pb::LdapRecord {
-        filter: DEFAULT_USER_FILTER.to_owned(),
-        group_filter: DEFAULT_GROUP_FILTER.to_owned(),
-        ..pb::LdapRecord::default()
-    });
-    if request.bind_dn.as_deref() == Some("") {
-        ldap.bind_password.clear();
-    }
-    let mut urls = request.urls.iter().flatten();
-    let has_new_server = urls.any(|url| !ldap.urls.contains(url));
-    if has_new_server && !ldap.bind_password.is_empty() && request.bind_password.is_none() {
-        return Err(secret_required("bind password", "--bind-password-stdin"));
-    }
-    update_field(&mut ldap.urls, request.urls);
-    update_field(&mut ldap.start_tls, request.start_tls);
-    update_field(&mut ldap.bind_dn, request.bind_dn);
-    update_field(&mut ldap.bind_password, request.bind_password);
-    update_field(&mut ldap.base, request.base);
-    update_field(&mut ldap.filter, request.filter);
-    update_field(&mut ldap.group_base, request.group_base);
-    update_field(&mut ldap.group_filter, request.group_filter);
-    if ldap.group_base.is_empty() {
-        ldap.group_base.clone_from(&ldap.base);
-    }
-    Ok(())
+    update_field(&mut spec.title, request.title);
+    update_field(&mut spec.issuer, request.issuer);
+    update_field(&mut spec.client_id, request.client_id);
+    update_field(&mut spec.cli_client_id, request.cli_client_id);
+    update_field(&mut spec.name_claim, request.name_claim.map(Some));
+    update_field(&mut spec.groups_claim, request.groups_claim.map(Some));
+    update_field(&mut spec.ca, request.ca);
+    update_field(&mut spec.groups_url, request.groups_url);
+    update_field(&mut spec.scopes, request.scopes.map(Some));
+    update_field(&mut spec.claims, request.claims);
+    update_field(&mut spec.groups, request.groups);
+    update_field(
+        &mut spec.stay,
+        request
+            .stay_seconds
+            .map(|seconds| Some(format!("{seconds}s"))),
+    );
 }
 
 /// Below cluster version 13, removing a provider or changing its issuer clears the expiry of every
@@ -387,28 +306,31 @@ mod tests {
     use super::*;
 
     /// Applies a request, and returns the changed record unless the request is refused.
-    fn updated_record(record: &pb::ProviderRecord, request: Value) -> Option<pb::ProviderRecord> {
-        let request: ProviderRequest = serde_json::from_value(request).unwrap();
-        let mut record = record.clone();
-        if let Some(ldap) = request.ldap.clone() {
-            apply_ldap_request(&mut record, "corp", ldap).ok()?;
-        }
-        apply_request(&mut record, request).ok()?;
-        Some(record)
+    fn updated_record(
+        record: Option<&pb::ProviderRecord>,
+        request: Value,
+    ) -> Option<pb::ProviderRecord> {
+        Edit::simulate(record.cloned(), |edit| {
+            apply_request(edit, serde_json::from_value(request).unwrap());
+            Ok(())
+        })
     }
 
     #[test]
     fn requires_bind_password_only_for_new_servers() {
-        let ldap = json!({"urls": ["a", "b"], "bind_dn": "cn=r", "bind_password": "old"});
-        let record = updated_record(&pb::ProviderRecord::default(), json!({"ldap": ldap})).unwrap();
+        let ldap = json!({"urls": ["ldaps://a", "ldaps://b"], "base": "dc=x", "bind_dn": "cn=r", "bind_password": "old"});
+        let record = updated_record(None, json!({"ldap": ldap})).unwrap();
         for (ldap, expected) in [
-            (json!({"urls": ["b"]}), Some("old")),
-            (json!({"urls": ["b", "a"]}), Some("old")),
-            (json!({"urls": ["a", "c"]}), None),
-            (json!({"urls": ["c"], "bind_password": "new"}), Some("new")),
-            (json!({"urls": ["c"], "bind_dn": ""}), Some("")),
+            (json!({"urls": ["ldaps://b"]}), Some("old")),
+            (json!({"urls": ["ldaps://b", "ldaps://a"]}), Some("old")),
+            (json!({"urls": ["ldaps://a", "ldaps://c"]}), None),
+            (
+                json!({"urls": ["ldaps://c"], "bind_password": "new"}),
+                Some("new"),
+            ),
+            (json!({"urls": ["ldaps://c"], "bind_dn": ""}), Some("")),
         ] {
-            let record = updated_record(&record, json!({"ldap": ldap}));
+            let record = updated_record(Some(&record), json!({"ldap": ldap}));
             let password = record.map(|record| record.ldap.unwrap().bind_password);
             assert_eq!(password.as_deref(), expected, "{ldap}");
         }
@@ -416,19 +338,25 @@ mod tests {
 
     #[test]
     fn new_issuer_requires_client_secrets() {
-        let request = json!({"issuer": "a", "client_secret": "w", "cli_client_id": "c", "cli_client_secret": "s"});
-        let record = updated_record(&pb::ProviderRecord::default(), request).unwrap();
+        let request = json!({"issuer": "https://a", "client_id": "id", "client_secret": "w", "cli_client_id": "c", "cli_client_secret": "s"});
+        let record = updated_record(None, request).unwrap();
         for (request, expected) in [
-            (json!({"issuer": "a", "cli_client_id": "c"}), Some("w s")),
-            (json!({"cli_client_id": "public"}), Some("w ")),
-            (json!({"issuer": "b", "cli_client_secret": "t"}), None),
-            (json!({"issuer": "b", "client_secret": "x"}), None),
             (
-                json!({"issuer": "b", "client_secret": "x", "cli_client_secret": ""}),
+                json!({"issuer": "https://a", "cli_client_id": "c"}),
+                Some("w s"),
+            ),
+            (json!({"cli_client_id": "public"}), Some("w ")),
+            (
+                json!({"issuer": "https://b", "cli_client_secret": "t"}),
+                None,
+            ),
+            (json!({"issuer": "https://b", "client_secret": "x"}), None),
+            (
+                json!({"issuer": "https://b", "client_secret": "x", "cli_client_secret": ""}),
                 Some("x "),
             ),
         ] {
-            let record = updated_record(&record, request.clone());
+            let record = updated_record(Some(&record), request.clone());
             let secrets = record
                 .map(|record| format!("{} {}", record.client_secret, record.cli_client_secret));
             assert_eq!(secrets.as_deref(), expected, "{request}");

@@ -22,8 +22,12 @@ impl<T: DeserializeOwned> FromRequest<Api> for Body<T> {
 impl<T: DeserializeOwned> Body<T> {
     /// Parses a body directly, for handlers that also need the request's headers.
     pub async fn read(body: axum::body::Body) -> Result<Body<T>, ApiError> {
+        Body::read_up_to(body, MAX_BODY_BYTES).await
+    }
+
+    pub async fn read_up_to(body: axum::body::Body, max_bytes: usize) -> Result<Body<T>, ApiError> {
         let hint = "see the command's `--help`";
-        let collected = axum::body::to_bytes(body, MAX_BODY_BYTES).await;
+        let collected = axum::body::to_bytes(body, max_bytes).await;
         let bytes = collected.map_err(|error| {
             ApiError::invalid(format!("failed to read the request body: {error}"), hint)
         })?;

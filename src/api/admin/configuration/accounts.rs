@@ -4,7 +4,6 @@ use std::io;
 
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::api::admin::accounts::account::validate_password;
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
     format_grants, format_time, parse_grants, parse_time, sorted,
@@ -19,6 +18,25 @@ use crate::state::{View, keys};
 /// A robot account's secret is stored as a fast hash, so it must be too long to guess.
 const MIN_SECRET_CHARS: usize = 32;
 const MAX_SECRET_CHARS: usize = 256;
+
+const MIN_PASSWORD_CHARS: usize = 8;
+const MAX_PASSWORD_BYTES: usize = 1024;
+
+/// Checks that `text` is acceptable as a new password. The error does not quote it.
+pub fn validate_password(text: &str) -> Result<(), String> {
+    if text.starts_with(SECRET_PREFIX) {
+        return Err(format!(
+            "the password must not start with {SECRET_PREFIX}, which is reserved for generated secrets"
+        ));
+    }
+    match text.chars().count() {
+        0..MIN_PASSWORD_CHARS => Err(format!(
+            "the password must have at least {MIN_PASSWORD_CHARS} characters"
+        )),
+        _ if text.len() > MAX_PASSWORD_BYTES => Err("the password is too long".to_owned()),
+        _ => Ok(()),
+    }
+}
 
 impl Kind for GroupSpec {
     const SECTION: &'static str = "groups";
@@ -70,13 +88,36 @@ impl Kind for GroupSpec {
         Ok((record, vec![step]))
     }
 
+    fn dependents(view: &View, name: &str) -> io::Result<Option<String>> {
+        name_accounts(view, "these members lose its grants", |record| {
+            record.groups.iter().any(|group| group == name)
+        })
+    }
+
     fn remove(context: &Context, name: String, _: &pb::GroupRecord) -> io::Result<Vec<Step>> {
         let authority = Some(context.authority.clone());
         Ok(vec![Step::RemoveGroup(pb::RemoveGroup { name, authority })])
     }
 }
 
-fn accounts_of(view: &View, kind: pb::AccountKind) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+/// Lists the accounts that pass `test` after `intro`, if there are any.
+fn name_accounts(
+    view: &View,
+    intro: &str,
+    test: impl Fn(&pb::AccountRecord) -> bool,
+) -> io::Result<Option<String>> {
+    let accounts = view
+        .accounts()?
+        .into_iter()
+        .filter(|account| test(&account.record));
+    let names = Vec::from_iter(accounts.map(|account| account.name.to_string()));
+    Ok((!names.is_empty()).then(|| format!("{intro}: {}", names.join(", "))))
+}
+
+pub(super) fn accounts_of(
+    view: &View,
+    kind: pb::AccountKind,
+) -> io::Result<Vec<(String, pb::AccountRecord)>> {
     let accounts = view.accounts()?.into_iter();
     Ok(accounts
         .filter(|account| account.kind() == kind)
@@ -130,6 +171,12 @@ impl Kind for UserSpec {
 
     fn key(name: &str) -> Vec<u8> {
         keys::account(name)
+    }
+
+    fn dependents(view: &View, name: &str) -> io::Result<Option<String>> {
+        name_accounts(view, "these access keys are deleted too", |record| {
+            record.owner == name
+        })
     }
 
     /// Only a sign-in can create a user without a password.

@@ -3,11 +3,12 @@
 use std::io;
 
 use crate::api::admin::configuration::accounts::remove_account;
+use crate::api::admin::configuration::kind::conflict;
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::scanner_account::{self, Provisioning};
 use crate::api::admin::configuration::values::{
     format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
 };
-use crate::api::admin::scanner_account::{self, Provisioning};
 use crate::api::types::{FieldChange, ScannerSpec, UpstreamPin, UpstreamSpec, WebhookSpec};
 use crate::model::origin::{is_same_origin, origin};
 use crate::model::policy::ALL;
@@ -46,7 +47,7 @@ fn check_upstream(
             "{repository} contains pushed images, so it cannot become part of a pull-through \
              cache; choose another prefix"
         );
-        return Err(invalid("prefix", message));
+        return Err(conflict("prefix", message));
     }
     Ok(())
 }
@@ -117,7 +118,7 @@ impl Kind for UpstreamSpec {
         if !self.ecr && ecr != pb::EcrAuth::default() {
             return Err(invalid(
                 "",
-                "an ECR region or endpoint requires `ecr: true`",
+                "an ECR region or endpoint requires ECR authentication; set `ecr` to true",
             ));
         }
         let ecr = self.ecr.then_some(ecr);
@@ -212,9 +213,11 @@ impl Kind for WebhookSpec {
         let record = record.clone();
         let (url, secret_url) = match placeholders.reference("URL", true) {
             // A plan ends up in CI logs, so it shows only the origin.
-            None => (origin(&record.url).unwrap_or_default() + "/...", None),
+            None if matches!(placeholders, Placeholders::Redacted) => {
+                (origin(&record.url).unwrap_or_default() + "/...", None)
+            }
             Some(reference) if may_contain_token(&record.url) => (String::new(), Some(reference)),
-            Some(_) => (record.url, None),
+            _ => (record.url, None),
         };
         WebhookSpec {
             url,
@@ -301,7 +304,12 @@ impl Kind for ScannerSpec {
     ) -> Result<(Scanner, Vec<Step>), Error> {
         let context = object.context;
         let old = old.map(|old| old.settings.clone()).unwrap_or_default();
-        let default_registry = if old.registry.is_empty() || old.registry_fixed {
+        let declared = self
+            .registry
+            .as_ref()
+            .filter(|registry| !registry.is_empty());
+        let is_reset = old.registry.is_empty() || old.registry_fixed || self.registry.is_some();
+        let default_registry = if is_reset {
             &context.origin
         } else {
             &old.registry
@@ -313,8 +321,9 @@ impl Kind for ScannerSpec {
             authorization: object.secret("authorization", header, &old.authorization, is_moved)?,
             ca: parse_ca(&self.ca, &old.ca)?,
             prefix: or_default(self.prefix.as_ref(), ALL),
-            registry: or_default(self.registry.as_ref(), default_registry),
-            registry_fixed: self.registry.is_some(),
+            registry: or_default(declared, default_registry),
+            // The flag forbids falling back to other regions. Older clusters cannot store it.
+            registry_fixed: declared.is_some() && context.view.is_at_least_v13()?,
             ..old
         };
         let mut new =
@@ -324,9 +333,8 @@ impl Kind for ScannerSpec {
             let authority = context.authority.clone();
             match scanner_account::prepare(&context.view, &mut new, authority, context.now_ms)? {
                 Provisioning::Unchanged => {}
-                Provisioning::InvalidName(reason) | Provisioning::NameTaken(reason) => {
-                    return Err(invalid("", reason));
-                }
+                Provisioning::InvalidName(reason) => return Err(invalid("", reason)),
+                Provisioning::NameTaken(reason) => return Err(conflict("", reason)),
                 Provisioning::Create { replaces, put } => {
                     steps.extend(replaces.then(|| remove_account(context, put.name.clone())));
                     steps.push(Step::PutAccount(*put));
@@ -367,7 +375,7 @@ mod tests {
             let dumped = WebhookSpec::describe(&record, &Placeholders::of("webhooks", "ci"));
             assert_eq!(dumped.url.contains(path), is_dumped, "{path}");
             assert_eq!(dumped.secret_url.is_none(), is_dumped, "{path}");
-            let planned = WebhookSpec::describe(&record, &Placeholders::NONE);
+            let planned = WebhookSpec::describe(&record, &Placeholders::Redacted);
             assert_eq!(planned.url, "https://a-long-host-name.example.com/...");
         }
     }

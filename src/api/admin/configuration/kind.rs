@@ -5,6 +5,7 @@ use std::io;
 
 use serde::Serialize;
 
+use crate::api::admin::call::{Api, Caller};
 use crate::api::types::{FieldChange, SecretRef};
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
@@ -20,7 +21,7 @@ pub trait Kind: Serialize + Sized {
     const SECTION: &'static str;
     /// The audit actions for a creation, an update and a deletion.
     const AUDIT_ACTIONS: [&'static str; 3];
-    type Record;
+    type Record: Send + 'static;
 
     /// Returns the existing objects that a file may declare.
     fn stored(view: &View) -> io::Result<Vec<(String, Self::Record)>>;
@@ -44,6 +45,11 @@ pub trait Kind: Serialize + Sized {
         old: Option<&Self::Record>,
     ) -> Result<(Self::Record, Vec<Step>), Error>;
 
+    /// Describes what else the deletion of the object affects, if anything.
+    fn dependents(_view: &View, _name: &str) -> io::Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Returns the steps that delete the object. The first one deletes the object itself.
     fn remove(context: &Context, name: String, record: &Self::Record) -> io::Result<Vec<Step>>;
 }
@@ -53,6 +59,8 @@ pub enum Error {
     Invalid {
         field: String,
         message: String,
+        /// Whether the settings would be valid in another state of the cluster.
+        is_conflict: bool,
     },
     Io(io::Error),
 }
@@ -67,6 +75,15 @@ pub fn invalid(field: &str, message: impl ToString) -> Error {
     Error::Invalid {
         field: field.to_owned(),
         message: message.to_string(),
+        is_conflict: false,
+    }
+}
+
+pub fn conflict(field: &str, message: String) -> Error {
+    Error::Invalid {
+        field: field.to_owned(),
+        message,
+        is_conflict: true,
     }
 }
 
@@ -82,6 +99,27 @@ pub struct Context {
     pub has_accounts: bool,
     pub secrets: BTreeMap<String, String>,
     pub prune: bool,
+}
+
+impl Context {
+    pub fn new(
+        api: &Api,
+        caller: &Caller,
+        origin: String,
+        secrets: BTreeMap<String, String>,
+        prune: bool,
+    ) -> Context {
+        Context {
+            view: api.metadata.view(),
+            registry: api.registry.clone(),
+            authority: caller.authority(),
+            now_ms: caller.now_ms(),
+            origin,
+            has_accounts: api.login.has_accounts(),
+            secrets,
+            prune,
+        }
+    }
 }
 
 /// Returns whether the request prunes the object `name` unless it is declared.
@@ -108,8 +146,9 @@ impl Object<'_> {
         if self.groups.contains(group) {
             return Ok(());
         }
-        let message =
-            format!("group {group:?} does not exist or is pruned; declare it in `groups`");
+        let message = format!(
+            "group {group:?} does not exist or is pruned; create it with `roadstead group add`, or declare it in `groups`"
+        );
         Err(invalid("groups", message))
     }
 
@@ -159,8 +198,8 @@ impl Object<'_> {
         match self.supplied_secret(field, reference, !stored.is_empty())? {
             None if is_moved && !stored.is_empty() => Err(invalid(
                 field,
-                "the stored secret belongs to another server or user; supply the secret, or set \
-                 it to {remove: true}",
+                "the stored secret belongs to another server or user; supply the secret again, or \
+                 remove it with an empty value, or in a file with {remove: true}",
             )),
             None => Ok(stored.to_owned()),
             Some(value) => {
@@ -174,12 +213,16 @@ impl Object<'_> {
 }
 
 /// Creates the references that stand for an object's stored secrets.
-pub struct Placeholders(Option<String>);
+pub enum Placeholders {
+    /// References to the variables with this prefix.
+    Variables(String),
+    /// No references, so that the stored secrets are kept.
+    Omitted,
+    /// The same, and values that may contain a secret are shortened.
+    Redacted,
+}
 
 impl Placeholders {
-    /// Omits all secrets.
-    pub const NONE: Placeholders = Placeholders(None);
-
     pub fn of(section: &str, name: &str) -> Placeholders {
         let mut variable = format!("ROADSTEAD_{section}_{name}")
             .replace(|c: char| !c.is_ascii_alphanumeric(), "_");
@@ -189,12 +232,14 @@ impl Placeholders {
             let digest = Digest::of(Algorithm::Sha256, name.as_bytes());
             variable += &format!("_{}", hex::encode(&digest.bytes()[..4]));
         }
-        Placeholders(Some(variable.to_ascii_uppercase()))
+        Placeholders::Variables(variable.to_ascii_uppercase())
     }
 
     /// Returns a reference to the variable with this `suffix`, if a secret is stored.
     pub fn reference(&self, suffix: &str, is_stored: bool) -> Option<SecretRef> {
-        let prefix = self.0.as_ref().filter(|_| is_stored)?;
+        let (Placeholders::Variables(prefix), true) = (self, is_stored) else {
+            return None;
+        };
         Some(SecretRef {
             env: Some(format!("{prefix}_{suffix}")),
             optional: true,

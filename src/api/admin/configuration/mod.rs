@@ -1,9 +1,12 @@
-//! Declarative configuration: the server side of `roadstead apply` and `roadstead dump`.
+//! The write path of configuration objects: `roadstead apply`, `roadstead dump`, and the routes that
+//! change a single object.
 //!
-//! Each kind of object implements `Kind`, and `plan` compares all kinds in the same way. Like the
-//! router, this module is above the resource modules, and reuses their defaults and checks.
+//! Each kind of object implements `Kind`, with its defaults and checks. `plan` compares all kinds with
+//! a file, and `single` serves the routes.
 
 mod accounts;
+mod carried_over;
+mod ci;
 mod integrations;
 mod kind;
 mod plan;
@@ -11,6 +14,12 @@ mod policies;
 mod providers;
 mod replication;
 pub mod routes;
+mod scanner_account;
+mod single;
 mod values;
 
+pub use accounts::validate_password;
+pub use ci::parse_ci_trust;
 pub use policies::{check_new_values, policy_step};
+pub use replication::remote;
+pub use single::{Edit, respond};

@@ -6,21 +6,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use prost::Message;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::api::admin::configuration::carried_over::carry_over;
 use crate::api::admin::configuration::kind::{
     Context, Error, Kind, Object, Placeholders, is_prunable,
 };
 use crate::api::admin::configuration::policies::delegated_prefixes;
 use crate::api::types::{
-    Configuration, ConfigurationAction, ConfigurationChange, ConfigurationPlan,
-    ConfigurationProblem, FieldChange, GroupSpec,
+    ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem, Declared,
+    FieldChange, GroupSpec,
 };
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::View;
+
+/// The changes are one log entry, which must not delay other writes for long.
+const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// A plan, with the command that carries it out.
 pub struct Planned {
@@ -44,11 +49,12 @@ fn dump_section<K: Kind>(view: &View) -> io::Result<BTreeMap<String, K>> {
 }
 
 /// Returns the current configuration, with placeholders for its secrets.
-pub fn dump(view: &View) -> io::Result<Configuration> {
-    let mut configuration = Configuration {
+pub fn dump(view: &View) -> io::Result<Declared> {
+    let mut configuration = Declared {
         groups: dump_section(view)?,
         users: dump_section(view)?,
         robots: dump_section(view)?,
+        ci: dump_section(view)?,
         policies: dump_section(view)?,
         upstreams: dump_section(view)?,
         webhooks: dump_section(view)?,
@@ -76,8 +82,8 @@ fn fields_of(spec: Option<impl Serialize>) -> io::Result<Map<String, Value>> {
 
 /// Lists the fields that differ between two records, except for secrets.
 fn diff<K: Kind>(old: Option<&K::Record>, new: Option<&K::Record>) -> io::Result<Vec<FieldChange>> {
-    let old = fields_of(old.map(|record| K::describe(record, &Placeholders::NONE)))?;
-    let new = fields_of(new.map(|record| K::describe(record, &Placeholders::NONE)))?;
+    let old = fields_of(old.map(|record| K::describe(record, &Placeholders::Redacted)))?;
+    let new = fields_of(new.map(|record| K::describe(record, &Placeholders::Redacted)))?;
     let names: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let changes = names.into_iter().map(|name| FieldChange {
         field: name.clone(),
@@ -144,7 +150,11 @@ impl Planner<'_> {
             if !declared.contains_key(name) && is_prunable::<K>(self.context, name)? {
                 let fields = diff::<K>(Some(record), None)?;
                 let steps = K::remove(self.context, name.clone(), record)?;
-                let entry = Entry::new::<K>(ConfigurationAction::Delete, name, fields, steps);
+                let mut entry = Entry::new::<K>(ConfigurationAction::Delete, name, fields, steps);
+                entry
+                    .change
+                    .warnings
+                    .extend(K::dependents(&self.context.view, name)?);
                 self.deletions.push(entry);
             }
         }
@@ -152,7 +162,7 @@ impl Planner<'_> {
             match self.object(name, spec, stored.get(name)) {
                 Ok(entry) => self.puts.extend(entry),
                 Err(Error::Io(error)) => return Err(error),
-                Err(Error::Invalid { field, message }) => {
+                Err(Error::Invalid { field, message, .. }) => {
                     let mut path = vec![K::SECTION.to_owned(), name.clone()];
                     path.extend(field.split_terminator('.').map(str::to_owned));
                     self.problems.push(ConfigurationProblem { path, message });
@@ -212,6 +222,15 @@ impl Planner<'_> {
         }
         let now_ms = self.context.now_ms;
         let command = pb::ApplyConfiguration { steps, now_ms };
+        if command.encoded_len() > MAX_COMMAND_BYTES {
+            let message =
+                "the changes exceed 2 MiB; apply parts of the file without `--prune` first"
+                    .to_owned();
+            plan.problems.push(ConfigurationProblem {
+                path: Vec::new(),
+                message,
+            });
+        }
         let mut after = None;
         if plan.problems.is_empty() {
             match self.context.view.after_configuration(&command)? {
@@ -234,7 +253,8 @@ impl Planner<'_> {
 }
 
 /// Plans the changes that make the state match `configuration`. Hashes passwords, so it blocks.
-pub fn plan(context: &Context, configuration: &Configuration) -> io::Result<Planned> {
+pub fn plan(context: &Context, mut configuration: Declared) -> io::Result<Planned> {
+    carry_over(context, &mut configuration)?;
     let mut groups: BTreeSet<String> = configuration.groups.keys().cloned().collect();
     for (name, _) in GroupSpec::stored(&context.view)? {
         if !is_prunable::<GroupSpec>(context, &name)? {
@@ -254,6 +274,7 @@ pub fn plan(context: &Context, configuration: &Configuration) -> io::Result<Plan
     planner.section(&configuration.groups)?;
     planner.section(&configuration.users)?;
     planner.section(&configuration.robots)?;
+    planner.section(&configuration.ci)?;
     planner.section(&configuration.policies)?;
     planner.section(&configuration.upstreams)?;
     planner.section(&configuration.webhooks)?;

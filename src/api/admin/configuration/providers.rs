@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::api::admin::accounts::providers::{
-    DEFAULT_GROUP_FILTER, DEFAULT_USER_FILTER, LDAP_NAME_CLAIM, default_settings, ldap_issuer,
-};
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
     format_duration, or_default, parse_ca, parse_duration,
@@ -15,6 +12,29 @@ use crate::model::access::Provider;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::{View, keys};
+
+/// Default time that an account stays valid after a sign-in. Long enough to cover a vacation.
+const DEFAULT_VALIDITY_SECONDS: u64 = 30 * 24 * 3600;
+/// Default LDAP user filter. Matches both OpenLDAP and Active Directory schemas.
+const DEFAULT_USER_FILTER: &str = "(|(uid={})(sAMAccountName={}))";
+const DEFAULT_GROUP_FILTER: &str = "(|(member={})(uniqueMember={})(memberUid={name}))";
+const LDAP_NAME_CLAIM: &str = "uid";
+
+/// Returns the settings that a new provider starts from.
+fn default_settings() -> pb::ProviderRecord {
+    pb::ProviderRecord {
+        name_claim: "preferred_username".to_owned(),
+        groups_claim: "groups".to_owned(),
+        scopes: ["profile", "email"].map(str::to_owned).into(),
+        stay_ms: DEFAULT_VALIDITY_SECONDS * 1000,
+        ..pb::ProviderRecord::default()
+    }
+}
+
+/// Derives an issuer for an LDAP directory, because linked accounts are recorded by issuer.
+fn ldap_issuer(name: &str) -> String {
+    format!("ldap:{name}")
+}
 
 fn ldap_record(
     spec: &LdapSpec,

@@ -6,12 +6,18 @@ use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Place
 use crate::api::admin::configuration::values::{
     format_duration, format_size, parse_duration, parse_size,
 };
-use crate::api::admin::transfers::rules::remote;
 use crate::api::types::{ReplicationDirection, ReplicationSpec};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::sync::check_rule_name;
 use crate::state::{View, keys};
 use crate::transfer::{StoredRule, parse_remote};
+
+/// Returns the remote registry of a rule, with its path.
+pub fn remote(settings: &pb::ReplicationSettings) -> String {
+    let slash = if settings.path.is_empty() { "" } else { "/" };
+    format!("{}{slash}{}", settings.address, settings.path)
+}
 
 fn check_region(view: &View, region: &str) -> Result<(), Error> {
     let mut nodes = view.nodes()?.into_iter();
@@ -74,6 +80,7 @@ impl Kind for ReplicationSpec {
         old: Option<&pb::ReplicationSettings>,
     ) -> Result<(pb::ReplicationSettings, Vec<Step>), Error> {
         let old = old.cloned().unwrap_or_default();
+        check_rule_name(object.name).map_err(|error| invalid("", error))?;
         let Some(direction) = self.direction else {
             return Err(invalid(
                 "direction",

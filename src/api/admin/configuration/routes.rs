@@ -4,12 +4,12 @@ use axum::Json;
 use axum::extract::{Request, State};
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{QueryParams, parse_query};
 use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
 use crate::api::admin::effects::Transition;
-use crate::api::types::{
-    Configuration, ConfigurationChange, ConfigurationPlan, ConfigurationRequest,
-};
+use crate::api::types::MAX_CONFIGURATION_BYTES;
+use crate::api::types::{ApplyRequest, ConfigurationChange, ConfigurationPlan, Declared};
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::util::audit::Outcome;
@@ -27,7 +27,8 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("configuration-show"),
         )
         .summary("Get the configuration, with placeholders for secrets")
-        .response::<Configuration>(),
+        .response::<Declared>()
+        .query_param("ci", "`true` to include the CI identities"),
         Route::post(
             "/api/v1/configuration/plan",
             preview,
@@ -35,12 +36,12 @@ pub fn routes() -> Vec<Route> {
         )
         .summary("Validate a configuration and list the changes that it would make")
         .response::<ConfigurationPlan>()
-        .body::<ConfigurationRequest>()
+        .body::<ApplyRequest>()
         .errors(&[409]),
         Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin(APPLY_ACTION))
             .summary("Apply a configuration in one transaction")
             .response::<ConfigurationPlan>()
-            .body::<ConfigurationRequest>()
+            .body::<ApplyRequest>()
             .errors(&[409]),
     ]
 }
@@ -52,9 +53,18 @@ async fn catch_up(api: &Api) -> Result<bool, ApiError> {
     Ok(api.metadata.confirm(Budget::default(), read).await?)
 }
 
-async fn show(State(api): State<Api>) -> ApiResult<Configuration> {
+async fn show(
+    State(api): State<Api>,
+    query: QueryParams<Vec<(String, String)>>,
+) -> ApiResult<Declared> {
+    let has_ci = parse_query(query, "see `roadstead dump --help`")?
+        .iter()
+        .any(|(name, value)| name == "ci" && value == "true");
     catch_up(&api).await?;
-    Ok(Json(api.walk(dump).await?))
+    let mut configuration = api.walk(dump).await?;
+    // An earlier client cannot parse or apply the section.
+    configuration.ci.retain(|_, _| has_ci);
+    Ok(Json(configuration))
 }
 
 /// Plans a request. Also returns the ID of the plan that the client reviewed.
@@ -65,25 +75,16 @@ async fn plan_request(
 ) -> Result<(Planned, Option<String>), ApiError> {
     let (parts, body) = request.into_parts();
     let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
-    let Body(request) = Body::<ConfigurationRequest>::read(body).await?;
+    let Body(request) = Body::<ApplyRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
     if !catch_up(api).await? {
         return Err(ApiError::conflict(
             "applying a configuration requires cluster version 13",
             "upgrade every node, then run `roadstead upgrade finalize`",
         ));
     }
-    let context = Context {
-        view: api.metadata.view(),
-        registry: api.registry.clone(),
-        authority: caller.authority(),
-        now_ms: caller.now_ms(),
-        origin,
-        has_accounts: api.login.has_accounts(),
-        secrets: request.secrets,
-        prune: request.prune,
-    };
+    let context = Context::new(api, caller, origin, request.secrets, request.prune);
     let configuration = request.configuration;
-    let planned = api.walk(move |_| plan(&context, &configuration)).await?;
+    let planned = api.walk(move |_| plan(&context, configuration)).await?;
     Ok((planned, request.plan))
 }
 

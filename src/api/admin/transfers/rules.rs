@@ -7,14 +7,15 @@ use axum::extract::{Path, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
 };
+use crate::api::admin::configuration::{Edit, remote};
+use crate::api::types::ReplicationSpec;
 use crate::api::types::{
     Changed, ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
 };
 use crate::jobs::replication::rule_status;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::sync::check_rule_name;
-use crate::transfer::{StoredRule, parse_remote};
+use crate::transfer::parse_remote;
 
 const RULE_PATH: &str = "/api/v1/replication-rules/{name}";
 const RUN_PATH: &str = "/api/v1/replication-rules/{name}/run";
@@ -57,12 +58,6 @@ fn find(api: &Api, name: &str) -> Result<pb::ReplicationRuleRecord, ApiError> {
         let hint = "list the rules with `roadstead replication list`";
         ApiError::unknown(format!("replication rule {name:?} does not exist"), hint)
     })
-}
-
-/// Returns the remote registry of a rule, with its path.
-pub fn remote(settings: &pb::ReplicationSettings) -> String {
-    let slash = if settings.path.is_empty() { "" } else { "/" };
-    format!("{}{slash}{}", settings.address, settings.path)
 }
 
 fn describe(name: String, record: pb::ReplicationRuleRecord, now_ms: u64) -> ReplicationRule {
@@ -121,103 +116,76 @@ async fn set(
     Path(name): Path<String>,
     Body(request): Body<ReplicationRuleRequest>,
 ) -> ApiResult<ReplicationRule> {
-    let invalid = |reason: String| ApiError::invalid(reason, HINT);
-    check_rule_name(&name).map_err(invalid)?;
-    let before = api.metadata.view().replication_rule(&name)?;
-    let before = before.and_then(|record| record.settings);
-    let settings = updated(before.clone(), request).map_err(invalid)?;
-    StoredRule::new(&settings).map(drop).map_err(invalid)?;
-    // A rule whose region was removed can still be changed.
-    if before.as_ref().map(|old| &old.region) != Some(&settings.region) {
-        check_region(&api, &settings.region)?;
-    }
+    let mut edit = Edit::<ReplicationSpec>::open(&api, &caller, &name, None)?;
+    let before = edit.old.clone();
+    apply_request(&mut edit, request);
+    let checked = edit.check(&api, HINT).await?;
     // Stale state cannot show that the request changes nothing.
-    if before.as_ref() != Some(&settings) || !api.metadata.is_fresh() {
-        let direction = if settings.is_export {
+    if before.as_ref() != Some(&checked.record) || !api.metadata.is_fresh() {
+        let direction = if checked.record.is_export {
             "export to"
         } else {
             "import from"
         };
-        let detail = format!("{direction} {}", remote(&settings));
-        let put = Command::PutReplicationRule(pb::PutReplicationRule {
-            name: name.clone(),
-            settings: Some(settings),
-            at_ms: caller.now_ms(),
-        });
-        caller.commit("replication-set", &name, detail, put).await?;
+        let detail = format!("{direction} {}", remote(&checked.record));
+        checked.commit(&api, &caller, &detail).await?;
     }
     let record = find(&api, &name)?;
     Ok(Json(describe(name, record, caller.now_ms())))
 }
 
-fn check_region(api: &Api, region: &str) -> Result<(), ApiError> {
-    let mut nodes = api.metadata.view().nodes()?.into_iter();
-    if region.is_empty() || nodes.any(|node| node.keeps_blobs() && node.region.as_str() == region) {
-        return Ok(());
+/// Applies the fields that `request` sets.
+fn apply_request(edit: &mut Edit<ReplicationSpec>, request: ReplicationRuleRequest) {
+    edit.spec.password = edit.secret(request.password);
+    let spec = &mut edit.spec;
+    let address = |remote: &str| parse_remote(remote).ok().map(|(address, _)| address);
+    // Credentials are valid for one server, and must not follow a downgrade to HTTP.
+    if request
+        .remote
+        .as_ref()
+        .is_some_and(|new| address(new) != address(&spec.remote))
+    {
+        spec.user.clear();
     }
-    Err(ApiError::invalid(
-        format!("{region:?} is not a data region of this cluster"),
-        "list the regions with `roadstead region list`",
-    ))
-}
-
-/// Returns the settings `before` with the fields that `request` sets.
-fn updated(
-    before: Option<pb::ReplicationSettings>,
-    request: ReplicationRuleRequest,
-) -> Result<pb::ReplicationSettings, String> {
-    if before.is_none() && (request.direction.is_none() || request.remote.is_none()) {
-        return Err("a new rule requires a direction and a remote registry".to_owned());
+    // Either kind of schedule replaces the other.
+    if request.every_seconds.is_some_and(|seconds| seconds > 0)
+        || request.cron.as_ref().is_some_and(|cron| !cron.is_empty())
+    {
+        (spec.every, spec.cron) = Default::default();
     }
-    let mut settings = before.unwrap_or_default();
-    if let Some(direction) = request.direction {
-        settings.is_export = direction == ReplicationDirection::Export;
-    }
-    if let Some(remote) = &request.remote {
-        let (address, path) = parse_remote(remote)?;
-        // Credentials are valid for one server, and must not follow a downgrade to HTTP.
-        if address != settings.address {
-            settings.user.clear();
-            settings.password.clear();
-        }
-        (settings.address, settings.path) = (address, path);
-    }
-    if let Some(user) = request.user.filter(|user| *user != settings.user) {
-        settings.user = user;
-        settings.password.clear();
-    }
-    update_field(&mut settings.password, request.password);
-    let has_interval = request.every_seconds.is_some_and(|seconds| seconds > 0);
-    let has_cron = request.cron.as_ref().is_some_and(|cron| !cron.is_empty());
-    match (has_interval, has_cron) {
-        (true, true) => return Err("a rule can have an interval or a cron schedule".to_owned()),
-        (true, false) => settings.cron.clear(),
-        (false, true) => settings.every_seconds = 0,
-        (false, false) => {}
-    }
-    update_field(&mut settings.every_seconds, request.every_seconds);
-    update_field(&mut settings.cron, request.cron);
+    update_field(
+        &mut spec.every,
+        request
+            .every_seconds
+            .map(|seconds| (seconds > 0).then(|| format!("{seconds}s"))),
+    );
+    update_field(&mut spec.cron, request.cron);
     for (list, new) in [
-        (&mut settings.only, request.only),
-        (&mut settings.except, request.except),
-        (&mut settings.labels, request.labels),
-        (&mut settings.platforms, request.platforms),
-        (&mut settings.repositories, request.repositories),
+        (&mut spec.only, request.only),
+        (&mut spec.except, request.except),
+        (&mut spec.labels, request.labels),
+        (&mut spec.platforms, request.platforms),
+        (&mut spec.repositories, request.repositories),
     ] {
         update_field(list, new);
         list.retain(|item| !item.is_empty());
     }
-    if let Some(prefix) = request.prefix {
-        prefix.trim_matches('/').clone_into(&mut settings.prefix);
-    }
-    update_field(&mut settings.flatten, request.flatten);
-    update_field(&mut settings.bytes_per_second, request.bytes_per_second);
-    update_field(&mut settings.overwrite, request.overwrite);
-    update_field(&mut settings.only_new, request.only_new);
-    update_field(&mut settings.region, request.region);
-    update_field(&mut settings.paused, request.paused);
-    update_field(&mut settings.ca, request.ca);
-    Ok(settings)
+    update_field(&mut spec.direction, request.direction.map(Some));
+    update_field(&mut spec.remote, request.remote);
+    update_field(&mut spec.user, request.user);
+    update_field(&mut spec.prefix, request.prefix);
+    update_field(&mut spec.flatten, request.flatten);
+    update_field(
+        &mut spec.bandwidth,
+        request
+            .bytes_per_second
+            .map(|bytes| Some(format!("{bytes}B"))),
+    );
+    update_field(&mut spec.overwrite, request.overwrite);
+    update_field(&mut spec.only_new, request.only_new);
+    update_field(&mut spec.region, request.region);
+    update_field(&mut spec.paused, request.paused.map(Some));
+    update_field(&mut spec.ca, request.ca);
 }
 
 async fn remove(
@@ -252,8 +220,14 @@ mod tests {
 
     use super::*;
 
-    fn update(before: Option<pb::ReplicationSettings>, request: Value) -> pb::ReplicationSettings {
-        updated(before, serde_json::from_value(request).unwrap()).unwrap()
+    fn update(
+        before: Option<pb::ReplicationSettings>,
+        request: Value,
+    ) -> Option<pb::ReplicationSettings> {
+        Edit::simulate(before, |edit| {
+            apply_request(edit, serde_json::from_value(request).unwrap());
+            Ok(())
+        })
     }
 
     #[test]
@@ -262,23 +236,30 @@ mod tests {
             json!({"direction": "import", "remote": "a.example", "user": "ann", "password": "old"});
         let added = update(None, add);
         for (request, password) in [
-            (json!({"remote": "a.example/app", "user": "ann"}), "old"),
-            (json!({"password": "new"}), "new"),
-            (json!({"user": "bob"}), ""),
-            (json!({"remote": "b.example", "user": "ann"}), ""),
-            (json!({"remote": "http://a.example"}), ""),
+            (
+                json!({"remote": "a.example/app", "user": "ann"}),
+                Some("old"),
+            ),
+            (json!({"password": "new"}), Some("new")),
+            (json!({"user": "bob"}), None),
+            (json!({"remote": "b.example", "user": "ann"}), None),
+            (json!({"remote": "http://a.example"}), Some("")),
         ] {
-            let settings = update(Some(added.clone()), request.clone());
-            assert_eq!(settings.password, password, "{request}");
+            let settings = update(added.clone(), request.clone());
+            assert_eq!(
+                settings.map(|settings| settings.password).as_deref(),
+                password,
+                "{request}"
+            );
         }
     }
 
     #[test]
     fn new_schedule_replaces_the_other_kind() {
         let add = json!({"direction": "export", "remote": "a.example", "every_seconds": 60});
-        let cron = update(Some(update(None, add)), json!({"cron": "@daily"}));
+        let cron = update(update(None, add), json!({"cron": "@daily"})).unwrap();
         assert_eq!((cron.every_seconds, cron.cron.as_str()), (0, "@daily"));
-        let interval = update(Some(cron), json!({"every_seconds": 5}));
+        let interval = update(Some(cron), json!({"every_seconds": 5})).unwrap();
         assert_eq!((interval.every_seconds, interval.cron.as_str()), (5, ""));
     }
 }

@@ -4,17 +4,13 @@ use std::io;
 
 use secrecy::ExposeSecret;
 
-use crate::api::admin::call::{ApiError, Caller};
 use crate::auth::{new_secret, secret_hash};
 use crate::model::access::{AccountName, Rights};
 use crate::model::policy::ALL;
 use crate::model::proto::state::v1 as pb;
-use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::scanner::Scanner;
 use crate::state::View;
 use crate::state::query::accounts::Account;
-
-const HINT: &str = "choose another name for the scanner";
 
 /// The change that a scanner's account needs.
 pub enum Provisioning {
@@ -85,34 +81,6 @@ pub fn prepare(
     })
 }
 
-/// Gives `scanner` the account that `prepare` plans.
-pub async fn provision(
-    caller: &Caller,
-    view: &View,
-    scanner: &mut Scanner,
-) -> Result<(), ApiError> {
-    let provisioning = prepare(view, scanner, caller.authority(), caller.now_ms())?;
-    match provisioning {
-        Provisioning::Unchanged => Ok(()),
-        Provisioning::InvalidName(reason) => Err(ApiError::invalid(reason, HINT)),
-        Provisioning::NameTaken(reason) => Err(ApiError::conflict(
-            reason,
-            "remove that account, or choose another name for the scanner",
-        )),
-        Provisioning::Create { replaces, put } => {
-            let name = put.name.clone();
-            if replaces {
-                remove_account(caller, &name).await?;
-            }
-            let put = Command::PutAccount(*put);
-            caller
-                .commit("token-add", &name, "for a scanner", put)
-                .await?;
-            Ok(())
-        }
-    }
-}
-
 /// Returns whether the account of `scanner` exists. An unrelated account may have taken its name.
 pub fn exists(view: &View, scanner: &Scanner, now_ms: u64) -> io::Result<bool> {
     if let Ok(name) = scanner.settings.account.parse::<AccountName>()
@@ -121,22 +89,6 @@ pub fn exists(view: &View, scanner: &Scanner, now_ms: u64) -> io::Result<bool> {
         return belongs_to(&account, scanner, view, now_ms);
     }
     Ok(false)
-}
-
-/// Removes the account of `scanner`, if it has one.
-pub async fn remove(caller: &Caller, view: &View, scanner: &Scanner) -> Result<(), ApiError> {
-    if exists(view, scanner, caller.now_ms())? {
-        remove_account(caller, &scanner.settings.account).await?;
-    }
-    Ok(())
-}
-
-async fn remove_account(caller: &Caller, name: &str) -> Result<u64, ApiError> {
-    let remove = Command::RemoveAccount(pb::RemoveAccount {
-        name: name.to_owned(),
-        authority: Some(caller.authority()),
-    });
-    caller.commit("account-remove", name, "", remove).await
 }
 
 fn belongs_to(account: &Account, scanner: &Scanner, view: &View, now_ms: u64) -> io::Result<bool> {

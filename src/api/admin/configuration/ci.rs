@@ -1,0 +1,98 @@
+//! CI identities as configuration objects.
+
+use std::io;
+
+use crate::api::admin::configuration::accounts::{accounts_of, remove_account};
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::values::{
+    format_grants, format_time, parse_grants, parse_time,
+};
+use crate::api::types::{Ci, CiSpec};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::{View, keys};
+
+/// Validates the trust settings of a CI account and converts them to their stored form.
+pub fn parse_ci_trust(ci: Ci) -> Result<pb::CiTrust, &'static str> {
+    let is_url = ci.issuer.starts_with("https://") || ci.issuer.starts_with("http://127.0.0.1");
+    if !is_url {
+        return Err("`issuer` must be the HTTPS URL of the CI system's token issuer");
+    }
+    if ci.audience.is_empty() || ci.claims.is_empty() {
+        return Err(
+            "an audience and at least one claim are required; otherwise any job from this issuer could log in",
+        );
+    }
+    let jwks = ci.jwks.unwrap_or_default();
+    if !jwks.is_empty() && serde_json::from_str::<jsonwebtoken::jwk::JwkSet>(&jwks).is_err() {
+        return Err("`jwks` is not a valid JSON Web Key Set");
+    }
+    Ok(pb::CiTrust {
+        issuer: ci.issuer,
+        audience: ci.audience,
+        claims: ci.claims,
+        jwks,
+    })
+}
+
+impl Kind for CiSpec {
+    const SECTION: &'static str = "ci";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["ci-add", "ci-update", "account-remove"];
+    type Record = pb::AccountRecord;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+        accounts_of(view, pb::AccountKind::Ci)
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::account(name)
+    }
+
+    fn describe(record: &pb::AccountRecord, _: &Placeholders) -> CiSpec {
+        let trust = record.ci.clone().unwrap_or_default();
+        CiSpec {
+            issuer: trust.issuer,
+            audience: trust.audience,
+            claims: trust.claims,
+            jwks: trust.jwks,
+            grants: format_grants(&record.grants),
+            expires: format_time(record.expires_at_ms),
+        }
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        old: Option<&pb::AccountRecord>,
+    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        let (context, name) = (object.context, object.name.to_owned());
+        let trust = parse_ci_trust(Ci {
+            issuer: self.issuer.clone(),
+            audience: self.audience.clone(),
+            claims: self.claims.clone(),
+            jwks: Some(self.jwks.clone()),
+        });
+        let record = pb::AccountRecord {
+            kind: pb::AccountKind::Ci.into(),
+            grants: parse_grants(&self.grants)?,
+            expires_at_ms: parse_time("expires", self.expires.as_deref())?,
+            created_at_ms: context.now_ms,
+            created_by: context.authority.actor.clone(),
+            ci: Some(trust.map_err(|error| invalid("", error))?),
+            ..pb::AccountRecord::default()
+        };
+        // No command changes the trust of an account, so it is replaced, which also ends its tokens.
+        let mut steps = Vec::from_iter(old.map(|_| remove_account(context, name.clone())));
+        steps.push(Step::PutAccount(pb::PutAccount {
+            name,
+            record: Some(record.clone()),
+            authority: Some(context.authority.clone()),
+            only_first: false,
+        }));
+        Ok((record, steps))
+    }
+
+    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+        Ok(vec![remove_account(context, name)])
+    }
+}

@@ -1,0 +1,247 @@
+//! Changes one object for a PUT or DELETE route, with the defaults, checks and effects of `apply`.
+//!
+//! The steps are committed as ordinary commands, which every cluster version has, and which do not
+//! make the object prunable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::http::request::Parts;
+
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller};
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders};
+use crate::api::admin::effects::Transition;
+use crate::api::types::{GroupSpec, SecretRef, WithEffects};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+
+/// The change of one object. A route edits `spec`, which starts as the stored settings.
+pub struct Edit<K: Kind> {
+    pub spec: K,
+    pub old: Option<K::Record>,
+    /// The groups that the settings may refer to.
+    pub groups: BTreeSet<String>,
+    context: Context,
+    name: String,
+}
+
+/// A valid change that has not been committed.
+pub struct Checked<K: Kind> {
+    pub record: K::Record,
+    name: String,
+    steps: Vec<Step>,
+    warnings: Vec<String>,
+}
+
+impl<K: Kind + Default + Send + 'static> Edit<K> {
+    /// `request` determines the default address of this registry, for the kinds that store one.
+    pub fn open(
+        api: &Api,
+        caller: &Caller,
+        name: &str,
+        request: Option<&Parts>,
+    ) -> Result<Edit<K>, ApiError> {
+        let origin = request.and_then(|parts| api.login.request_origin(parts).origin);
+        let context = Context::new(
+            api,
+            caller,
+            origin.unwrap_or_default(),
+            BTreeMap::new(),
+            false,
+        );
+        let mut stored = K::stored(&context.view)?.into_iter();
+        let old = stored
+            .find(|(other, _)| other == name)
+            .map(|(_, record)| record);
+        Ok(Edit::new(context, name, old)?)
+    }
+
+    fn new(context: Context, name: &str, old: Option<K::Record>) -> std::io::Result<Edit<K>> {
+        let groups = GroupSpec::stored(&context.view)?.into_iter();
+        Ok(Edit {
+            spec: old
+                .as_ref()
+                .map_or_else(K::default, |old| K::describe(old, &Placeholders::Omitted)),
+            old,
+            groups: groups.map(|(name, _)| name).collect(),
+            context,
+            name: name.to_owned(),
+        })
+    }
+
+    /// Returns the record that `change` makes of `old` in an empty cluster, unless it is refused.
+    #[cfg(test)]
+    pub fn simulate(
+        old: Option<K::Record>,
+        change: impl FnOnce(&mut Edit<K>) -> Result<(), ApiError>,
+    ) -> Option<K::Record> {
+        let context = Context {
+            view: crate::state::machine::tests::replica::Replica::new().view(),
+            registry: None,
+            authority: pb::Authority::default(),
+            now_ms: 0,
+            origin: String::new(),
+            has_accounts: false,
+            secrets: BTreeMap::new(),
+            prune: false,
+        };
+        let mut edit = Edit::new(context, "test", old).unwrap();
+        change(&mut edit).ok()?;
+        Some(edit.validate().ok()?.record)
+    }
+
+    /// Returns the reference that stands for `value`: `None` keeps a secret, and an empty one removes it.
+    pub fn secret(&mut self, value: Option<String>) -> Option<SecretRef> {
+        let (value, secrets) = (value?, &mut self.context.secrets);
+        let reference = SecretRef {
+            env: (!value.is_empty()).then(|| secrets.len().to_string()),
+            remove: value.is_empty(),
+            ..SecretRef::default()
+        };
+        secrets.extend(reference.source().map(|source| (source, value)));
+        Some(reference)
+    }
+
+    fn validate(self) -> Result<Checked<K>, Error> {
+        let none = BTreeSet::new();
+        let mut object = Object {
+            context: &self.context,
+            name: &self.name,
+            groups: &self.groups,
+            users: &none,
+            delegated: &none,
+            changed_secrets: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let (record, steps) = self.spec.put(&mut object, self.old.as_ref())?;
+        Ok(Checked {
+            record,
+            name: self.name.clone(),
+            steps,
+            warnings: object.warnings,
+        })
+    }
+
+    /// Validates the edited settings. `hint` is the next step if they are invalid.
+    pub async fn check(self, api: &Api, hint: &str) -> Result<Checked<K>, ApiError> {
+        let checked = api.walk(move |_| Ok(self.validate()));
+        checked.await?.map_err(|error| match error {
+            Error::Io(error) => error.into(),
+            Error::Invalid {
+                field,
+                message,
+                is_conflict,
+            } => {
+                let message = if field.is_empty() {
+                    message
+                } else {
+                    format!("{field}: {message}")
+                };
+                if is_conflict {
+                    ApiError::conflict(message, hint)
+                } else {
+                    ApiError::invalid(message, hint)
+                }
+            }
+        })
+    }
+
+    /// Deletes the object, which must exist. Returns the log index and the effects.
+    pub async fn remove(self, api: &Api, caller: &Caller) -> Result<(u64, Vec<String>), ApiError> {
+        let steps = self
+            .old
+            .map(|old| K::remove(&self.context, self.name.clone(), &old));
+        let steps = steps.transpose()?.unwrap_or_default();
+        commit(api, caller, (K::AUDIT_ACTIONS[2], &self.name, ""), steps).await
+    }
+}
+
+impl<K: Kind> Checked<K> {
+    /// Commits the change, and returns its effects. `detail` goes into the audit log.
+    pub async fn commit(
+        mut self,
+        api: &Api,
+        caller: &Caller,
+        detail: &str,
+    ) -> Result<Vec<String>, ApiError> {
+        let (_, effects) = commit(
+            api,
+            caller,
+            (K::AUDIT_ACTIONS[1], &self.name, detail),
+            self.steps,
+        )
+        .await?;
+        self.warnings.extend(effects);
+        Ok(self.warnings)
+    }
+}
+
+/// Builds the response to a change.
+pub fn respond<T>(value: T, effects: Vec<String>) -> ApiResult<WithEffects<T>> {
+    Ok(Json(WithEffects { value, effects }))
+}
+
+async fn commit(
+    api: &Api,
+    caller: &Caller,
+    (action, name, detail): (&str, &str, &str),
+    steps: Vec<Step>,
+) -> Result<(u64, Vec<String>), ApiError> {
+    let wrap = |step: &Step| pb::ConfigurationStep {
+        prune: false,
+        body: Some(step.clone()),
+    };
+    let whole = pb::ApplyConfiguration {
+        steps: steps.iter().map(wrap).collect(),
+        now_ms: caller.now_ms(),
+    };
+    let (mut index, mut warnings) = (0, Vec::new());
+    // The commands report a refusal themselves.
+    if let Ok(after) = api
+        .walk(move |view| view.after_configuration(&whole))
+        .await?
+    {
+        let effects = Transition::new(api.metadata.view(), after)?
+            .effects(api, caller)
+            .await?;
+        warnings.extend(effects.into_values().flat_map(|effects| effects.warnings));
+    }
+    for step in steps {
+        let command = match step {
+            // The account of a scanner.
+            Step::PutAccount(put) => {
+                caller
+                    .commit(
+                        "token-add",
+                        put.name.clone(),
+                        "for a scanner",
+                        Command::PutAccount(put),
+                    )
+                    .await?;
+                continue;
+            }
+            Step::RemoveAccount(remove) => {
+                caller
+                    .commit(
+                        "account-remove",
+                        remove.name.clone(),
+                        "",
+                        Command::RemoveAccount(remove),
+                    )
+                    .await?;
+                continue;
+            }
+            Step::PutUpstream(put) => Command::PutUpstream(put),
+            Step::RemoveUpstream(remove) => Command::RemoveUpstream(remove),
+            Step::PutWebhook(put) => Command::PutWebhook(put),
+            Step::PutScanner(put) => Command::PutScanner(put),
+            Step::RemoveScanner(remove) => Command::RemoveScanner(remove),
+            Step::PutProvider(put) => Command::PutProvider(put),
+            Step::PutReplicationRule(put) => Command::PutReplicationRule(put),
+            _ => return Err(std::io::Error::other("the step has no command").into()),
+        };
+        index = caller.commit(action, name, detail, command).await?;
+    }
+    Ok((index, warnings))
+}
