@@ -224,9 +224,7 @@ impl Client {
     }
 
     /// Sends the request to each server in turn and returns the first final response, or else the
-    /// first 503.
-    ///
-    /// The request must be safe to repeat, because a server that timed out may have executed it.
+    /// first 503. A write goes to the next server only if the previous one cannot have executed it.
     fn send_with_failover<'a>(
         &'a self,
         method: Method,
@@ -262,7 +260,12 @@ impl Client {
                     let response = BufferedResponse {
                         server: server.clone(),
                         status: response.status(),
-                        body: read_body(server, response).await?,
+                        body: read_body(server, response)
+                            .await
+                            .map_err(|failure| match method.is_safe() {
+                                true => failure,
+                                false => unknown_outcome(server, failure.message()),
+                            })?,
                     };
                     if !response.allows_failover(&method) {
                         if !method.is_safe() {
@@ -272,11 +275,24 @@ impl Client {
                     }
                     unavailable = unavailable.or(Some(response));
                 }
-                Err(error) => errors.push(format!("{server}: {}", root_cause(&error))),
+                Err(error) if method.is_safe() || error.is_connect() => {
+                    errors.push(format!("{server}: {}", root_cause(&error)))
+                }
+                Err(error) => return Err(unknown_outcome(server, &root_cause(&error))),
             }
         }
         unavailable.ok_or_else(|| no_response(&errors.join("; ")))
     }
+}
+
+/// Returns the failure for a write whose response was lost. It is not transient, so nothing retries it.
+fn unknown_outcome(server: &str, cause: &str) -> Failure {
+    Failure::other(
+        format!(
+            "the outcome is unknown: the request was sent to {server}, but its response was lost ({cause})"
+        ),
+        "check whether the change was made before you repeat the command; if a new secret was lost, rotate it",
+    )
 }
 
 /// Returns the failure for when no server responded. `errors` describes how each one failed.

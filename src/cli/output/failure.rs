@@ -126,7 +126,6 @@ impl Failure {
         self.kind == Kind::NoServer
     }
 
-    #[cfg(test)]
     pub fn message(&self) -> &str {
         &self.message
     }
