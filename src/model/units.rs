@@ -29,6 +29,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             _ => return None,
         })
     };
+    let mut units = text.split(|c: char| c.is_ascii_digit());
+    if units.any(|unit| unit.trim() == "M") {
+        return Err(format!(
+            "{text:?} is ambiguous; write minutes as m, and months as days, such as 180d"
+        ));
+    }
     let parts = parts(text).into_iter().flatten();
     let sum = parts
         .map(milliseconds)
@@ -45,7 +51,15 @@ pub fn size(text: &str) -> Result<u64, String> {
             "{text:?} is not a valid size; use a form such as 512MiB, 10GiB (1024³) or 10GB (1000³)"
         )
     };
-    let parts = parts(text.trim().trim_end_matches("/s")).ok_or_else(invalid)?;
+    let text = text.trim().trim_end_matches("/s");
+    // `1.5MB` is read as 15 MB, divided by ten.
+    let (whole, rest) = text.split_once('.').unwrap_or((text, ""));
+    let decimals = rest.bytes().take_while(u8::is_ascii_digit).count();
+    let is_number = !whole.is_empty() && whole.bytes().all(|byte| byte.is_ascii_digit());
+    if whole != text && (!is_number || !(1..=3).contains(&decimals)) {
+        return Err(invalid());
+    }
+    let parts = parts(&format!("{whole}{rest}")).ok_or_else(invalid)?;
     let [(number, unit)] = parts.as_slice() else {
         return Err(invalid());
     };
@@ -61,7 +75,8 @@ pub fn size(text: &str) -> Result<u64, String> {
         "tib" | "ti" => 1 << 40,
         _ => return Err(invalid()),
     };
-    number.checked_mul(bytes).ok_or_else(invalid)
+    let scaled = number.checked_mul(bytes).ok_or_else(invalid)?;
+    Ok((0..decimals).fold(scaled, |size, _| size / 10))
 }
 
 /// Formats a duration, rounded to a single unit: `40 s`, `2 min`, `3 h`.

@@ -57,6 +57,18 @@ pub fn escape_json(json: &str) -> Cow<'_, str> {
     )
 }
 
+/// Returns the text to append to a syntax error if the file has a non-breaking space, which looks
+/// like an ordinary one.
+pub(crate) fn non_breaking_space_hint(text: &str) -> String {
+    let line = text.lines().position(|line| line.contains('\u{a0}'));
+    line.map_or(String::new(), |line| {
+        format!(
+            "; line {} has a non-breaking space; replace it with a space",
+            line + 1
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,6 @@
 //! Runs `apply` and `dump`, and renders a plan. The server compares and applies the configuration.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +14,6 @@ use crate::api::types::{
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
 use crate::cli::connection::Client;
-use crate::cli::input;
 use crate::cli::output::{Failure, Format, confirm, print, time};
 use crate::util::terminal::escape_line;
 
@@ -52,20 +52,37 @@ fn invalid_file(path: &Path, problems: &str) -> Failure {
     )
 }
 
+/// Decodes UTF-8, or the UTF-16 that a redirection in Windows PowerShell writes.
+fn decode_text(bytes: Vec<u8>) -> Option<String> {
+    let unit = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).ok(),
+    };
+    let (pairs, rest) = bytes.as_chunks();
+    String::from_utf16(&Vec::from_iter(pairs.iter().copied().map(unit)))
+        .ok()
+        .filter(|_| rest.is_empty())
+}
+
 fn read(path: &Path) -> Result<File, Failure> {
-    let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
+    let bytes = if path == Path::new("-") {
+        let mut bytes = Vec::new();
+        let read = std::io::stdin().read_to_end(&mut bytes);
+        read.map(|_| bytes)
             .map_err(|error| Failure::failed("read standard input", &error))?
     } else {
-        input::read_file(path)?
+        std::fs::read(path).map_err(|error| Failure::file("read", path, &error))?
     };
+    let text = decode_text(bytes)
+        .ok_or_else(|| invalid_file(path, "the file is neither UTF-8 nor UTF-16"))?;
     File::parse(&text).map_err(|error| invalid_file(path, &error))
 }
 
 pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let file = read(&args.file)?;
-    if args.prune && file.is_blank() {
-        let problem = "the file is empty; to prune everything, declare `users: {}`";
+    if file.is_blank() {
+        let problem = "the file is empty; to declare nothing, write `users: {}`";
         return Err(invalid_file(&args.file, problem));
     }
     let reject = |problems: &[ConfigurationProblem]| {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error, Options, Spanned, UserMessageFormatter};
 
 use crate::api::types::{ConfigurationProblem, Declared, SecretRef};
+use crate::util::terminal::non_breaking_space_hint;
 
 /// The keys of a YAML mapping, each with its line and its nested keys.
 #[derive(Default)]
@@ -72,6 +73,8 @@ pub struct File {
 fn yaml_options() -> Options {
     // Otherwise the tag patterns `on` and `007` would become a boolean and a number.
     serde_saphyr::options! {
+        // Many teams may share one anchor. The other limits still bound the expansion.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false, max_nodes: 1_000_000, max_events: 4_000_000 },
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
         underscored_numbers_as_strings: true,
@@ -95,8 +98,12 @@ fn explain(error: &Error) -> String {
 impl File {
     pub fn parse(text: &str) -> Result<File, String> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        // A template that joins documents leaves an empty one at the end.
+        let trimmed = text.trim_end().strip_suffix("\n---");
+        let text = trimmed.map_or(text.clone(), |text| format!("{text}\n"));
         let parsed = serde_saphyr::from_str_with_options::<Declared>(&text, yaml_options());
-        let configuration = parsed.map_err(|error| explain(error.without_snippet()))?;
+        let configuration = parsed
+            .map_err(|error| explain(error.without_snippet()) + &non_breaking_space_hint(&text))?;
         let keys = serde_saphyr::from_str_with_options::<Keys>(&text, yaml_options());
         Ok(File {
             configuration,

@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 use crate::node::config::draft::{Draft, Problem, SourcedValue};
 use crate::node::config::keys;
 use crate::node::config::values::Value;
+use crate::util::terminal::non_breaking_space_hint;
 
 impl Draft {
     /// Applies the `content` of a configuration file and returns its errors. `path` is used only in
@@ -30,7 +31,10 @@ impl Draft {
             Ok(table) => table.into_inner(),
             Err(error) => {
                 let offset = error.span().map_or(0, |span| span.start);
-                return vec![problem((line(offset), error.message().to_owned()))];
+                return vec![problem((
+                    line(offset),
+                    error.message().to_owned() + &non_breaking_space_hint(content),
+                ))];
             }
         };
         // The table iterates in key order, so errors are collected and then sorted by line.
