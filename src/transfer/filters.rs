@@ -1,6 +1,7 @@
 //! Parses the values of `--only` and `--except`, which select the images to import or export.
 //! Each filter has the form `REPOSITORY[:TAG]`.
 
+use crate::model::oci::{Reference, RepositoryName};
 use crate::transfer::selector::{NameFilter, Pattern, Rule};
 
 /// Splits at each `separator` that is not escaped or inside a group, repetition or character class.
@@ -60,6 +61,28 @@ pub fn parse_filters(text: &str) -> Result<Vec<Rule>, String> {
         .filter(|filter| !filter.is_empty())
         .map(rule)
         .collect()
+}
+
+/// Like [`parse_filters`], but rejects an exclusion that no image can match, because it would let
+/// through what it was meant to keep back.
+pub(crate) fn parse_exclusions(text: &str) -> Result<Vec<Rule>, String> {
+    let rules = parse_filters(text)?;
+    let example = |pattern: &Pattern| match pattern {
+        Pattern::Exactly(text) | Pattern::Glob(text) => Some(text.replace(['*', '?'], "a")),
+        Pattern::Regex(_) => None,
+    };
+    for rule in &rules {
+        let mut names = rule.repositories.these.iter().filter_map(example);
+        let mut tags = rule.tags.these.iter().filter_map(example);
+        if names.any(|name| name.parse::<RepositoryName>().is_err())
+            || tags.any(|tag| tag.parse::<Reference>().is_err())
+        {
+            return Err(format!(
+                "{text:?} can never match; write REPOSITORY[:TAG] with a lowercase repository, and without a host or an outer slash"
+            ));
+        }
+    }
+    Ok(rules)
 }
 
 #[cfg(test)]

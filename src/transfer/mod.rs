@@ -45,6 +45,7 @@ pub use archive::pack;
 pub use attributes::{AttributeFilter, parse_label, parse_platform};
 pub use counts::{Counts, Difference};
 pub use error::TransferError;
+pub(crate) use filters::parse_exclusions;
 pub use filters::parse_filters;
 pub use lists::{SyncPass, read as read_list};
 pub use range::VersionRange;

@@ -140,6 +140,21 @@ impl Rule {
             && (self.ranges.is_empty() || self.ranges.iter().any(|range| range.contains(tag)))
     }
 
+    /// Returns whether this rule, as an exclusion, covers the image. As in grants and policies, `team`
+    /// and `team/*` both stand for that repository and all below it.
+    fn excludes(&self, repository: &str, tag: &str) -> bool {
+        let is_subtree =
+            |pattern: &Pattern| matches!(pattern, Pattern::Glob(glob) if glob.ends_with("/*"));
+        let has_subtree = self.repositories.these.iter().any(is_subtree);
+        let parents = repository
+            .match_indices('/')
+            .map(|(end, _)| &repository[..end]);
+        parents
+            .chain([repository])
+            .any(|name| self.matches(name, tag))
+            || (has_subtree && self.matches(&format!("{repository}/"), tag))
+    }
+
     /// Returns the repository's name at the target, without its first `flatten` components.
     fn target_name(&self, repository: &str, flatten: usize) -> String {
         let name = repository.strip_prefix(&self.strip).unwrap_or(repository);
@@ -227,8 +242,13 @@ impl ImageSelector {
         let is_selected = self.only.is_empty() || self.only.iter().any(matches);
         // Signature tags have no labels or platform, so they are copied with their image instead.
         let follows_image = !self.traits.is_empty() && subject_of_tag(tag).is_some();
-        (is_selected && !follows_image && !self.except.iter().any(matches))
-            .then(|| rule.target_name(repository, self.flatten))
+        (is_selected
+            && !follows_image
+            && !self
+                .except
+                .iter()
+                .any(|rule| rule.excludes(repository, tag)))
+        .then(|| rule.target_name(repository, self.flatten))
     }
 
     /// Returns whether the tag is neither selected nor explicitly excluded. Such a tag is still
@@ -237,7 +257,10 @@ impl ImageSelector {
         let is_excluded = rules_for(&self.rules, repository)
             .flat_map(|rule| &rule.tags.without)
             .any(|pattern| pattern.matches(tag))
-            || self.except.iter().any(|rule| rule.matches(repository, tag));
+            || self
+                .except
+                .iter()
+                .any(|rule| rule.excludes(repository, tag));
         !is_excluded && self.target_repository(repository, tag).is_none()
     }
 }

@@ -17,6 +17,7 @@ use crate::cli::transfer::schedule::Schedule;
 use crate::cli::transfer::status::StatusReporter;
 use crate::cli::{input, output};
 use crate::net::remote::{Login, Remote};
+use crate::transfer::parse_exclusions;
 use crate::transfer::{
     AttributeFilter, Counts, ImageSelector, NameFilter, Rule, Transfer, parse_filters, parse_label,
     parse_platform,
@@ -35,7 +36,7 @@ pub(super) struct TransferOptions {
     #[arg(long, value_parser = parse_filters, value_name = "PATTERN")]
     only: Vec<Filters>,
     /// Exclude matching images, for example '*:dev-*'
-    #[arg(long, value_parser = parse_filters, value_name = "PATTERN")]
+    #[arg(long, value_parser = parse_exclusions, value_name = "PATTERN")]
     except: Vec<Filters>,
     /// Copy only images with this label or annotation, for example stage=release.
     ///

@@ -11,6 +11,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::sync::check_rule_name;
 use crate::state::{View, keys};
+use crate::transfer::parse_exclusions;
 use crate::transfer::{StoredRule, parse_remote};
 
 /// Returns the remote registry of a rule, with its path.
@@ -93,6 +94,9 @@ impl Kind for ReplicationSpec {
         // A rule whose region was removed can still be changed.
         if self.region != old.region {
             check_region(&object.context.view, &self.region)?;
+        }
+        for text in self.except.iter().filter(|text| !old.except.contains(text)) {
+            parse_exclusions(text).map_err(|error| invalid("except", error))?;
         }
         let (address, path) =
             parse_remote(&self.remote).map_err(|error| invalid("remote", error))?;
