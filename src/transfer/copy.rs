@@ -13,6 +13,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
+use crate::model::oci::children_of;
+use crate::model::oci::image_walk::{ImageWalk, MAX_WALKED_MANIFESTS, Visit};
 use crate::model::oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
 use crate::model::sync::{Direction, SyncState};
 use crate::net::remote::{FetchedManifest, Mount};
@@ -287,26 +289,68 @@ impl Copier {
         }
     }
 
-    /// Copies the referrers of an image that the target already has. Unless `overwrite` is set, an
-    /// import skips those that were deleted and are in the cluster's recycle bin (`is_binned`).
+    /// Returns each manifest of an image at the source, including attachments, with its referrers.
+    /// Unless `overwrite` is set, an import omits the referrers in the cluster's recycle bin.
+    pub async fn walk(
+        &self,
+        mapping: &ImageMapping,
+        image: &Digest,
+        overwrite: bool,
+    ) -> Result<Vec<(Digest, Vec<Digest>)>, TransferError> {
+        let (ledger, repo) = (self.ledger(mapping), &mapping.source_repo);
+        let (mut walk, mut found) = (ImageWalk::new(image.clone()), Vec::new());
+        while let Some(visit) = walk.next() {
+            let Visit::Enter { digest, .. } = visit else {
+                continue;
+            };
+            let children = match self.source.manifest(repo, &digest).await {
+                Err(error) if error.is_not_found() => continue,
+                fetched => children_of(&fetched?.bytes, &[]),
+            };
+            let mut referrers = Vec::new();
+            for referrer in self.source.referrers(repo, &digest).await? {
+                let state = if ledger.direction == Direction::Import && !overwrite {
+                    ledger.state(&Reference::Digest(referrer.clone())).await?
+                } else {
+                    None
+                };
+                if !state.is_some_and(|state| state.is_binned) {
+                    referrers.push(referrer);
+                }
+            }
+            if !walk.expand((), children, referrers.clone()) {
+                let reason = format!("the image has more than {MAX_WALKED_MANIFESTS} manifests");
+                return Err(TransferError::File(image.to_string(), reason));
+            }
+            found.push((digest, referrers));
+        }
+        Ok(found)
+    }
+
+    /// Copies the referrers of each manifest of an image that the target already has. Returns whether
+    /// the target lacked any.
     pub async fn copy_new_referrers(
         &self,
         mapping: &ImageMapping,
-        digest: &Digest,
+        image: &Digest,
         overwrite: bool,
-    ) -> Result<(), TransferError> {
-        let (ledger, mut to_copy) = (self.ledger(mapping), Vec::new());
-        for referrer in self.source.referrers(&mapping.source_repo, digest).await? {
-            let state = if ledger.direction == Direction::Import && !overwrite {
-                ledger.state(&Reference::Digest(referrer.clone())).await?
-            } else {
-                None
-            };
-            if !state.is_some_and(|state| state.is_binned) {
-                to_copy.push(referrer);
+        may_write: bool,
+    ) -> Result<bool, TransferError> {
+        let mut lacks_any = false;
+        for (subject, referrers) in self.walk(mapping, image, overwrite).await? {
+            for referrer in &referrers {
+                lacks_any = lacks_any
+                    || !self
+                        .target
+                        .has_manifest(&mapping.target_repo, referrer)
+                        .await?;
+            }
+            if may_write {
+                self.copy_referrers(mapping, &subject, &referrers, 0)
+                    .await?;
             }
         }
-        self.copy_referrers(mapping, digest, &to_copy, 0).await
+        Ok(lacks_any)
     }
 
     async fn copy_referrers(

@@ -14,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::model::oci::{Digest, attached_tags, children_of, subject_of_tag};
+use crate::model::oci::{Digest, attached_tags, subject_of_tag};
 use crate::model::sync::Action;
 use crate::transfer::copy::{Copier, ImageMapping};
 use crate::transfer::counts::Counts;
@@ -297,30 +297,35 @@ impl Transfer {
     }
 
     /// Copies the tags attached to an image, such as signatures, even if the rules do not select
-    /// them. The image's platforms are checked for such tags only if the image itself has one.
+    /// them.
     async fn copy_attached(
         &self,
         mapping: &ImageMapping,
         image: &Digest,
     ) -> Result<(), TransferError> {
-        if self.copy_tags_attached_to(mapping, image).await? {
-            let source = &self.copier.source;
-            let fetched = source.manifest(&mapping.source_repo, image).await?;
-            for child in children_of(&fetched.bytes, &[]) {
-                self.copy_tags_attached_to(mapping, &child).await?;
+        if attached_tags(image)
+            .into_iter()
+            .any(|tag| self.selector.is_unspecified(&mapping.source_repo, &tag))
+        {
+            for (subject, _) in self
+                .copier
+                .walk(mapping, image, self.options.overwrite)
+                .await?
+            {
+                self.copy_tags_attached_to(mapping, &subject).await?;
             }
         }
         Ok(())
     }
 
-    /// Copies the unselected tags attached to `subject`. Returns whether there are any.
+    /// Copies the unselected tags attached to `subject`.
     async fn copy_tags_attached_to(
         &self,
         mapping: &ImageMapping,
         subject: &Digest,
-    ) -> Result<bool, TransferError> {
+    ) -> Result<(), TransferError> {
         let (source_repo, target_repo) = (&mapping.source_repo, mapping.target_repo.as_str());
-        let (source, mut has_attachments) = (&self.copier.source, false);
+        let source = &self.copier.source;
         let copied = || self.copied_attachments.lock().expect("no panic while held");
         for tag in attached_tags(subject) {
             if !self.selector.is_unspecified(source_repo, &tag)
@@ -328,7 +333,6 @@ impl Transfer {
             {
                 continue;
             }
-            has_attachments = true;
             let image = format!("{target_repo}:{tag}");
             if copied().insert(format!("{source_repo} {image}")) {
                 self.copier.counts.found.fetch_add(1, Ordering::Relaxed);
@@ -339,6 +343,6 @@ impl Transfer {
                 }
             }
         }
-        Ok(has_attachments)
+        Ok(())
     }
 }

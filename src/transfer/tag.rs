@@ -5,8 +5,10 @@
 //! has since moved the tag at the target. That is a conflict, and the tag is then left alone unless
 //! `overwrite` is set.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use crate::model::oci::image_walk::entries;
 use crate::model::oci::{Digest, Tag, referrers_tag, subject_of_tag};
 use crate::model::sync::{Action, Comparison, Direction, Origin, SyncState};
 use crate::transfer::age::tagged_at_ms;
@@ -124,11 +126,16 @@ impl<'a> TagSync<'a> {
             Direction::Import => Some(self.source.to_string()),
             Direction::Export => self.target.as_ref().map(Digest::to_string),
         };
+        let entries = self.attachment_entries().await?;
+        // Such a tag holds all signatures of an image, and those added at the target must remain.
+        let would_drop_entry = entries
+            .as_ref()
+            .is_some_and(|(source, target)| !target.is_subset(source));
         let comparison = Comparison {
             direction: self.direction,
             local: &self.local,
             remote: remote.as_deref(),
-            overwrite: self.options.overwrite,
+            overwrite: self.options.overwrite && !would_drop_entry,
         };
         // Without a ledger entry, the direction of the change is inferred from whether the other
         // side has certain manifests that the local tag points or pointed to (the probes).
@@ -147,8 +154,36 @@ impl<'a> TagSync<'a> {
             {
                 Action::Copy
             }
+            Action::Conflict
+                if entries.is_some_and(|(source, target)| source.is_subset(&target)) =>
+            {
+                Action::Same
+            }
             action => action,
         })
+    }
+
+    /// Returns the entries at the source and at the target, if this is a tag such as `sha256-….sig`
+    /// that differs between two registries.
+    async fn attachment_entries(
+        &self,
+    ) -> Result<Option<(BTreeSet<String>, BTreeSet<String>)>, TransferError> {
+        let (copier, mapping) = (self.copier, self.mapping);
+        let tag = mapping.tag().map_or("", Tag::as_str);
+        let is_attachment =
+            subject_of_tag(tag).is_some() && self.target.is_some() && !self.is_same();
+        let Some(target) = copier.target.addresses().filter(|_| is_attachment) else {
+            return Ok(None);
+        };
+        let at_target = target
+            .current()
+            .manifest(mapping.target_repo.as_str(), tag)
+            .await?;
+        let at_source = copier
+            .source
+            .manifest(&mapping.source_repo, &self.source)
+            .await?;
+        Ok(Some((entries(&at_source.bytes), entries(&at_target.bytes))))
     }
 
     /// Returns whether this is a referrers tag whose index at the target has all of the source's
@@ -173,6 +208,17 @@ impl<'a> TagSync<'a> {
                 if may_write {
                     self.update_matching_tag().await?;
                 }
+                let (image_digest, overwrite) = (&self.source, self.options.overwrite);
+                let copy = self.copier.copy_new_referrers(
+                    self.mapping,
+                    image_digest,
+                    overwrite,
+                    may_write,
+                );
+                if copy.await? && !may_write {
+                    self.record_difference("signatures or other attachments are missing");
+                    return Ok(());
+                }
                 counts.record_same(image, self.source.clone());
             }
             // The tag was deleted in the cluster, so the import does not bring it back.
@@ -189,7 +235,14 @@ impl<'a> TagSync<'a> {
             }
             Action::Conflict => {
                 counts.conflicts.fetch_add(1, Ordering::Relaxed);
-                self.record_difference("changed at the target");
+                let is_attachment = self
+                    .mapping
+                    .tag()
+                    .is_some_and(|tag| subject_of_tag(tag.as_str()).is_some());
+                self.record_difference(match is_attachment && self.options.overwrite {
+                    true => "each side has signatures that the other lacks; delete the tag at the target, transfer it, then sign again",
+                    false => "changed at the target",
+                });
             }
             Action::Copy if may_write => {
                 self.copy().await?;
@@ -210,8 +263,8 @@ impl<'a> TagSync<'a> {
             .await
     }
 
-    /// Handles a tag that already matches: copies new referrers, and imports the parts that the
-    /// cluster has only cached, so that they can no longer be evicted.
+    /// Handles a tag that already matches: imports the parts that the cluster has only
+    /// cached, so that they can no longer be evicted.
     async fn update_matching_tag(&self) -> Result<(), TransferError> {
         let (copier, mapping) = (self.copier, self.mapping);
         if self.is_same() {
@@ -223,9 +276,7 @@ impl<'a> TagSync<'a> {
         if self.direction == Direction::Import {
             copier.complete(mapping, &self.local).await?;
         }
-        copier
-            .copy_new_referrers(mapping, &self.source, self.options.overwrite)
-            .await
+        Ok(())
     }
 
     async fn copy(&self) -> Result<(), TransferError> {

@@ -3,6 +3,7 @@
 mod attached;
 mod digest;
 mod image;
+pub(crate) mod image_walk;
 mod manifest;
 mod name;
 

@@ -9,9 +9,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use crate::model::access::{Action, Effect};
+use crate::model::oci::image_walk::entries;
 use crate::model::oci::{Digest, Reference, Tag};
 use crate::model::policy::Admission;
 use crate::model::policy::admission::CLI_PRODUCT;
@@ -65,15 +64,6 @@ impl Push {
             is_import: part.lacks_children,
         }
     }
-}
-
-/// Returns the layers and children of a manifest. They include annotations, because cosign's
-/// signatures of one image differ only there.
-fn entries(manifest: &[u8]) -> BTreeSet<String> {
-    let manifest: Value = serde_json::from_slice(manifest).unwrap_or_default();
-    let lists = [&manifest["layers"], &manifest["manifests"]].into_iter();
-    let entries = lists.filter_map(Value::as_array).flatten();
-    entries.map(Value::to_string).collect()
 }
 
 impl Repository {
@@ -410,23 +400,5 @@ impl CopyRequest {
             admitted.push(part);
         }
         Ok(admitted)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn signatures_with_the_same_payload_are_distinct() {
-        let manifest = |signatures: &[&str]| {
-            let layer = |text: &&str| json!({"digest": "sha256:0", "annotations": {"sig": text}});
-            let layers: Vec<Value> = signatures.iter().map(layer).collect();
-            entries(json!({ "layers": layers }).to_string().as_bytes())
-        };
-        assert!(manifest(&["a"]).is_subset(&manifest(&["b", "a"])));
-        assert!(!manifest(&["a"]).is_subset(&manifest(&["b"])));
     }
 }

@@ -3,10 +3,11 @@
 //! An *attachment* is a manifest that describes another one, such as a signature or an SBOM. It is
 //! a referrer, or has a tag that is derived from the other manifest's digest.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::db::decode::invalid;
+use crate::model::oci::image_walk::{ImageWalk, MAX_WALKED_MANIFESTS, Visit};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::scanner::REPORT_ARTIFACT_TYPE;
 use crate::state::machine::immutable_tag_refusal;
@@ -14,7 +15,7 @@ use crate::state::machine::usage::NewContent;
 use crate::state::query::view::View;
 
 /// The maximum number of manifests in one copy, including attachments.
-pub(crate) const MAX_COPIED_MANIFESTS: usize = 4096;
+pub(crate) const MAX_COPIED_MANIFESTS: usize = MAX_WALKED_MANIFESTS;
 /// The maximum number of references to blobs and manifests in one copy.
 pub(crate) const MAX_COPIED_REFERENCES: usize = 100_000;
 
@@ -48,41 +49,36 @@ impl View {
     ) -> io::Result<Option<Vec<CopyPart>>> {
         let mut parts: Vec<CopyPart> = Vec::new();
         let mut tags: BTreeMap<Digest, Vec<Tag>> = BTreeMap::new();
-        let (mut seen, mut references) = (BTreeSet::new(), 0);
-        let mut roots = VecDeque::from([image.clone()]);
-        while let Some(root) = roots.pop_front() {
-            let is_attachment = root != *image;
-            // A manifest is visited twice. The second visit, after its children, has its part.
-            let mut stack: Vec<(Digest, Option<CopyPart>)> = vec![(root, None)];
-            while let Some((digest, part)) = stack.pop() {
-                if let Some(part) = part {
+        let (mut walk, mut references) = (ImageWalk::new(image.clone()), 0);
+        while let Some(visit) = walk.next() {
+            let (digest, is_attachment) = match visit {
+                Visit::Enter {
+                    digest,
+                    is_attachment,
+                } => (digest, is_attachment),
+                Visit::Leave(part) => {
                     parts.push(part);
                     continue;
                 }
-                if !seen.insert(digest.clone()) {
-                    continue;
+            };
+            let Some((part, children)) =
+                self.copy_part(source, &digest, destination, is_attachment)?
+            else {
+                continue;
+            };
+            let mut attachments =
+                self.referrer_digests(source, &digest, None, MAX_COPIED_MANIFESTS)?;
+            let attached = self.dry_run(|apply| apply.attached_tags(source.as_str(), &digest));
+            for (tag, target) in attached? {
+                // A tag that names its own manifest is an ordinary tag.
+                if target != digest {
+                    attachments.push(target.clone());
+                    tags.entry(target).or_default().push(tag);
                 }
-                let found = self.copy_part(source, &digest, destination, is_attachment)?;
-                let Some((part, children)) = found else {
-                    continue;
-                };
-                let mut attachments =
-                    self.referrer_digests(source, &digest, None, MAX_COPIED_MANIFESTS)?;
-                let attached = self.dry_run(|apply| apply.attached_tags(source.as_str(), &digest));
-                for (tag, target) in attached? {
-                    // A tag that names its own manifest is an ordinary tag.
-                    if target != digest {
-                        attachments.push(target.clone());
-                        tags.entry(target).or_default().push(tag);
-                    }
-                }
-                references += part.blobs.len() + children.len() + attachments.len();
-                if seen.len() > MAX_COPIED_MANIFESTS || references > MAX_COPIED_REFERENCES {
-                    return Ok(None);
-                }
-                roots.extend(attachments);
-                stack.push((digest, Some(part)));
-                stack.extend(children.into_iter().rev().map(|child| (child, None)));
+            }
+            references += part.blobs.len() + children.len() + attachments.len();
+            if !walk.expand(part, children, attachments) || references > MAX_COPIED_REFERENCES {
+                return Ok(None);
             }
         }
         for part in &mut parts {
