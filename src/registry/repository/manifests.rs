@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use crate::consensus::Read;
+use crate::model::access::{Effect, Rights};
 use crate::model::oci::{Digest, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -76,6 +77,7 @@ impl Repository {
         budget: Budget,
     ) -> Result<ManifestPut, Error> {
         self.check_accepts_pushes()?;
+        Box::pin(self.check_shadows_no_tag(&put)).await?;
         if self.copied_from.is_none() {
             self.fetch_references(&put, budget).await?;
         }
@@ -313,6 +315,42 @@ impl Repository {
     fn origin_to_list(&self) -> Result<Option<Origin>, Error> {
         let origin = self.registry.upstream_cache().origin_of(&self.name)?;
         Ok(origin.filter(|origin| !self.only_whole && origin.upstream.allows(&origin.remote_name)))
+    }
+
+    /// Fails if a push would create a tag that it could not move, and that an open upstream has for
+    /// another image. An administrator's import decides that itself, and may outlive the upstream.
+    async fn check_shadows_no_tag(&self, put: &PutManifest) -> Result<(), Error> {
+        let is_exempt = self.import.is_some() && self.rights.has(Rights::ADMIN);
+        let Some(origin) = self.origin_to_list()?.filter(|_| !is_exempt) else {
+            return Ok(());
+        };
+        let view = self.registry.view();
+        let immutable = view.policy(&(&self.name).into())?.immutable.value;
+        let named = match &put.reference {
+            Reference::Tag(tag) => Some(tag),
+            Reference::Digest(_) => None,
+        };
+        for tag in put.tags.iter().chain(named) {
+            let reason = match immutable.applies_to(tag) {
+                true => "the tag is immutable",
+                false if Effect::MoveTag.is_allowed_by(self.rights) => continue,
+                false => "moving it requires the overwrite permission",
+            };
+            if view.tag(&self.name, tag)?.is_some() {
+                continue;
+            }
+            match origin.manifest(tag.as_str()).await {
+                Ok(found) if found.bytes != put.bytes => {
+                    let (name, host) = (&self.name, &origin.upstream.settings.host);
+                    return Err(Error::Denied(format!(
+                        "{name}:{tag} already exists at the upstream {host}, and {reason}"
+                    )));
+                }
+                Ok(_) | Err(Error::ManifestUnknown) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Fetches everything that a push references from an open upstream, so that the image outlives
