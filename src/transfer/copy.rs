@@ -16,6 +16,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use crate::model::oci::children_of;
 use crate::model::oci::image_walk::{ImageWalk, MAX_WALKED_MANIFESTS, Visit};
 use crate::model::oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
+use crate::model::scanner::REPORT_ARTIFACT_TYPE;
 use crate::model::sync::{Direction, SyncState};
 use crate::net::remote::{FetchedManifest, Mount};
 use crate::transfer::counts::Counts;
@@ -122,6 +123,8 @@ pub(super) struct Copier {
     pub counts: Arc<Counts>,
     /// Whether to offer the target the path of each source file to link, before sending its data.
     pub link_files: bool,
+    /// Whether a replication rule runs the transfer, so that no operator watches it.
+    pub is_scheduled: bool,
     sent: SentBlobs,
     /// Whether the target had a manifest when this run first checked.
     preexisting: Mutex<HashMap<(RepositoryName, Digest), bool>>,
@@ -135,6 +138,7 @@ impl Copier {
             rate: Arc::new(RateLimit::new(0)),
             counts,
             link_files: false,
+            is_scheduled: false,
             sent: SentBlobs::default(),
             preexisting: Mutex::default(),
         }
@@ -243,8 +247,8 @@ impl Copier {
             stream::iter(manifest.blobs.iter().map(Ok))
                 .try_for_each_concurrent(MAX_CONCURRENT_BLOBS, |blob| self.copy_blob(mapping, blob))
                 .await?;
-            let (repo, digest) = (&mapping.source_repo, &fetched.digest);
-            let referrers = self.source.referrers(repo, digest).await?;
+            let digest = &fetched.digest;
+            let referrers = self.referrers(mapping, digest).await?;
             self.copy_referrers(mapping, digest, &referrers, depth)
                 .await?;
             let from = match tag {
@@ -289,6 +293,34 @@ impl Copier {
         }
     }
 
+    /// Lists the referrers of `subject` at the source. An export rule withholds vulnerability reports.
+    async fn referrers(
+        &self,
+        mapping: &ImageMapping,
+        subject: &Digest,
+    ) -> Result<Vec<Digest>, TransferError> {
+        let (repo, mut sent) = (&mapping.source_repo, Vec::new());
+        let referrers = self.source.referrers(repo, subject).await?;
+        if !self.is_scheduled || self.ledger(mapping).direction == Direction::Import {
+            return Ok(referrers);
+        }
+        for referrer in referrers {
+            let fetched = match self.source.manifest(repo, &referrer).await {
+                Err(error) if error.is_not_found() => continue,
+                fetched => fetched?,
+            };
+            let manifest = Manifest::parse(None, &fetched.bytes).ok();
+            if manifest
+                .and_then(|manifest| manifest.artifact_type)
+                .as_deref()
+                != Some(REPORT_ARTIFACT_TYPE)
+            {
+                sent.push(referrer);
+            }
+        }
+        Ok(sent)
+    }
+
     /// Returns each manifest of an image at the source, including attachments, with its referrers.
     /// Unless `overwrite` is set, an import omits the referrers in the cluster's recycle bin.
     pub async fn walk(
@@ -308,7 +340,7 @@ impl Copier {
                 fetched => children_of(&fetched?.bytes, &[]),
             };
             let mut referrers = Vec::new();
-            for referrer in self.source.referrers(repo, &digest).await? {
+            for referrer in self.referrers(mapping, &digest).await? {
                 let state = if ledger.direction == Direction::Import && !overwrite {
                     ledger.state(&Reference::Digest(referrer.clone())).await?
                 } else {

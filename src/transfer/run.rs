@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::model::oci::{Digest, attached_tags, subject_of_tag};
@@ -33,6 +34,8 @@ const MAX_CONCURRENT_IMAGES: usize = 6;
 const MAX_QUEUED_IMAGES: usize = 100_000;
 /// The number of retries after a temporary registry failure.
 const MAX_RETRIES: u32 = 7;
+/// A rule that has completed no image stops retrying after this time, because other rules wait for it.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 
 /// One pass that copies the selected images from a source to a target.
@@ -144,6 +147,11 @@ impl Transfer {
                 if !self.selector.may_select(&repository) {
                     continue;
                 }
+                if self.copier.is_scheduled && self.selector.is_own_output(&repository) {
+                    let reason = "the name already has the rule's prefix twice, so rules probably copy their own output; exclude it";
+                    self.record_difference(repository, reason.to_owned());
+                    continue;
+                }
                 counts.repositories.fetch_add(1, Ordering::Relaxed);
                 let mut tags = self.tags(&repository).await?;
                 // Copy signatures first, so that an image can be verified as soon as it arrives.
@@ -192,7 +200,12 @@ impl Transfer {
     where
         F: Future<Output = Result<T, TransferError>>,
     {
-        let mut retries = 0;
+        let (mut retries, started_at) = (0, Instant::now());
+        let is_futile = || {
+            self.copier.is_scheduled
+                && self.copier.counts.completed() == 0
+                && started_at.elapsed() > FIRST_RESPONSE_TIMEOUT
+        };
         loop {
             let sides = [
                 self.copier.source.addresses(),
@@ -200,7 +213,7 @@ impl Transfer {
             ];
             let generations = sides.map(|side| side.map(|side| (side, side.generation())));
             match work().await {
-                Err(error) if error.is_retryable() && retries < MAX_RETRIES => {
+                Err(error) if error.is_retryable() && retries < MAX_RETRIES && !is_futile() => {
                     retries += 1;
                     for (side, generation) in generations.into_iter().flatten() {
                         side.fail_over(generation);

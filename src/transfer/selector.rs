@@ -235,6 +235,18 @@ impl ImageSelector {
         any(&self.rules) && (self.only.is_empty() || any(&self.only))
     }
 
+    /// Returns whether `repository` has passed through one of the rules twice, as it does in a cycle.
+    pub(super) fn is_own_output(&self, repository: &str) -> bool {
+        let parts: Vec<&str> = repository.split('/').collect();
+        let is_repeated = |rule: &Rule| {
+            let prefix: Vec<&str> = rule.prefix.split('/').collect();
+            let windows = parts[..parts.len() - 1].windows(prefix.len());
+            windows.filter(|window| *window == prefix).count() >= 2
+        };
+        self.rules.iter().any(is_repeated)
+            && !self.except.iter().any(|rule| rule.excludes(repository, ""))
+    }
+
     /// Returns the image's repository name at the target, or `None` if it is not selected.
     pub(super) fn target_repository(&self, repository: &str, tag: &str) -> Option<String> {
         let matches = |rule: &Rule| rule.matches(repository, tag);

@@ -136,10 +136,11 @@ impl<'a> StoredRule<'a> {
         };
         let source = Source::registry(vec![source]).with_aliases(self.aliases);
         let (target, only) = (Target::registry(vec![target]), self.selector.only.clone());
-        let transfer = Transfer::new(source, target, self.selector, counts.clone())
+        let mut transfer = Transfer::new(source, target, self.selector, counts.clone())
             .overwriting(self.settings.overwrite)
             .only_adding(self.settings.only_new)
             .with_rate_limit(self.settings.bytes_per_second);
+        transfer.copier.is_scheduled = true;
         transfer.run().await.map_err(|error| error.to_string())?;
         counts.report_unmatched(&only);
         Ok(())
