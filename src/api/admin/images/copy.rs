@@ -12,6 +12,7 @@ use crate::api::admin::call::{
     parse_image_or_repository, require_pull, unavailable,
 };
 use crate::api::types::{CopiedImage, CopyImage, STILL_FETCHING};
+use crate::jobs::retention::plan::due_tags;
 use crate::model::access::Action;
 use crate::model::oci::{ImageName, Reference, RepositoryName, Tag};
 use crate::registry::{CopyRequest, Error};
@@ -143,6 +144,39 @@ async fn copy(
     let mut copied = copied.map_err(fail)?;
     if is_new {
         copied.warnings.extend(host_name_warning(&repository));
+        let name = source
+            .repository
+            .as_str()
+            .rsplit('/')
+            .next()
+            .unwrap_or_default();
+        if let Ok(nested) = format!("{repository}/{name}").parse()
+            && api.metadata.view().has_repository(&nested)?
+        {
+            copied.warnings.push(format!(
+                "{repository} is a new repository; to copy into {nested}, name it in full"
+            ));
+        }
+    }
+    if let Some(tag) = request.tag.clone()
+        && !api
+            .metadata
+            .view()
+            .policy(&(&repository).into())?
+            .keep
+            .value
+            .is_all()
+    {
+        let (name, now_ms) = (repository.clone(), caller.now_ms());
+        if api
+            .walk(move |view| due_tags(view, &name, now_ms))
+            .await?
+            .contains(&tag)
+        {
+            copied.warnings.push(format!(
+                "no retention rule keeps {target}, so the next run deletes it"
+            ));
+        }
     }
     // Names and digests are validated and bounded, so they are recorded without truncation.
     let mut event = caller.event(ACTION, "", Outcome::Done);
