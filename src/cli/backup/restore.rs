@@ -132,7 +132,7 @@ fn render(report: &Report, data_dir: &str) -> String {
         text += "the blobs are on local disk; to use a bucket, set `blobs.store` to a new, empty prefix, and the node uploads them after it starts\n";
     }
     text + &format!(
-        "next: roadstead serve --region {} --data-dir {data_dir} …, then `roadstead region add` for each additional region\ngarbage collection is paused until you run `roadstead gc resume`\n",
+        "next: roadstead serve --region {} --data-dir {data_dir} …, then `roadstead region add` for each additional region\ngarbage collection is paused until you run `roadstead gc resume`\nwebhooks, and replication rules other than overwriting exports, run as soon as the node starts\n",
         restored.region
     )
 }

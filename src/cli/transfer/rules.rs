@@ -305,12 +305,20 @@ fn render_rule(rule: &ReplicationRule) -> String {
     let rate = rule.bytes_per_second.map(output::bytes);
     // The state of a failed rule shows the error instead of the next run.
     let retry_ms = status.next_run_ms.filter(|_| status.has_failed);
+    let rest = if report.is_running || report.error.is_some() {
+        "skipped or not reached"
+    } else {
+        "skipped"
+    };
     let images = format!(
-        "{} up to date, {} copied ({}), {} different",
+        "{} up to date, {} copied ({}), {} different, {} {rest}",
         report.same,
         report.copied,
         output::bytes(report.bytes),
-        report.different
+        report.different,
+        report
+            .images
+            .saturating_sub(report.same + report.copied + report.different)
     );
     let has_succeeded = status.last_success_ms == Some(status.at_ms);
     let none_selected = "none selected; check the filters and credentials";
