@@ -10,5 +10,6 @@ mod metrics;
 mod operator;
 pub mod queries;
 mod request_log;
+mod risky_changes;
 mod traces;
 mod webhooks;

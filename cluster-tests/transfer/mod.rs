@@ -1,6 +1,7 @@
 //! Imports and exports between Roadstead clusters and mock registries.
 
 mod accounts;
+mod attachments;
 mod changeover;
 mod ecr;
 mod harbor;

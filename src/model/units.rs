@@ -170,4 +170,16 @@ mod tests {
             assert!(size(invalid).is_err(), "{invalid}");
         }
     }
+
+    #[test]
+    fn reads_fractional_sizes_and_rejects_months() {
+        assert_eq!(size("1.5MB"), Ok(1_500_000));
+        assert_eq!(size("0.5 GiB/s"), Ok(1 << 29));
+        assert!(
+            ["1.MB", ".5MB", "1.2.3MB"]
+                .iter()
+                .all(|text| size(text).is_err())
+        );
+        assert!(duration("6M").is_err() && duration("6m").is_ok());
+    }
 }

@@ -117,3 +117,16 @@ proptest! {
         prop_assert_eq!(json!(file.configuration), value);
     }
 }
+
+#[test]
+fn accepts_one_anchor_for_many_teams_and_a_trailing_marker() {
+    let teams: String = (0..300).map(|n| format!("  team{n}: *t\n")).collect();
+    let file = File::parse(&format!(
+        "policies:\n  base: &t {{quota: 1GB}}\n{teams}---\n"
+    ));
+    assert_eq!(file.unwrap().configuration.policies.len(), 301);
+    let error = File::parse("policies:\n\u{a0} a: {}\n")
+        .map(drop)
+        .unwrap_err();
+    assert!(error.contains("line 2 has a non-breaking space"), "{error}");
+}

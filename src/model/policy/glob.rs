@@ -186,4 +186,21 @@ mod tests {
         let pattern = format!("{}b", "a*".repeat(120));
         assert!(!is_match(&pattern, &"a".repeat(128)));
     }
+
+    #[test]
+    fn selectors_exclude_as_in_keep() {
+        for (text, expected) in [
+            ("!*-dev|latest", [true, false, false]),
+            ("v*!*-dev,latest", [true, false, true]),
+        ] {
+            let pattern = TagPattern::parse_selectors(text).unwrap();
+            assert_eq!(
+                ["v1", "v1-dev", "latest"].map(|tag| pattern.matches(&tag.parse().unwrap())),
+                expected
+            );
+        }
+        for bad in ["!", "a!", "a!b!c", "a||b", "a,"] {
+            assert!(TagPattern::parse_selectors(bad).is_err(), "{bad}");
+        }
+    }
 }

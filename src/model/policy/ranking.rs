@@ -166,3 +166,29 @@ pub(super) fn highest<'a>(
         .flat_map(|entries| top_images(entries, count))
         .collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn highest_ranks_after_the_prefix_and_keeps_what_it_cannot_rank() {
+        use crate::model::oci::Algorithm;
+        use crate::model::policy::keep::{Keep, RetentionDecision, TagFacts};
+        let deleted = |tags: [&str; 2]| {
+            let facts = tags.map(|tag| TagFacts {
+                tag: tag.parse().unwrap(),
+                digest: Digest::of(Algorithm::Sha256, tag.as_bytes()),
+                moved_at_ms: 1,
+                pulled_at_ms: 0,
+            });
+            let decisions = "release-*:highest=1"
+                .parse::<Keep>()
+                .unwrap()
+                .evaluate_pushed(&facts, 2, true);
+            [0, 1].map(|i| decisions[i] == RetentionDecision::Goes)
+        };
+        assert_eq!(deleted(["release-1.9", "release-1.10"]), [true, false]);
+        assert_eq!(deleted(["release-bear", "release-wolf"]), [false, false]);
+    }
+}

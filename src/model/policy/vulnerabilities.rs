@@ -240,4 +240,10 @@ mod tests {
             assert!(bad.parse::<Findings>().is_err(), "{bad}");
         }
     }
+
+    #[test]
+    fn exception_ignores_case() {
+        let excepted: Excepted = "cve-2026-1111:2031-01-01".parse().unwrap();
+        assert!(excepted.has("CVE-2026-1111", 0));
+    }
 }

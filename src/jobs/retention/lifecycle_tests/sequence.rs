@@ -33,6 +33,9 @@ enum Operation {
     Import,
     CacheFill,
     SetPolicy,
+    RemovePolicy,
+    Apply,
+    Unpin,
     Retention,
     Evict,
     Hold,
@@ -48,7 +51,7 @@ enum Operation {
 
 use Operation::*;
 
-const WEIGHTS: [(Operation, usize); 19] = [
+const WEIGHTS: [(Operation, usize); 22] = [
     (Push, 6),
     (Sign, 4),
     (Retag, 2),
@@ -56,7 +59,10 @@ const WEIGHTS: [(Operation, usize); 19] = [
     (Pull, 6),
     (Import, 7),
     (CacheFill, 6),
-    (SetPolicy, 3),
+    (SetPolicy, 4),
+    (RemovePolicy, 1),
+    (Apply, 1),
+    (Unpin, 1),
     (Retention, 6),
     (Evict, 3),
     (Hold, 1),
@@ -173,6 +179,40 @@ impl Sequence {
             Import => self.import(name, image)?,
             CacheFill => self.fill_cache(name, image)?,
             SetPolicy => self.set_policy(),
+            RemovePolicy | Apply => {
+                let (prefix, mut settings) = system
+                    .view
+                    .policies()
+                    .unwrap()
+                    .into_iter()
+                    .find(|(_, settings)| settings.keep.is_some())?;
+                if operation == RemovePolicy || rng.bool() {
+                    settings.keep = None;
+                    model.rules.clear();
+                }
+                let body = match operation {
+                    RemovePolicy => Body::UnsetPolicy(pb::UnsetPolicy {
+                        prefix,
+                        keys: vec!["keep".to_owned()],
+                    }),
+                    _ => {
+                        let step = pb::configuration_step::Body::ReplacePolicy(pb::SetPolicy {
+                            prefix,
+                            set: Some((&settings).into()),
+                        });
+                        let steps = vec![pb::ConfigurationStep {
+                            prune: false,
+                            body: Some(step),
+                        }];
+                        Body::ApplyConfiguration(pb::ApplyConfiguration { steps, now_ms: now })
+                    }
+                };
+                system.replica.propose_ok(body);
+            }
+            Unpin => {
+                model.pin.take()?;
+                system.replica.set_upstream(self.prefix, &[]);
+            }
             Retention => {
                 system.run_retention();
                 self.accept_deletions(Model::is_retained)?;

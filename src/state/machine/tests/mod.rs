@@ -5,6 +5,7 @@
 
 mod account_properties;
 mod accounts;
+mod authority;
 mod backups;
 mod buckets;
 mod configuration;
