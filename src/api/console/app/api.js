@@ -34,7 +34,10 @@ export async function call(method, path, body, headers = {}) {
     }
     throw new Problem(answer.status, 'The response was incomplete.', 'Try again.');
   }
-  if (answer.ok) return told;
+  if (answer.ok) {
+    if (method !== 'GET') dispatchEvent(new CustomEvent('changed', { detail: [...told?.effects ?? [], ...told?.warnings ?? []] }));
+    return told;
+  }
   if (answer.status === 401 && !headers.authorization) dispatchEvent(new Event('logged-out'));
   throw new Problem(answer.status, told.error?.message ?? `Request failed with HTTP status ${answer.status}.`, told.error?.next, told.error?.code);
 }

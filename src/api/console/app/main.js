@@ -2,7 +2,7 @@
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { basicAuth, call, useLive } from './api.js';
-import { Failure, Loading } from './ui.js';
+import { Failure, Loading, withCode } from './ui.js';
 import { counted } from './words.js';
 
 const PAGES = {
@@ -143,6 +143,19 @@ function Page({ route, context }) {
       : !problem && html`<${Loading} of="page" />`}</main>`;
 }
 
+/** Shows the warnings and effects of the last change. A dialog cannot, because the change may remove the row that owns it. */
+function Warnings() {
+  const [warnings, setWarnings] = useState([]);
+  useEffect(() => {
+    const show = ({ detail }) => setWarnings(detail);
+    addEventListener('changed', show);
+    return () => removeEventListener('changed', show);
+  }, []);
+  return html`<div class="warnings" aria-live="polite">${warnings.length > 0 && html`<section class="health ill" aria-label="Warnings" tabindex="0">
+    <div class="title"><strong>The change was applied. Review its effects:</strong><button onClick=${() => setWarnings([])}>Dismiss</button></div>
+    <ul>${warnings.map(warning => html`<li>${withCode(warning)}</li>`)}</ul></section>`}</div>`;
+}
+
 function Console({ me, reloadMe }) {
   const route = useRoute();
   const live = useLive('/status', 2000);
@@ -166,6 +179,7 @@ function Console({ me, reloadMe }) {
       <div class="me">${me.kind ? html`<span>${me.name}</span> <button onClick=${logout}>Log out</button>`
         : html`<span class="quiet">Authentication disabled</span>`}</div>
     </header>
+    <${Warnings} />
     ${live.problem && html`<${Failure} problem=${{ message: live.problem.message,
       next: `${live.problem.next ?? ''} Last updated at ${new Date(live.at ?? Date.now()).toLocaleTimeString()}.` }} />`}
     <div class="hidden" role="status">${events[0]?.what}</div>

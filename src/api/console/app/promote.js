@@ -2,13 +2,13 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
-import { Action, withCode } from './ui.js';
+import { Action } from './ui.js';
 import { counted, shellWord, short } from './words.js';
 
 /**
  * @typedef {{kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
  * @typedef {{repository: string, tag: string | null, digest: string, previous: string | null, attachments: number,
- *   changed: boolean, warnings: string[]}} Copied
+ *   changed: boolean}} Copied
  */
 
 const PUSH_RIGHTS = ['admin', 'push', 'create', 'overwrite'];
@@ -42,13 +42,12 @@ async function copy(request, isOpen) {
 }
 
 /** @param {Copied} copied */
-function result({ repository, tag, digest, previous, attachments, changed, warnings }) {
+function result({ repository, tag, digest, previous, attachments, changed }) {
   const name = tag ? `${repository}:${tag}` : `${repository}@${digest}`;
   const link = html`<a class="step" href="#/image/${name}">${name}</a>`;
   const attached = attachments ? ` with ${counted(attachments, 'attached artifact')}` : '';
   return html`<p>${changed ? html`Copied to ${link}${attached}.` : html`${link} is already up to date.`}</p>
-    ${previous && previous !== digest && html`<p>The tag previously pointed to <code>${short(previous)}</code>.</p>`}
-    ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}`;
+    ${previous && previous !== digest && html`<p>The tag previously pointed to <code>${short(previous)}</code>.</p>`}`;
 }
 
 /**
