@@ -22,6 +22,8 @@ export async function call(method, path, body, headers = {}) {
   try {
     answer = await fetch('/api/v1' + path, {
       method,
+      // A request that proves a password must not carry the session. Only a login needs cookies, to store the new session.
+      credentials: headers.authorization && path !== '/session' ? 'omit' : 'same-origin',
       // Tells the server that a page of its own asks: only then the session counts.
       headers: { 'roadstead-console': '1', ...json, ...headers },
       body: body === undefined ? undefined : JSON.stringify(body),

@@ -44,11 +44,13 @@ const hasRights = fields => checkedRights(fields).length > 0;
 
 /** @param {Grantee} grantee @param {string} pattern @param {Fields} fields */
 const grantCommand = (grantee, pattern, fields) => `roadstead ${noun(grantee)} grant ${shellWord(grantee.name)} `
-  + shellWord(`${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`) + (fields.days ? ` --expires ${fields.days}d` : '');
+  + shellWord(`${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`) + (fields.days ? ` --expires ${fields.days}d` : '')
+  + (fields.consent ? ' --consent' : '');
 
 /** @param {Grantee} grantee @param {string} pattern @param {Fields} fields @param {number | null} seconds */
 const putGrant = (grantee, pattern, fields, seconds = fields.days ? Number(fields.days) * DAY_SECONDS : null) =>
-  call('PUT', grantsPath(grantee), { grant: `${pattern}:${checkedRights(fields).join()}`, expires_in_seconds: seconds }).then(() => null);
+  call('PUT', grantsPath(grantee) + (fields.consent ? '?consent=true' : ''),
+    { grant: `${pattern}:${checkedRights(fields).join()}`, expires_in_seconds: seconds }).then(() => null);
 
 /**
  * Returns the logged-in account's name and, for an access key, its owner's, and the admin grants of these accounts and their groups.

@@ -26,7 +26,10 @@ export function Action(props: {
   opened?: () => void;
   /** Enables the submit button only while it returns true. */
   ready?: (fields: Fields) => boolean;
-  /** `isOpen` returns false once the user has closed the dialog. */
+  /**
+   * `isOpen` returns false once the user has closed the dialog. After a `CONSENT_REQUIRED` error, the dialog asks for consent, and
+   * then sets `fields.consent`.
+   */
   run: (fields: Fields, isOpen: () => boolean) => Promise<View | null>;
   done?: () => void;
   danger?: boolean;

@@ -81,12 +81,19 @@ export function Action({ label, submitLabel, title, command, typed, opened, read
     setState({});
     setOpen(true);
   };
+  const needsConsent = state.problem?.code === 'CONSENT_REQUIRED';
+  const values = state.hasConsent ? { ...fields, consent: 'true' } : fields;
+  const onInput = ({ target }) => {
+    read();
+    // Consent covers only the request that the server refused, so editing a field withdraws it.
+    if (needsConsent) setState(target.id === 'consent' ? { ...state, hasConsent: target.checked } : {});
+  };
   const submit = async event => {
     event.preventDefault();
     setState({ isBusy: true });
     try {
       const element = dialog.current;
-      const result = await run(fields, () => element.open);
+      const result = await run(values, () => element.open);
       setState({ result });
       done?.();
       if (!result) element.close();
@@ -94,21 +101,22 @@ export function Action({ label, submitLabel, title, command, typed, opened, read
       setState({ problem });
     }
   };
-  const text = typeof command === 'function' ? command(fields) : command;
+  const text = typeof command === 'function' ? command(values) : command;
   const word = typeof typed === 'function' ? typed(fields) : typed;
-  const isHeld = state.isBusy || word && fields.typed !== word || ready?.(fields) === false;
+  const isHeld = state.isBusy || needsConsent && !state.hasConsent || word && fields.typed !== word || ready?.(fields) === false;
   return html`<button type="button" class=${danger ? 'danger' : ''} onClick=${open}>${label}</button>
     ${isOpen && html`<dialog ref=${dialog} onClose=${() => setOpen(false)} aria-labelledby="asked">
       <h2 id="asked">${title ?? label}</h2>
       ${state.result
         ? html`<div role="status">${state.result}</div>
           <div class="buttons"><button type="button" onClick=${() => dialog.current.close()}>Close</button></div>`
-        : html`<form ref=${form} onSubmit=${submit} onInput=${read}>
+        : html`<form ref=${form} onSubmit=${submit} onInput=${onInput}>
           ${typeof children === 'function' ? children(fields) : children}
           ${word && html`<label>Type <strong>${word}</strong> to confirm
             <input name="typed" autocomplete="off" autocapitalize="off" spellcheck=${false} /></label>`}
           ${text && html`<${Command} text=${text}>CLI equivalent:<//>`}
           <${Failure} problem=${state.problem} />
+          ${needsConsent && html`<label><input type="checkbox" id="consent" /> I understand, and consent to this change</label>`}
           <div class="buttons">
             <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
             <button type="submit" class=${danger ? 'danger main' : 'main'} disabled=${isHeld}>
