@@ -59,7 +59,7 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
       ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
         <${Delete} label="Delete …" name="${name}:${row.tag}" done=${deleted} />`}</div>`]);
   }
-  return html`<${Table} of="Tags of ${name}" columns=${columns} rows=${tags} id=${(/** @type {TagRow} */ row) => row.tag} />`;
+  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${tags} id=${(/** @type {TagRow} */ row) => row.tag} />`;
 }
 
 /** @param {{name: string, me: import('./promote.js').Me}} props */

@@ -13,7 +13,7 @@ export function Failure(props: { problem?: Problem }): View | undefined;
 export function Loading(props: { of: string }): View;
 export function Answer<T>(props: { of: Live<T>; what: string; children: (data: T) => unknown }): View;
 export function Command(props: { text: string; children?: unknown }): View;
-export function Table<Row>(props: { of: string; columns: Column<Row>[]; rows: Row[]; id?: (row: Row) => unknown }): View;
+export function Table<Row>(props: { of: string; columns: Column<Row>[]; rows: Row[]; id?: (row: Row) => unknown; stacked?: boolean }): View;
 export function State(props: { is: string; children?: unknown }): View;
 export function Bar(props: { part: number; of: number; what: string }): View;
 export function Action(props: {

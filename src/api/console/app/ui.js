@@ -45,13 +45,13 @@ export const Command = ({ text, children }) => html`
   <div class="command">${children && html`<span class="quiet">${children}</span>`}
     <code tabindex="0">${text}</code><${Copy} text=${text} /></div>`;
 
-/// `columns`: [head, cell of a row, class]. Wide ones scroll by themselves.
-export const Table = ({ of, columns, rows, id }) => html`
-  <div class="scroll" tabindex="0" role="region" aria-label=${of}>
+/// `columns`: [head, cell of a row, class]. Wide ones scroll by themselves, unless `stacked` lists their cells vertically on a phone.
+export const Table = ({ of, columns, rows, id, stacked }) => html`
+  <div class=${stacked ? 'scroll cards' : 'scroll'} tabindex="0" role="region" aria-label=${of}>
     <table><caption class="hidden">${of}</caption>
       <thead><tr>${columns.map(([head, , kind]) => html`<th scope="col" class=${kind}>${head}</th>`)}</tr></thead>
-      <tbody>${rows.map(row => html`<tr key=${id?.(row)}>${columns.map(([, cell, kind], at) => at
-        ? html`<td class=${kind}>${cell(row)}</td>`
+      <tbody>${rows.map(row => html`<tr key=${id?.(row)}>${columns.map(([head, cell, kind], at) => at
+        ? html`<td class=${kind} data-label=${head}>${cell(row)}</td>`
         : html`<th scope="row" class=${kind}>${cell(row)}</th>`)}</tr>`)}</tbody>
     </table></div>`;
 
