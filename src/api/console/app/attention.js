@@ -48,7 +48,7 @@ export function useAttention(status, isAdmin) {
     if (trouble) problems.push(html`${link('webhooks', `Webhook ${name}`)} is failing after ${counted(trouble.tries, 'attempt')}: ${trouble.answer}`);
   }
   for (const transfer of transfers.data?.transfers ?? []) {
-    const { error, every_seconds: interval } = transfer.report, name = link('upstreams', `Transfer ${transfer.name}`);
+    const { error, every_seconds: interval } = transfer.report, name = link(transfer.rule ? 'replication' : 'upstreams', `Transfer ${transfer.name}`);
     const repeats = Boolean(interval || transfer.rule || transfer.next_run_ms);
     if (isOverdue(transfer)) problems.push(html`${name} is overdue.`);
     // The report of a failed one-time transfer stays listed, and its user has already seen the error.

@@ -15,6 +15,7 @@ const PAGES = {
   usage: ['Usage', () => import('./usage.js')],
   policies: ['Policies', () => import('./policies.js')],
   upstreams: ['Upstreams', () => import('./upstreams.js'), 'admin'],
+  replication: ['Replication', () => import('./replication.js'), 'admin'],
   webhooks: ['Webhooks', () => import('./webhooks.js'), 'admin'],
   access: ['Access', () => import('./access.js')],
   audit: ['Audit', () => import('./audit.js'), 'auditor'],

@@ -39,23 +39,25 @@ const state = transfer => {
   const { at_ms, report } = transfer;
   if (isOverdue(transfer)) return html`<p class="warning response">overdue${report.error && `: ${report.error}`}</p>`;
   if (report.error) return html`<p class="warning response">${report.error}</p>`;
-  if (report.is_running) return !transfer.rule && Date.now() - at_ms > 90_000 ? html`<p class="warning response">stopped</p>` : 'running';
+  if (report.is_running) return Date.now() - at_ms > 90_000 ? html`<p class="warning response">stopped</p>` : 'running';
   if (report.every_seconds) return `repeats every ${duration(report.every_seconds)}`;
   if (transfer.next_run_ms) return `next run in ${duration(Math.max(transfer.next_run_ms - Date.now(), 0) / 1000)}`;
-  return transfer.rule ? 'not scheduled' : 'finished';
+  return 'finished';
 };
-const differences = ({ report }) => report.differences.map(({ image, why }) => html`<div><code>${image}</code> ${why}</div>`);
+const differences = ({ report }) => report.differences.map(({ image, why }) => html`<div class="response"><code>${image}</code> ${why}</div>`);
 
 function Transfers() {
   const live = useLive('/transfers', 5000);
+  const commands = live.data?.transfers.filter(transfer => !transfer.rule);
   const columns = [
     ['Name', row => row.name], ['By', row => row.by], ['Last update', row => html`<${Time} at=${row.at_ms} />`],
     ['Images', row => number(row.report.images)], ['Copied', row => `${number(row.report.copied)} (${bytes(row.report.bytes)})`],
     ['Differences', row => html`${number(row.report.different)}${differences(row)}`], ['Status', state],
   ];
   return html`<h2>Imports and exports</h2>
-    <${Answer} of=${live} what="transfers">${told => told.transfers.length
-      ? html`<${Table} of="Transfers" columns=${columns} rows=${told.transfers} id=${row => `${row.by} ${row.name}`} />`
+    <p>This list shows CLI commands. Rules are on the <a href="#/replication">Replication</a> page.</p>
+    <${Answer} of=${live} what="transfers">${() => commands.length
+      ? html`<${Table} of="Transfers" columns=${columns} rows=${commands} id=${row => `${row.by} ${row.name}`} />`
       : html`<p class="quiet">No imports or exports yet.</p>`}<//>
     <${Command} text="roadstead transfers">CLI equivalent:<//>`;
 }
