@@ -46,9 +46,10 @@ function Consequences({ name, preview: { report, problem }, setPreview }) {
 
 /**
  * Deletes only what the preview listed: the server refuses the request if the plan has changed since.
- * @param {{name: string, label: string, done: (deletion: Deletion) => void}} props
+ * `kind` is set if `name` is an attachment, such as a signature.
+ * @param {{name: string, label: string, kind?: string, done: (deletion: Deletion) => void}} props
  */
-export function Delete({ name, label, done }) {
+export function Delete({ name, label, kind, done }) {
   const [preview, setPreview] = useState(/** @type {Preview} */ ({}));
   const run = async () => {
     done({ name, report: await call('POST', '/deletions', { name, plan: preview.report?.plan }) });
@@ -56,6 +57,8 @@ export function Delete({ name, label, done }) {
   };
   return html`<${Action} label=${label} title="Delete ${shortName(name)}" danger command="roadstead image delete ${name}"
     typed=${preview.report?.permanent ? 'delete' : undefined} ready=${() => Boolean(preview.report)} run=${run}>
+    ${kind && html`<p class="warning">This ${kind} is attached to an image. <strong>Deleting it may block pulls of that image</strong>, for
+      ${' '}example if a policy or an admission controller requires it.</p>`}
     <${Consequences} name=${name} preview=${preview} setPreview=${setPreview} /><//>`;
 }
 

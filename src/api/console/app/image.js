@@ -2,6 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { AttachedTo, Attachments, attachmentOf } from './attachments.js';
 import { ImageFacts } from './badges.js';
 import { platform, readConfig } from './config.js';
 import { Delete, useDeletion } from './deletion.js';
@@ -119,44 +120,36 @@ function Findings({ name }) {
     <${Command} text="roadstead image findings ${name}">CLI equivalent:<//></section>`;
 }
 
-function Referrers({ told }) {
-  const kinds = [[/vulnerability/, 'scan report'], [/sig|cosign/, 'signature'], [/spdx|cyclonedx|sbom/, 'SBOM'], [/in-toto|attestation|provenance/, 'attestation']];
-  const kind = type => kinds.find(([like]) => like.test(type))?.[1] ?? 'artifact';
-  const columns = [
-    ['Artifact', row => html`<a href="#/image/${told.repository}@${row.digest}">${kind(row.artifact_type)}</a>`],
-    ['Type', row => row.artifact_type || '–'], ['Digest', row => html`<code>${short(row.digest)}</code>`],
-  ];
-  return html`<h2>Signatures, SBOMs and attestations</h2>${told.referrers.length
-    ? html`<${Table} of="Attached artifacts" columns=${columns} rows=${told.referrers} id=${row => row.digest} />
-      ${told.more_referrers && html`<p class="quiet">Additional artifacts are not shown.</p>`}`
-    : html`<p class="quiet">No attached artifacts. Add one with <code>cosign sign</code> or <code>oras attach</code>.</p>`}`;
-}
-
-function Actions({ image, tag, me, onDeleted, reload }) {
+function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   const { repository, digest, allowed, badges } = image;
   const canDelete = allowed?.delete && !badges?.immutable && !badges?.held;
   const done = deletion => onDeleted(deletion, allowed);
   return html`<div class="buttons left">
-    ${mayPromote(me) && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
-    ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" done=${done} />`}
-    ${canDelete && html`<${Delete} label="Delete image …" name="${repository}@${digest}" done=${done} />`}</div>`;
+    ${mayPromote(me) && !attachment && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
+    ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" kind=${attachment?.kind} done=${done} />`}
+    ${canDelete && html`<${Delete} label="Delete ${attachment?.kind ?? 'image'} …" name="${repository}@${digest}" kind=${attachment?.kind} done=${done} />`}</div>`;
 }
 
 export default function ImagePage({ rest: name, me }) {
   const contents = useLive(`/contents/${named(name)}`);
   // The deleted image is not requested again, because its 404 would be shown after an undo.
   const { notice, isDeleted, onDeleted } = useDeletion(() => isDeleted && contents.again());
+  // Deleting an attachment leaves the image on the page, so it has its own notice.
+  const attached = useDeletion(contents.again);
   const repository = name.split(/[:@]/)[0];
   const tag = name.includes('@') ? undefined : name.split(':')[1];
+  const attachment = contents.data && attachmentOf(contents.data.manifest, tag);
   return html`<p><a href="#/images/${repository}">← ${repository}</a></p><h1>${name}</h1>${notice}
     ${!isDeleted && html`<${Answer} of=${contents} what=${name}>${told => html`
       <p class="quiet"><code class="step">${told.digest}</code></p>
-      <${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />
-      <${Actions} image=${told} tag=${tag} me=${me} onDeleted=${onDeleted} reload=${contents.again} />
+      ${attachment ? html`<p><${AttachedTo} repository=${repository} attachment=${attachment} /></p>`
+        : html`<${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />`}
+      <${Actions} image=${told} tag=${tag} attachment=${attachment} me=${me} onDeleted=${onDeleted} reload=${contents.again} />
       ${isChart(told.manifest) ? html`<${HelmCommands} repository=${repository} digest=${told.digest} tag=${tag} />`
-        : html`<${Pull} name=${name} me=${me} />`}
+        : !attachment && html`<${Pull} name=${name} me=${me} />`}
       <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
-      <${Findings} name=${name} /><${Referrers} told=${told} />
+      ${!attachment && html`<${Findings} name=${name} />`}
+      <${Attachments} key=${contents.at} image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
       ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }

@@ -2,6 +2,7 @@
 
 import { html, useEffect, useState } from './vendor/preact-htm.js';
 import { named } from './api.js';
+import { AttachedTo, parseAttachedTag } from './attachments.js';
 import { Badges, LastPull } from './badges.js';
 import { Delete, RecycleBin, useDeletion } from './deletion.js';
 import { Pager, usePage } from './pager.js';
@@ -39,10 +40,17 @@ function useDebounced(text) {
  *   onDeleted: ReturnType<typeof useDeletion>['onDeleted']}} props
  */
 function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
-  /** @type {import('./ui.js').Column<TagRow>[]} */
+  const entries = tags.map(row => ({ ...row, attachment: parseAttachedTag(row.tag) }));
+  // An attachment keeps its own row if its image is untagged, deleted or on another page.
+  const rows = entries.filter(({ attachment }) => !attachment || !entries.some(row => !row.attachment && row.digest === attachment.subject));
+  /** @param {TagRow} image */
+  const attachments = image => entries.filter(row => row.attachment?.subject === image.digest)
+    .map(row => html`<div class="quiet">↳ <a href="#/image/${name}:${row.tag}">${row.attachment?.kind}</a></div>`);
+  /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
   const columns = [
-    ['Tag', row => html`<a href="#/image/${name}:${row.tag}">${row.tag}</a><div class="quiet"><code>${short(row.digest)}</code></div>`, 'tag'],
-    ['Status', row => html`<${Badges} of=${row.badges} />`],
+    ['Tag', row => html`<a href="#/image/${name}:${row.tag}">${row.tag}</a><div class="quiet"><code>${short(row.digest)}</code></div>
+      ${attachments(row)}`, 'tag'],
+    ['Status', row => row.attachment ? AttachedTo({ repository: name, attachment: row.attachment }) : html`<${Badges} of=${row.badges} />`],
     ['Pushed', row => html`${row.pushed_at_ms ? html`<${Time} at=${row.pushed_at_ms} />` : 'unknown'}
       <div class="quiet">by\u00a0${row.pushed_by || 'unknown'}</div>`],
     ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
@@ -55,11 +63,11 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   const deleted = deletion => onDeleted(deletion, allowed);
   if (allowed?.delete || mayPromote(me)) {
     columns.push(['Actions', row => html`<div>
-      ${mayPromote(me) && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}${' '}
+      ${mayPromote(me) && !row.attachment && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}${' '}
       ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
-        <${Delete} label="Delete …" name="${name}:${row.tag}" done=${deleted} />`}</div>`]);
+        <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}</div>`]);
   }
-  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${tags} id=${(/** @type {TagRow} */ row) => row.tag} />`;
+  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />`;
 }
 
 /** @param {{name: string, me: import('./promote.js').Me}} props */
