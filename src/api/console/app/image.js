@@ -6,10 +6,11 @@ import { AttachedTo, Attachments, attachmentOf } from './attachments.js';
 import { ImageFacts } from './badges.js';
 import { platform, readConfig } from './config.js';
 import { Delete, useDeletion } from './deletion.js';
+import { Findings } from './findings.js';
 import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
 import { Promote, mayPromote } from './promote.js';
-import { Action, Answer, Bar, Command, State, Table, Time, withCode } from './ui.js';
+import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
 
 const PULLS = {
@@ -102,23 +103,9 @@ function Config({ told }) {
       ${config.history.map(step => html`<li><code>${step.command ?? step.comment ?? '–'}</code></li>`)}</ol></details>`;
 }
 
-function Findings({ name }) {
-  const live = useLive(`/findings/${named(name)}`, 10000);
-  const columns = [
-    ['Vulnerability', row => html`<code>${row.id}</code>`], ['Severity', row => row.severity], ['Package', row => `${row.package} ${row.version}`],
-    ['Fixed in', row => row.fixed_in ?? 'no fix'],
-  ];
-  const words = image => image.counts.filter(of => of.count).map(of => `${of.count} ${of.severity}`).join(', ') || 'no vulnerabilities';
-  const looked = live.data?.images.filter(image => image.scanner || image.objection || image.scans?.some(scan => scan.failure) || image.signers.length) ?? [];
-  if (!looked.length) return null;
-  return html`<section><h2>Vulnerabilities and signatures</h2>${looked.map(image => html`
-    <p><code>${short(image.digest)}</code> ${image.scanner ? html`${words(image)} (scanned by ${image.scanner} <${Time} at=${image.scanned_at_ms} />)` : image.is_container_image === false ? 'needs no scan' : 'not scanned'};
-      ${image.signers.length ? ' signed by a key listed in a policy' : ' not signed by any key listed in a policy'}</p>
-    ${image.scans?.filter(scan => scan.failure).map(scan => html`<p class="warning response">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
-    ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${withCode(image.objection)}</p>`}
-    ${image.findings.length > 0 && html`<${Table} of="Vulnerabilities in ${short(image.digest)}" columns=${columns} rows=${image.findings} id=${row => `${row.id} ${row.package}`} />`}`)}
-    <${Command} text="roadstead image findings ${name}">CLI equivalent:<//></section>`;
-}
+/** Returns the platform names of an image's manifests, by digest. */
+const platformNames = ({ digest, manifest: { manifests }, config }) => Object.fromEntries([
+  [digest, manifests ? 'All platforms' : platform(config)], ...(manifests ?? []).map(part => [part.digest, platform(part.platform)])]);
 
 function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   const { repository, digest, allowed, badges } = image;
@@ -149,7 +136,7 @@ export default function ImagePage({ rest: name, me }) {
         : !attachment && html`<${Pull} name=${name} me=${me} />`}
       <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
-      ${!attachment && html`<${Findings} name=${name} />`}
-      <${Attachments} key=${contents.at} image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
+      ${!attachment && html`<${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} />`}
+      <${Attachments} key="attachments ${contents.at}" image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
       ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }
