@@ -9,6 +9,7 @@ import { Delete, useDeletion } from './deletion.js';
 import { Findings } from './findings.js';
 import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
+import { Hold } from './holds.js';
 import { Promote, mayPromote } from './promote.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
@@ -114,7 +115,8 @@ function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   return html`<div class="buttons left">
     ${mayPromote(me) && !attachment && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
     ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" kind=${attachment?.kind} done=${done} />`}
-    ${canDelete && html`<${Delete} label="Delete ${attachment?.kind ?? 'image'} …" name="${repository}@${digest}" kind=${attachment?.kind} done=${done} />`}</div>`;
+    ${canDelete && html`<${Delete} label="Delete ${attachment?.kind ?? 'image'} …" name="${repository}@${digest}" kind=${attachment?.kind} done=${done} />`}
+    ${!attachment && html`<${Hold} repository=${repository} digest=${digest} me=${me} done=${reload} />`}</div>`;
 }
 
 export default function ImagePage({ rest: name, me }) {
