@@ -3,7 +3,8 @@
 import { html, useEffect, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { LastPull } from './badges.js';
-import { Repository } from './tags.js';
+import { ImageSearch } from './search.js';
+import { Repository, useDebounced } from './tags.js';
 import { Answer, Command, Table, Time } from './ui.js';
 import { number } from './words.js';
 
@@ -29,7 +30,8 @@ function usePages(path, key) {
 const More = ({ of }) => of.last && html`<button onClick=${of.next}>Show more</button>`;
 
 function Repositories({ me }) {
-  const [search, setSearch] = useState('');
+  const [typed, setTyped] = useState('');
+  const search = useDebounced(typed.trim());
   const found = usePages(`/repositories?limit=${PAGE}&search=${encodeURIComponent(search)}`, 'repositories');
   const columns = [
     ['Repository', row => html`<a href="#/images/${row.name}">${row.name}</a>
@@ -39,13 +41,12 @@ function Repositories({ me }) {
     ['Manifests', row => number(row.manifests), 'number'],
   ];
   return html`<h1>Images</h1>
-    <form role="search" onSubmit=${event => event.preventDefault()}><label>Search repositories
-      <input type="search" value=${search} onInput=${event => setSearch(event.target.value.trim())} placeholder="Repository name" /></label></form>
+    <form role="search" onSubmit=${event => event.preventDefault()}><label>Search by repository, tag, digest or CVE
+      <input type="search" value=${typed} onInput=${event => setTyped(event.target.value)} placeholder="web:v1.4, sha256:4f2a or CVE-2021-44228" /></label></form>
     <${Answer} of=${found} what="repositories">${() => found.rows.length
       ? html`<${Table} of="Repositories" columns=${columns} rows=${found.rows} id=${row => row.name} /><${More} of=${found} />`
-      : search ? html`<p>No repositories that you can access match <strong>${search}</strong>.</p>`
-        : html`<${First} me=${me} />`}<//>
-    <${Command} text="roadstead repo list">CLI equivalent:<//>`;
+      : !search && html`<${First} me=${me} />`}<//>
+    ${search ? html`<${ImageSearch} text=${search} />` : html`<${Command} text="roadstead repo list">CLI equivalent:<//>`}`;
 }
 
 const First = ({ me }) => html`<section class="empty"><h2>No images yet</h2>

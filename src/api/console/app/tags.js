@@ -26,7 +26,7 @@ const ORDERS = { newest: 'Newest first', oldest: 'Oldest first', name: 'Name' };
  * Returns `text` once the user pauses typing, because each search may read all tags.
  * @param {string} text
  */
-function useDebounced(text) {
+export function useDebounced(text) {
   const [debounced, setDebounced] = useState(text);
   useEffect(() => {
     const timer = setTimeout(() => setDebounced(text), SEARCH_DELAY_MS);
