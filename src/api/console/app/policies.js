@@ -1,11 +1,11 @@
 // What holds for which repositories, and setting it.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { named, useLive } from './api.js';
 import KEYS from './policy-keys.js';
-import { RETENTION_KEYS, Retention } from './retention.js';
-import { Action, Answer, Command, Table, withCode } from './ui.js';
-import { shellWord } from './words.js';
+import { hasControl, readValue, valueFields } from './policy-value.js';
+import { RETENTION_KEYS, Retention, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
+import { Action, Answer, Command, Table } from './ui.js';
 
 // Retention rules have their own editor, which previews their deletions.
 const plainKeys = values => Object.keys(values).filter(key => !RETENTION_KEYS.includes(key));
@@ -25,30 +25,48 @@ function Holds() {
       ['Description', ([key]) => KEYS[key]?.[1]]]} />`}<//>`}`;
 }
 
-const Change = ({ done, prefix }) => html`<${Action} label="Set policy …" title="Set policy" done=${done}
-  command=${it => `roadstead policy set ${shellWord(it.prefix || 'PREFIX')} ${shellWord(`${it.key}=${it.value || 'VALUE'}`)}`}
-  run=${it => call('PUT', `/policies/${named(it.prefix)}`, { [it.key]: it.value }).then(told => told.warnings.length
-    ? html`${told.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}` : null)}>${({ key = 'ack' }) => html`
-  <label>Repository prefix (* for all)<input name="prefix" required value=${prefix} /></label>
-  <label>Key<select name="key">${plainKeys(KEYS).map(key => html`<option>${key}</option>`)}</select></label>
-  <p class="quiet">${KEYS[key][1]}</p>
-  <label>Value: ${KEYS[key][0]}<input name="value" required /></label>`}<//>`;
+// Changing `immutable` can expose tags to a retention rule.
+const needsPreview = ({ key }) => key === 'immutable';
 
-const Unset = ({ policy: { prefix, set }, done }) => html`<${Action} label="Unset …" title="Unset a policy for ${prefix}" done=${done}
-  command=${({ key }) => `roadstead policy unset ${shellWord(prefix)} ${key ?? 'KEY'}`}
-  run=${({ key }) => call('DELETE', `/policies/${named(prefix)}?key=${key}`).then(() => null)}>
-  <label>Key<select name="key">${plainKeys(set).map(key => html`<option>${key}</option>`)}</select></label><//>`;
+function Change({ keys, prefix, done }) {
+  const preview = usePreview();
+  const proposal = ({ prefix = '', key = keys[0], ...fields }) => ({ prefix: prefix.trim() || 'PREFIX', key, value: readValue(key, fields) });
+  const form = fields => {
+    const { key, value } = proposal(fields), [values, description] = KEYS[key];
+    return html`<label>Repository prefix${!prefix && ' (* for all)'}<input name="prefix" required defaultValue=${prefix} autocapitalize="off" /></label>
+      <label>Key<select name="key">${keys.map(key => html`<option>${key}</option>`)}</select></label>
+      <p class="quiet">${description}</p>
+      ${valueFields({ key, label: hasControl(key) ? 'Value' : `Value: ${values}`, fields })}
+      ${needsPreview({ key }) && value && preview.view(proposal(fields))}`;
+  };
+  const isReady = change => Boolean(change.value) && (!needsPreview(change) || preview.covers(change));
+  return html`<${Action} label="Set policy …" title="Set policy" done=${done} opened=${preview.reset} ready=${fields => isReady(proposal(fields))}
+    command=${fields => policyCommand({ ...proposal(fields), value: proposal(fields).value || 'VALUE' })} run=${fields => savePolicy(proposal(fields))}>${form}<//>`;
+}
+
+function Unset({ prefix, keys, done }) {
+  const preview = usePreview();
+  const proposal = ({ key = keys[0] }) => ({ prefix, key, value: '' });
+  return html`<${Action} label="Unset …" title="Unset a policy for ${prefix}" done=${done} opened=${preview.reset}
+    ready=${fields => !needsPreview(proposal(fields)) || preview.covers(proposal(fields))}
+    command=${fields => policyCommand(proposal(fields))} run=${fields => savePolicy(proposal(fields))}>${fields => html`
+    <label>Key<select name="key">${keys.map(key => html`<option key=${key}>${key}</option>`)}</select></label>
+    ${needsPreview(proposal(fields)) && preview.view(proposal(fields))}`}<//>`;
+}
 
 export default function PoliciesPage({ isAdmin, me, rest }) {
   const live = useLive('/policies', 10000);
+  const own = ownPrefixes(me);
+  const editableKeys = values => plainKeys(values).filter(key => isAdmin || key === 'visibility');
   const columns = done => [['Prefix', row => html`<a href="#/policies/${named(row.prefix)}">${row.prefix}</a>`],
     ['Settings', row => html`<code>${words(row.set)}</code>`, 'wrap'],
-    ...(isAdmin ? [['Actions', row => plainKeys(row.set).length > 0 && html`<${Unset} policy=${row} done=${done} />`]] : [])];
-  return html`<div class="title"><h1>Policies</h1>${isAdmin && html`<${Change} done=${live.again} />`}</div>
+    ['Actions', row => editableKeys(row.set).length > 0 && html`<${Unset} prefix=${row.prefix} keys=${editableKeys(row.set)} done=${done} />`]];
+  return html`<div class="title"><h1>Policies</h1>
+      ${own.length > 0 && html`<${Change} keys=${editableKeys(KEYS)} prefix=${isAdmin ? '' : rest || own[0]} done=${live.again} />`}</div>
     <p>If several matching prefixes set the same key, the longest prefix takes precedence.</p>
     <${Answer} of=${live} what="policies">${told => html`
       <p>Defaults: <code>${words(told.defaults)}</code></p>
-      ${told.policies.length ? html`<${Table} of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
+      ${told.policies.length ? html`<${Table} stacked of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
         : html`<p class="quiet">${isAdmin ? 'No policies yet.' : 'No policies are set on prefixes that you administer.'}</p>`}`}<//>
     <${Retention} prefix=${rest} me=${me} done=${live.again} />
     <${Holds} /><${Command} text="roadstead policy show">CLI equivalent:<//>`;

@@ -2,6 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { readValue, valueFields } from './policy-value.js';
 import { Action, Answer, Failure, Table, Time, withCode } from './ui.js';
 import { counted, number, shellWord } from './words.js';
 
@@ -13,35 +14,37 @@ import { counted, number, shellWord } from './words.js';
  * @typedef {Record<string, { value: string, from: string | null }>} Effective
  * @typedef {{ effective: Effective, warnings: string[], deletions?: Deletions }} Change
  * @typedef {{ prefix: string, set: Record<string, string>, effective: Effective, editable_keys?: string[], preview?: Change }} Policy
- * @typedef {{ key: string, title: string, label: string, help: string, off: string }} Rule
+ * @typedef {{ key: string, title: string, label: string, help: string }} Rule
+ * @typedef {{ prefix: string, key: string, value: string }} Proposal A policy change. An empty value unsets the key.
  */
 
 /** @type {Rule[]} */
 const RULES = [
-  { key: 'keep', title: 'Tags', label: 'Tags to keep', off: 'all',
+  { key: 'keep', title: 'Tags', label: 'Tags to keep',
     help: 'A tag is deleted unless a rule keeps it. For example, `v*,*:newest=10,*:pulled=90d` keeps releases, the 10 newest images and '
-      + 'tags that were used in the last 90 days.' },
-  { key: 'untagged', title: 'Untagged images', label: 'Delete untagged images after', off: 'keep',
-    help: 'Enter days, such as `30d`. An untagged image expires even if clients still pull it by digest.' },
+      + 'tags that were used in the last 90 days. Enter `all` to turn the rule off, or leave the field empty to inherit it.' },
+  { key: 'untagged', title: 'Untagged images', label: 'Delete untagged images',
+    help: 'An untagged image expires even if clients still pull it by digest.' },
 ];
 export const RETENTION_KEYS = RULES.map(rule => rule.key);
 const MAX_LISTED_DELETIONS = 500;
 
-/** @param {Fields} fields */
-const valueOf = fields => (fields.value ?? '').trim();
-
-/** @param {{ prefix: string, rule: Rule, change: Change }} props */
-function Preview({ prefix, rule, change: { effective, warnings, deletions } }) {
+/** @param {{ prefix: string, key: string, change: Change }} props */
+function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
   const items = deletions?.items ?? [];
-  const { value, from } = effective[rule.key];
+  const { value, from } = effective[key];
   let summary = `${counted(items.length, 'untagged image')} would be deleted.`;
   if (deletions?.tags != null) summary = `${number(deletions.tags)} of ${counted(deletions.total_tags, 'tag')} would be deleted.`;
   // The server omits the deletions if the rule is off, and also if it cannot evaluate the rule.
-  if (!deletions) summary = value === rule.off ? 'This rule deletes nothing.' : 'The deletions could not be determined.';
+  if (!deletions) {
+    const isOff = key === 'untagged' ? value === 'keep' : effective.keep.value === 'all';
+    summary = !isOff ? 'The deletions could not be determined.'
+      : key === 'immutable' ? 'This prefix has no tag retention rule.' : 'This rule deletes nothing.';
+  }
   /** @type {Column<Deletion>[]} */
   const columns = [['Image', item => item.reference, 'wrap'], ['Due', item => item.due_at_ms ? Time({ at: item.due_at_ms }) : 'next run']];
   return html`<p><strong>${summary}</strong></p>
-    ${from && from !== prefix && html`<p>${prefix} would inherit <code>${rule.key}=${value}</code> from ${from}.</p>`}
+    ${from && from !== prefix && html`<p>${prefix} would inherit <code>${key}=${value}</code> from ${from}.</p>`}
     ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}
     ${deletions?.needs_confirmation && html`<p class="warning">This is too many tags for an automatic run. After saving, approve the
       deletion with <code>roadstead retention run ${shellWord(prefix)}</code>.</p>`}
@@ -50,49 +53,71 @@ function Preview({ prefix, rule, change: { effective, warnings, deletions } }) {
       ${' '}<code>--dry-run</code> to the command below.</p>`}`;
 }
 
-/** @param {{ policy: Policy, rule: Rule, done: () => void }} props */
-function Edit({ policy: { prefix, set }, rule, done }) {
-  const { key } = rule, path = `/policies/${named(prefix)}`;
-  const [preview, setPreview] = useState(/** @type {{ value?: string, change?: Change, problem?: Problem }} */ ({}));
-  /** @param {string} value */
-  const load = async value => {
-    const pending = { value };
+/** @param {Proposal} proposal */
+export const policyCommand = ({ prefix, key, value }) => value ? `roadstead policy set ${shellWord(prefix)} ${shellWord(`${key}=${value}`)}`
+  : `roadstead policy unset ${shellWord(prefix)} ${key}`;
+
+/** @param {Proposal} proposal */
+export const savePolicy = ({ prefix, key, value }) => (value ? call('PUT', `/policies/${named(prefix)}`, { [key]: value })
+  : call('DELETE', `/policies/${named(prefix)}?key=${key}`)).then(() => null);
+
+/** Returns a dialog's preview of deletions: `view` renders it, and `covers` returns whether it shows the given proposal. */
+export function usePreview() {
+  const [preview, setPreview] = useState(/** @type {{ path?: string, change?: Change, problem?: Problem }} */ ({}));
+  /** @param {Proposal} proposal */
+  const pathOf = ({ prefix, key, value }) => `/policies/${named(prefix)}?${new URLSearchParams(value ? { set: `${key}=${value}` } : { unset: key })}`;
+  /** @param {string} path */
+  const load = async path => {
+    const pending = { path };
     setPreview(pending);
-    const query = new URLSearchParams(value ? { set: `${key}=${value}` } : { unset: key });
-    const result = await /** @type {Promise<Policy>} */ (call('GET', `${path}?${query}`))
-      .then(policy => ({ change: policy.preview }), problem => ({ problem }));
-    setPreview(current => current === pending ? { value, ...result } : current);
+    const result = await /** @type {Promise<Policy>} */ (call('GET', path)).then(policy => ({ change: policy.preview }), problem => ({ problem }));
+    setPreview(current => current === pending ? { path, ...result } : current);
   };
-  /** @param {Fields} fields */
-  const form = fields => {
-    const current = preview.value === valueOf(fields) ? preview : undefined;
-    return html`<label>${rule.label}<input name="value" defaultValue=${set[key] ?? ''} autocomplete="off" spellcheck=${false} /></label>
-      <p class="quiet">${withCode(rule.help)} Enter <code>${rule.off}</code> to turn the rule off, or leave the field empty to inherit it.
-        A changed rule first runs after one hour.</p>
-      <button type="button" onClick=${() => load(valueOf(fields))}>Preview</button>
+  /** @param {Proposal} proposal */
+  const view = proposal => {
+    const current = preview.path === pathOf(proposal) ? preview : undefined;
+    /** @param {Event & { currentTarget: { form: HTMLFormElement } }} event */
+    const start = event => event.currentTarget.form.reportValidity() && load(pathOf(proposal));
+    return html`<button type="button" onClick=${start}>Preview</button>
       ${Failure({ problem: current?.problem })}
-      <div class="preview" aria-live="polite">${current?.change ? Preview({ prefix, rule, change: current.change })
+      <div class="preview" aria-live="polite">${current?.change ? Preview({ ...proposal, change: current.change })
         : !current?.problem && html`<p class="quiet">${current ? 'Evaluating …' : 'Preview the change before you save it.'}</p>`}</div>`;
   };
+  return { view, reset: () => setPreview({}), covers: (/** @type {Proposal} */ proposal) => preview.path === pathOf(proposal) && Boolean(preview.change) };
+}
+
+/** @param {{ policy: Policy, rule: Rule, done: () => void }} props */
+function Edit({ policy: { prefix, set }, rule, done }) {
+  const { key } = rule, preview = usePreview();
+  /** @param {Fields} fields */
+  const proposal = fields => ({ prefix, key, value: readValue(key, fields) });
+  /** @param {Fields} fields */
+  const form = fields => html`${valueFields({ key, label: rule.label, fields, stored: set[key], emptyOption: 'Inherit from the parent prefix' })}
+    <p class="quiet">${withCode(rule.help)} A changed rule first runs after one hour.</p>${preview.view(proposal(fields))}`;
   return html`<${Action} ...${/** @satisfies {Parameters<typeof Action>[0]} */ ({
     label: 'Edit …',
     submitLabel: 'Save',
     title: `Edit retention of ${rule.title.toLowerCase()} for ${prefix === '*' ? 'all repositories' : prefix}`,
-    opened: () => setPreview({}),
-    ready: fields => preview.value === valueOf(fields) && Boolean(preview.change),
-    command: fields => valueOf(fields) ? `roadstead policy set ${shellWord(prefix)} ${shellWord(`${key}=${valueOf(fields)}`)}`
-      : `roadstead policy unset ${shellWord(prefix)} ${key}`,
-    run: fields => (valueOf(fields) ? call('PUT', path, { [key]: valueOf(fields) }) : call('DELETE', `${path}?key=${key}`)).then(() => null),
+    opened: preview.reset,
+    ready: fields => preview.covers(proposal(fields)),
+    command: fields => policyCommand(proposal(fields)),
+    run: fields => savePolicy(proposal(fields)),
     done,
   })}>${form}<//>`;
 }
+
+/**
+ * Returns the prefixes whose policies the user administers.
+ * @param {{ administers: string[] }} me
+ */
+export const ownPrefixes = me => me.administers.filter(pattern => pattern.endsWith('*')).map(pattern => pattern.replace(/\/\*$/, '')).sort();
 
 /**
  * Shows the retention rules of `prefix`, or by default of the first prefix that the user administers.
  * @param {{ prefix: string, me: { administers: string[] }, done: () => void }} props
  */
 export function Retention({ prefix, me, done }) {
-  const own = me.administers.filter(pattern => pattern.endsWith('*')).map(pattern => pattern.replace(/\/\*$/, '')).sort();
+  const own = ownPrefixes(me);
   const shown = prefix || own[0];
   const live = /** @type {import('./api.js').Live<Policy>} */ (useLive(shown && `/policies/${named(shown)}`, 10000));
   if (!shown) return null;
