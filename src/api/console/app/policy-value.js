@@ -9,7 +9,7 @@ import { html } from './vendor/preact-htm.js';
  */
 
 const CUSTOM = 'custom';
-const SEVERITIES = ['critical', 'high', 'medium', 'low'];
+const SEVERITIES = ['critical', 'high', 'medium', 'low', 'negligible', 'unknown'];
 const REGION_COUNTS = { choices: Object.fromEntries([1, 2, 3, 4, 5, 6, 7].map(count => [count, count === 1 ? '1 region' : `${count} regions`])) };
 
 /** @type {Record<string, Control | undefined>} */

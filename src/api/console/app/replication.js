@@ -46,8 +46,13 @@ function changes(fields, before) {
 }
 
 /** @param {ReturnType<typeof changes>} changed */
-const options = changed => changed.flatMap(([key, value]) => (Array.isArray(value) && value.length ? value : [String(value)])
-  .map(item => ` --${OPTIONS[key] ?? key}=${shellWord(key === 'every_seconds' ? `${item}s` : item)}`)).join('');
+function options(changed) {
+  // The CLI accepts only one kind of schedule, which replaces the other.
+  const schedules = changed.filter(([key]) => key === 'every_seconds' || key === 'cron');
+  const replaced = schedules.length > 1 && schedules.find(([, value]) => !value);
+  return changed.filter(change => change !== replaced).flatMap(([key, value]) => (Array.isArray(value) && value.length ? value : [String(value)])
+    .map(item => ` --${OPTIONS[key] ?? key}=${shellWord(key === 'every_seconds' ? `${item}s` : item)}`)).join('');
+}
 
 /** @param {Fields} fields @param {Settings} rule */
 function settingsFields(fields, rule) {
