@@ -35,14 +35,17 @@ function summary({ scanner, scanned_at_ms: at, counts, is_container_image: isSca
 
 /**
  * `platforms` maps manifest digests to platform names.
- * @param {{ repository: string, digest: string, platforms: Record<string, string | null> }} props
+ * @param {{ repository: string, digest: string, platforms: Record<string, string | null>, isAttachment: boolean }} props
  */
-export function Findings({ repository, digest, platforms }) {
+export function Findings({ repository, digest, platforms, isAttachment }) {
   const name = `${repository}@${digest}`;
   /** @type {import('./api.js').Live<{ images: ScanResult[] }>} */
   const live = useLive(`/findings/${named(name)}`, POLL_INTERVAL_MS);
   const [filter, setFilter] = useState({ text: '', fixable: '' });
-  const images = live.data?.images ?? [];
+  const order = Object.keys(platforms);
+  // An attachment needs no signature of its own, but a runnable image can also have a subject.
+  const images = (live.data?.images ?? []).filter(image => !isAttachment || image.scanner)
+    .sort((one, other) => order.indexOf(one.digest) - order.indexOf(other.digest));
   if (!images.some(image => image.scanner || image.objection || image.scans?.some(scan => scan.failure) || image.signers.length)) return null;
   /** @param {Event & { currentTarget: HTMLFormElement }} event */
   const read = event => {

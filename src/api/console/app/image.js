@@ -106,7 +106,7 @@ function Config({ told }) {
 
 /** Returns the platform names of an image's manifests, by digest. */
 const platformNames = ({ digest, manifest: { manifests }, config }) => Object.fromEntries([
-  [digest, manifests ? 'All platforms' : platform(config)], ...(manifests ?? []).map(part => [part.digest, platform(part.platform)])]);
+  [digest, manifests ? 'Multi-platform index' : platform(config)], ...(manifests ?? []).map(part => [part.digest, platform(part.platform)])]);
 
 function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   const { repository, digest, allowed, badges } = image;
@@ -138,7 +138,7 @@ export default function ImagePage({ rest: name, me }) {
         : !attachment && html`<${Pull} name=${name} me=${me} />`}
       <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
-      ${!attachment && html`<${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} />`}
+      <${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} isAttachment=${Boolean(attachment)} />
       <${Attachments} key="attachments ${contents.at}" image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
       ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }

@@ -44,7 +44,7 @@ function Repositories({ me }) {
     <form role="search" onSubmit=${event => event.preventDefault()}><label>Search by repository, tag, digest or CVE
       <input type="search" value=${typed} onInput=${event => setTyped(event.target.value)} placeholder="web:v1.4, sha256:4f2a or CVE-2021-44228" /></label></form>
     <${Answer} of=${found} what="repositories">${() => found.rows.length
-      ? html`<${Table} of="Repositories" columns=${columns} rows=${found.rows} id=${row => row.name} /><${More} of=${found} />`
+      ? html`<${Table} stacked of="Repositories" columns=${columns} rows=${found.rows} id=${row => row.name} /><${More} of=${found} />`
       : !search && html`<${First} me=${me} />`}<//>
     ${search ? html`<${ImageSearch} text=${search} />` : html`<${Command} text="roadstead repo list">CLI equivalent:<//>`}`;
 }
