@@ -162,6 +162,93 @@ export function adminTests({ current, go, row, button, act, remember }) {
     assert.deepEqual((await cluster.api('GET', '/repositories/lab/old')).tags.map(({ tag }) => tag), ['stable', 'v1']);
   });
 
+  testAs('admin', 'a replication rule is added, run, paused, edited and removed', async (page, cluster, t) => {
+    const rule = row('Replication rules', 'vendor'), path = '/replication-rules/vendor';
+    // A failed rule would make the cluster unhealthy for later tests.
+    t.after(() => cluster.api('DELETE', path).catch(() => {}));
+    await go('replication');
+    // Runs fail, because the rule has no credentials for this cluster.
+    await act('Add rule …', { 'Rule name': 'vendor', 'Remote registry': `${cluster.url()}/lab/app`, 'Local prefix': 'vendor', Exclude: 'a/*, b/*' });
+    await act('Run …', {}, rule);
+    await rule.getByText('failed', { exact: true }).waitFor();
+    await rule.getByText('not in sync').click();
+    assert.ok(await rule.getByRole('cell').evaluateAll(cells => cells.every(cell => cell.scrollWidth <= cell.clientWidth)), 'an error overflows its cell');
+    await accessible(page);
+    await act('Pause …', {}, rule);
+    await button('Resume …', rule).waitFor();
+    await cluster.api('PUT', path, { labels: ['stage=release'] });
+    await act('Edit …', { Schedule: 'interval', Minutes: '15' }, rule);
+    const { every_seconds: seconds, except, labels, paused, prefix } = await cluster.api('GET', path);
+    assert.deepEqual([seconds, except, labels, paused, prefix], [900, ['a/*', 'b/*'], ['stage=release'], true, 'vendor']);
+    await go('upstreams');
+    await page.getByText('Loading transfers').waitFor({ state: 'detached' });
+    assert.equal(await page.getByText('rule vendor').count(), 0);
+    await go('replication');
+    await act('Remove …', {}, rule);
+    await rule.waitFor({ state: 'detached' });
+  });
+
+  testAs('lena', 'a prefix administrator sets and unsets visibility', async (page, cluster) => {
+    await go('policies');
+    await act('Set policy …', { 'Repository prefix': 'lab/open', Value: 'public' });
+    assert.deepEqual((await cluster.api('GET', '/policies/lab/open')).set, { visibility: 'public' });
+    await act('Unset …', {}, row('Policies', 'lab/open'));
+    await row('Policies', 'lab/open').waitFor({ state: 'detached' });
+  });
+
+  testAs('admin', 'typed controls set policies, and a change of immutable is previewed', async (page, cluster, t) => {
+    const dialog = page.getByRole('dialog'), prefix = { 'Repository prefix': 'lab/app' };
+    t.after(() => cluster.api('DELETE', '/policies/lab/app?key=keep&key=quota&key=untagged'));
+    await cluster.api('PUT', '/policies/lab/app', { immutable: 'v*', keep: 'pr-*' });
+    await go('policies/lab/app');
+    await act('Set policy …', { ...prefix, Key: 'quota', Value: 'custom', Size: '2', Unit: 'TB' });
+    await row('Policies', 'lab/app').getByText('quota=2TB').waitFor();
+    await button('Edit …', row('Retention for lab/app', 'Untagged images')).click();
+    await dialog.getByRole('combobox').selectOption('custom');
+    await dialog.getByRole('spinbutton').fill('30');
+    await button('Preview', dialog).click();
+    await submit(dialog);
+    await row('Policies', 'lab/app').getByText('untagged=30d').waitFor();
+    await button('Unset …', row('Policies', 'lab/app')).click();
+    await dialog.getByLabel('Key').selectOption('immutable');
+    await dialog.getByText('Preview the change before you save it.').waitFor();
+    assert.ok(await dialog.locator('button.main').isDisabled());
+    await button('Preview', dialog).click();
+    await dialog.getByRole('rowheader', { name: 'lab/app:v1' }).waitFor();
+    await submit(dialog);
+    assert.equal((await cluster.api('GET', '/policies/lab/app')).set.immutable, undefined);
+  });
+
+  testAs('admin', 'the effects of a change outlive its table row', async (page, cluster) => {
+    await cluster.api('PUT', '/upstreams/spare', { registry: cluster.url() });
+    await page.route('**/api/v1/upstreams/spare', async route =>
+      route.fulfill({ json: { ...await (await route.fetch()).json(), effects: ['<b>3</b> images become deletable'] } }));
+    await go('upstreams');
+    await act('Remove …', {}, row('Upstreams', 'spare'));
+    await row('Upstreams', 'spare').waitFor({ state: 'detached' });
+    await page.getByRole('region', { name: 'Warnings' }).getByText('<b>3</b> images become deletable').waitFor();
+    await accessible(page);
+  });
+
+  testAs('admin', 'consent is explicit, and covers only the refused grant', async page => {
+    const dialog = page.getByRole('dialog'), send = dialog.locator('button.main'), consent = dialog.getByLabel('consent to this change');
+    const refusal = { status: 409, json: { error: { code: 'CONSENT_REQUIRED', message: 'a prefix administrator has the secret' } } };
+    await page.route('**/api/v1/accounts/lab-ci/grants*', route => route.fulfill(route.request().url().endsWith('?consent=true') ? { json: {} } : refusal));
+    await go('access');
+    await button('Grant permissions …').click();
+    await dialog.getByLabel('Name').fill('lab-ci');
+    for (const pattern of ['shop/web', 'shop/*']) {
+      await dialog.getByLabel('Repositories').fill(pattern);
+      await consent.waitFor({ state: 'detached' });
+      await send.click();
+      await dialog.getByText('a prefix administrator has the secret').waitFor();
+      assert.ok(await send.isDisabled());
+      await consent.check();
+      await dialog.getByText('--consent').waitFor();
+    }
+    await submit(dialog);
+  });
+
   for (const [user, pattern] of [['ada', '*'], ['pia', 'lab/*']]) {
     testAs('admin', `removing your own ${pattern}:admin requires a typed confirmation`, async (page, cluster) => {
       const dialog = page.getByRole('dialog'), group = `${user}-admins`, grants = [{ grant: `${pattern}:admin` }];
@@ -243,7 +330,9 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await dialog.getByText('do not match').waitFor();
       await change('not the password', password);
       await dialog.getByText('The current password is incorrect.').waitFor();
+      const request = page.waitForRequest('**/password');
       await change(PASSWORD, password);
+      assert.equal(await (await request).headerValue('cookie'), null);
       await page.getByText('Password changed.').waitFor();
       await login(page, user, password);
     });

@@ -12,7 +12,7 @@ import { imageTests } from './images.mjs';
 import { Provider } from './provider.mjs';
 
 const PAGES = ['regions', 'regions/eu-west', 'images', 'images/shop/web', 'image/shop/web:v1.4.0', 'image/shop/payments:v2.0.1',
-  'risk', 'drills', 'storage', 'policies', 'policies/shop', 'upstreams', 'webhooks', 'access', 'audit', 'usage'];
+  'risk', 'drills', 'storage', 'policies', 'policies/shop', 'upstreams', 'replication', 'webhooks', 'access', 'audit', 'usage'];
 /// Each page is seen so; with ROADSTEAD_PICTURES=DIR a picture of it is kept.
 const WAYS = { light: {}, dark: { colorScheme: 'dark' }, phone: { viewport: { width: 390, height: 800 }, hasTouch: true } };
 /// Dialogs to check and to take screenshots of: the page, the button that opens the dialog, and the steps before the screenshot.
@@ -22,6 +22,7 @@ const DIALOGS = {
     await button('Preview', dialog).click();
     await dialog.getByText('would be deleted').waitFor();
   }],
+  rule: ['replication', 'Add rule …'],
   permissions: ['access', 'Grant permissions …'],
   password: ['access', 'Change password …'],
   promote: ['images/shop/web', 'Promote …'],
@@ -256,7 +257,7 @@ test('an image says what it is, where it is, and how to pull it', async () => {
   await go('images');
   await page.getByRole('searchbox').fill('web');
   await row('Repositories', 'shop/web The shop that customers see').getByRole('link').click();
-  await page.getByRole('link', { name: 'v1.4.0' }).click();
+  await page.getByRole('region', { name: 'Tags of shop/web' }).getByRole('link', { name: 'v1.4.0', exact: true }).click();
   await page.getByText('Stored in all regions.').waitFor();
   await page.getByRole('link', { name: 'signature' }).waitFor();
   await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
@@ -306,9 +307,9 @@ adminTests({ current: () => ({ page, cluster }), go, row, button, act, remember 
 test('what dies with a region is found, and brought to another', async () => {
   await go('policies');
   for (const Key of ['ack', 'copies']) {
-    const dialog = await act('Set policy …', { 'Repository prefix': 'solo', Key, Value: '1' });
-    await dialog.getByText('region').first().waitFor();
-    await button('Close').click();
+    await act('Set policy …', { 'Repository prefix': 'solo', Key, Value: '1' });
+    await page.getByRole('region', { name: 'Warnings' }).getByText('region').first().waitFor();
+    await button('Dismiss').click();
   }
   await row('Policies', 'solo').getByText('copies=1').waitFor();
   await cluster.image('solo/app', { tag: 'v1' });

@@ -112,7 +112,7 @@ export function imageTests({ current, go, row, button, act }) {
       await page.getByText('Pulls are denied:').waitFor();
 
       // The cluster tests cover scans and the reporting of pulls, which take long.
-      await editResponses(page, '**/api/v1/repositories/gallery/chart?*', ({ tags: [tag] }) => {
+      await editResponses(page, '**/api/v1/repositories/gallery/chart?limit=*', ({ tags: [tag] }) => {
         tag.badges.severity = 'high';
         tag.pulled_at_ms = Date.now() - 3 * 86_400_000;
       });
@@ -135,8 +135,9 @@ export function imageTests({ current, go, row, button, act }) {
       await page.route('**/api/v1/copy', route => route.fulfill(pending), { times: 2 });
       const dialog = await act('Promote …', { 'Destination repository': promoted, 'Destination tag': 'stable' });
       await dialog.getByRole('link', { name: `${promoted}:stable` }).waitFor();
-      await dialog.getByText('a <b>warning</b>').waitFor();
       await button('Close').click();
+      await page.getByRole('region', { name: 'Warnings' }).getByText('a <b>warning</b>').waitFor();
+      await button('Dismiss').click();
       assert.equal((await cluster.api('GET', `/contents/${promoted}:stable`)).digest, image.digest);
 
       // Deleting the only tag empties the repository, whose recycle bin must stay reachable.
@@ -165,6 +166,70 @@ export function imageTests({ current, go, row, button, act }) {
       assert.deepEqual(await tagsOf(cluster, name), ['v1', 'v2']);
     });
   }
+
+  testAs('admin', 'a signature is listed under its image, also on a phone', async (page, cluster) => {
+    const image = await cluster.image('gallery/cosign', { tag: 'v1', size: 100 });
+    const tag = `${image.digest.replace(':', '-')}.sig`;
+    await cluster.image('gallery/cosign', { tag, size: 100 });
+    await page.setViewportSize({ width: 390, height: 800 });
+    await open('images/gallery/cosign');
+    const v1 = tagRow('gallery/cosign', 'v1');
+    for (const element of [v1.locator('time').first(), button('Promote …'), button('Delete …')]) {
+      const { x, width } = await element.boundingBox();
+      assert.ok(x + width <= 390);
+    }
+    await v1.getByRole('link', { name: 'signature' }).click();
+    await button('Delete signature …').waitFor();
+    assert.equal(await button('Promote …').count(), 0);
+    await open('image/gallery/cosign:v1');
+    await button('Delete …', row('Attached artifacts', 'signature')).click();
+    await page.getByText('Deleting it may block pulls of that image').waitFor();
+    await page.getByRole('dialog').locator('button.main').click();
+    await page.getByText('No attached artifacts.').waitFor();
+    assert.deepEqual(await tagsOf(cluster, 'gallery/cosign'), ['v1']);
+    await act('Undo …');
+    await row('Attached artifacts', 'signature').waitFor();
+  });
+
+  testAs('admin', 'images are found by tag, digest and CVE', async (page, cluster) => {
+    const { digest } = await cluster.api('GET', '/contents/gallery/guarded:dev');
+    const results = page.getByRole('region', { name: 'Matching images' });
+    await go('images');
+    for (const [text, expected] of [['web:v1.4', 'v1.4.0'], [digest.slice(0, 20), 'dev'], ['cve-2021-44228', 'unknown: not scanned']]) {
+      await page.getByRole('searchbox').fill(text);
+      await results.getByText(expected, { exact: true }).first().waitFor();
+    }
+    await accessible(page);
+  });
+
+  testAs('admin', 'vulnerabilities are grouped by platform and filtered', async page => {
+    const findings = [{ id: 'CVE-2026-1000', severity: 'high', package: '<b>zlib</b>', version: '1.2', fixed_in: '1.3' },
+      { id: 'CVE-2026-2000', severity: 'high', package: 'curl', version: '8.0', fixed_in: null }];
+    await editResponses(page, '**/api/v1/findings/**', ({ digest, images }) => {
+      for (const image of images.filter(image => image.digest !== digest)) {
+        Object.assign(image, { scanner: 'trivy', scanned_at_ms: Date.now(), counts: [{ severity: 'high', count: 2 }], findings });
+      }
+    });
+    await open('image/shop/web:v1.4.0');
+    const table = page.getByRole('region', { name: 'Vulnerabilities in linux/arm64' });
+    assert.equal(await table.getByRole('link').first().getAttribute('href'), 'https://nvd.nist.gov/vuln/detail/CVE-2026-1000');
+    await accessible(page);
+    await page.getByLabel('Filter vulnerabilities').fill('ZLIB');
+    await table.getByText('curl').waitFor({ state: 'detached' });
+    await table.getByText('<b>zlib</b>').waitFor();
+  });
+
+  testAs('admin', 'a legal hold is placed and released', async (page, cluster) => {
+    await cluster.image('gallery/evidence', { tag: 'v1', size: 100 });
+    const year = new Date().getUTCFullYear() + 1;
+    await open('image/gallery/evidence:v1');
+    await act('Place hold …', { 'Last day': `${year}-12-31` });
+    await page.getByText(`Held through ${year}-12-31 (UTC) by admin.`).waitFor();
+    const { holds } = await cluster.api('GET', '/holds');
+    assert.equal(holds.find(hold => hold.repository === 'gallery/evidence').until_ms, Date.UTC(year + 1, 0));
+    await act('Release hold …', { 'Type release': 'release' });
+    await button('Delete image …').waitFor();
+  });
 
   testAs('rita', 'a user who may only pull is offered no action', async page => {
     for (const [path, heading] of [['images/gallery/guarded', 'Last pull'], ['image/gallery/guarded:dev', 'Event']]) {
