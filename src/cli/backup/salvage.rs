@@ -6,7 +6,6 @@ use crate::cli::backup::report::render_images;
 use crate::cli::backup::restore::with_data_dir;
 use crate::cli::output::{Failure, Format};
 use crate::node::backup::recover::salvage::{Report, salvage};
-use crate::state::machine::salvage::LOST_AND_FOUND;
 
 pub async fn run(data_dir: &Path, replace: bool, format: Format) -> Result<(), Failure> {
     let report = with_data_dir(data_dir, Box::pin(salvage(data_dir, replace))).await?;
@@ -31,8 +30,8 @@ fn render(report: &Report) -> String {
     }
     if report.orphans > 0 {
         text += &format!(
-            "warning: {} manifest(s) have lost their repository and tags, and are kept in {LOST_AND_FOUND}\n",
-            report.orphans
+            "warning: {} manifest(s) have lost their repository and tags, and are kept in {}\n",
+            report.orphans, report.orphans_in
         );
     }
     if !report.made_private.is_empty() {

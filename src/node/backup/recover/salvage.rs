@@ -45,6 +45,8 @@ pub(crate) struct Report {
     pub tags: usize,
     /// The number of manifests whose repository is unknown.
     pub orphans: u64,
+    /// The repository that holds them.
+    pub orphans_in: &'static str,
     pub images: ImageList,
     /// The path of the damaged store, once it has been replaced.
     pub kept: Option<String>,
@@ -213,6 +215,7 @@ async fn build(
         made_private: salvaged.made_private,
         tags,
         orphans,
+        orphans_in: LOST_AND_FOUND,
         images,
         kept: None,
     })
