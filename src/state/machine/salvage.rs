@@ -21,6 +21,7 @@ use crate::state::keys;
 use crate::state::machine::context::Apply;
 use crate::state::machine::links::{RepositoryManifest, blobs, digests, set_demand, sizes};
 use crate::state::machine::transaction::Pending;
+use crate::state::machine::version::COMMAND_VERSION;
 
 /// The private repository for manifests whose own repository is unknown.
 pub(crate) const LOST_AND_FOUND: &str = "lost-and-found";
@@ -40,6 +41,7 @@ pub(crate) struct Survivor {
 fn change<T>(tree: &Tree, change: impl FnOnce(&mut Apply) -> io::Result<T>) -> io::Result<T> {
     let before = Pending::new(tree);
     let mut apply = Apply::new(&before, 0);
+    apply.version = COMMAND_VERSION;
     let result = change(&mut apply)?;
     tree.apply(apply.tx.finish()?)?;
     Ok(result)
