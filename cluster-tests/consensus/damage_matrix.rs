@@ -26,7 +26,7 @@ use crate::harness::wait::eventually;
 use crate::harness::{is_long_run, seed};
 
 /// Each kind of file, by the start and the end of its path.
-const KINDS: [(&str, &str); 18] = [
+const KINDS: [(&str, &str); 19] = [
     ("lock", ""),
     ("admin.sock", ""),
     ("audit/", ""),
@@ -39,6 +39,7 @@ const KINDS: [(&str, &str); 18] = [
     ("meta/db", ""),
     LOG,
     JOURNAL,
+    ("meta/notes/acknowledged", ""),
     ("meta/snap.", ""),
     ("meta/snapshots/", ".index"),
     SNAPSHOT,
@@ -49,7 +50,7 @@ const KINDS: [(&str, &str); 18] = [
 const BLOB: (&str, &str) = ("blobs/sha256/", "");
 const CHECKSUMS: (&str, &str) = ("blobs/sha256/", ".crc");
 const LOG: (&str, &str) = ("meta/log/", "");
-const JOURNAL: (&str, &str) = ("meta/notes/", "");
+const JOURNAL: (&str, &str) = ("meta/notes/", ".log");
 const SNAPSHOT: (&str, &str) = ("meta/snapshots/", ".snap");
 
 const SAMPLE_SIZE: usize = 6;
