@@ -16,7 +16,7 @@ use crate::model::access::{Grant, Pattern, Rights};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
-use crate::state::machine::accounts::{CallerAuthority, unknown};
+use crate::state::machine::accounts::{CallerAuthority, invalid, unknown};
 use crate::state::machine::administrators::{AdminLevel, last_administrator};
 use crate::state::machine::context::{Apply, Decision, Refusal, refuse};
 use crate::state::machine::version;
@@ -98,10 +98,16 @@ impl Apply<'_> {
         let caller = prefix_admin(body);
         let may_remove_admin = caller.is_none() && !matches!(body, Body::PutAccount(_));
         let before = may_remove_admin.then(|| level(self)).transpose()?;
-        let excess = caller
-            .map(|caller| self.excess_of(body, caller))
+        let (issuer_until_ms, excess) = match caller
+            .map(|caller| self.bound_of(body, caller))
             .transpose()?
-            .flatten();
+        {
+            Some(Err(refusal)) => (None, Some(refusal)),
+            bound => (
+                bound.and_then(Result::ok),
+                self.extension_of_old_secret(body)?,
+            ),
+        };
         let decision = self.run_access_change(body)?;
         if decision.is_err() {
             return Ok(Ok(decision));
@@ -110,15 +116,23 @@ impl Apply<'_> {
             return Ok(Err(last_administrator()));
         }
         match body {
-            Body::PutAccount(put) if caller.is_some() => self.record_issuer(&put.name, "", true)?,
-            // An old secret that stays valid is still known to whoever issued it.
-            Body::RotateSecret(rotate)
-                if caller.is_some() || rotate.keep_old_until_ms <= rotate.now_ms =>
-            {
-                self.record_issuer(&rotate.name, "", caller.is_some())?;
+            Body::PutAccount(put) if caller.is_some() => {
+                self.record_issuer(&put.name, "", issuer_until_ms)?
             }
+            // An old secret that stays valid is still known to whoever issued it.
+            Body::RotateSecret(rotate) if rotate.keep_old_until_ms > rotate.now_ms => {
+                if let Some(until_ms) = self
+                    .issued_until(&rotate.name)?
+                    .into_iter()
+                    .chain(issuer_until_ms)
+                    .min()
+                {
+                    self.record_issuer(&rotate.name, "", Some(until_ms))?;
+                }
+            }
+            Body::RotateSecret(rotate) => self.record_issuer(&rotate.name, "", issuer_until_ms)?,
             Body::SetMember(set) if set.member && caller.is_some() => {
-                self.record_issuer(&set.account, &set.group, true)?
+                self.record_issuer(&set.account, &set.group, issuer_until_ms)?
             }
             Body::SetMember(set) => self.tx.delete(keys::issuer(&set.account, &set.group)),
             _ => {}
@@ -141,25 +155,54 @@ impl Apply<'_> {
         }
     }
 
-    /// Records whether a prefix administrator has issued the membership of `account` in `group`, or
-    /// its secret if `group` is empty.
+    /// Records who has issued the membership of `account` in `group`, or its secret if `group` is
+    /// empty: a prefix administrator whose permission lasts `until_ms`, or else a registry administrator.
     pub(super) fn record_issuer(
         &mut self,
         account: &str,
         group: &str,
-        is_prefix_admin: bool,
+        until_ms: Option<u64>,
     ) -> io::Result<()> {
         if self.bounds_authority()? {
-            self.tx.put(
-                keys::issuer(account, group),
-                vec![u8::from(is_prefix_admin)],
-            );
+            let value = until_ms.map_or(Vec::new(), |until_ms| until_ms.to_be_bytes().to_vec());
+            self.tx.put(keys::issuer(account, group), value);
         }
         Ok(())
     }
 
-    /// Refuses a command that gives more than the prefix administrator `caller` has.
-    fn excess_of(&self, body: &Body, caller: &pb::Authority) -> io::Result<Option<Refusal>> {
+    /// Returns when the permission ends of the prefix administrator who issued a secret of `account`.
+    fn issued_until(&self, account: &str) -> io::Result<Option<u64>> {
+        let value = self.tx.get(&keys::issuer(account, ""))?.unwrap_or_default();
+        Ok(value[..].try_into().ok().map(u64::from_be_bytes))
+    }
+
+    /// Refuses a rotation that extends an account while a temporary administrator's secret stays valid.
+    fn extension_of_old_secret(&self, body: &Body) -> io::Result<Option<Refusal>> {
+        let Body::RotateSecret(rotate) = body else {
+            return Ok(None);
+        };
+        let old_end_ms = end_ms(
+            self.account(&rotate.name)?
+                .unwrap_or_default()
+                .expires_at_ms,
+        );
+        let limit_ms = self
+            .issued_until(&rotate.name)?
+            .unwrap_or(u64::MAX)
+            .max(old_end_ms);
+        let is_refused =
+            rotate.keep_old_until_ms > rotate.now_ms && end_ms(rotate.expires_at_ms) > limit_ms;
+        Ok(is_refused.then(|| {
+            invalid("extends an old secret").shown_as(
+                "a temporary administrator issued the old secret, and would gain the new expiry too; \
+                 keep the expiry, or rotate without `--keep-old`",
+            )
+        }))
+    }
+
+    /// Returns until when the prefix administrator `caller` may give the access in `body`, or refuses
+    /// a command that gives more.
+    fn bound_of(&self, body: &Body, caller: &pb::Authority) -> io::Result<Result<u64, Refusal>> {
         let group = |name: &str| {
             let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(name))?;
             io::Result::Ok(group.unwrap_or_default().grants)
@@ -188,20 +231,22 @@ impl Apply<'_> {
                 if !set.group.is_empty()
                     && !CallerAuthority::of(Some(caller)).covers_all(&group(&set.group)?)
                 {
-                    return Ok(Some(unknown("group", &set.group)));
+                    return Ok(Err(unknown("group", &set.group)));
                 }
                 (
                     Vec::from_iter(set.grant.clone()),
                     robot(&set.account)?.unwrap_or_default().expires_at_ms,
                 )
             }
-            _ => return Ok(None),
+            _ => (Vec::new(), 0),
         };
+        let mut until_ms = u64::MAX;
         for grant in grants
             .iter()
             .filter_map(|grant| Grant::try_from(grant).ok())
         {
             let limit_ms = self.administers_until(&caller.actor, &grant.pattern)?;
+            until_ms = until_ms.min(limit_ms);
             if end_ms(grant.expires_at_ms).min(end_ms(expires_at_ms)) > limit_ms {
                 let end = OffsetDateTime::from_unix_timestamp((limit_ms / 1000).cast_signed())
                     .ok()
@@ -213,12 +258,12 @@ impl Apply<'_> {
                     grant.pattern,
                     end.map_or("has ended".to_owned(), |end| format!("ends at {end}"))
                 );
-                return Ok(Some(
-                    refuse(pb::Reason::NotAllowed, "outlasts the issuer").shown_as(shown),
+                return Ok(Err(
+                    refuse(pb::Reason::NotAllowed, "outlasts the issuer").shown_as(shown)
                 ));
             }
         }
-        Ok(None)
+        Ok(Ok(until_ms))
     }
 
     /// Returns when the account `name` stops administering `pattern`, or 0 if it does not.

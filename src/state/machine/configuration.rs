@@ -185,7 +185,7 @@ impl Apply<'_> {
             }
             self.tx.put(key, update.name.as_bytes().to_vec());
             record.secrets = vec![secret.clone()];
-            self.record_issuer(&update.name, "", false)?;
+            self.record_issuer(&update.name, "", None)?;
         }
         if !update.password.is_empty() {
             record.password.clone_from(&update.password);

@@ -80,7 +80,7 @@ impl View {
     pub(crate) fn has_delegated_secret(&self, account: &Account, now_ms: u64) -> io::Result<bool> {
         Ok(account.kind() == pb::AccountKind::Token
             && match self.tree.get(&keys::issuer(account.name.as_str(), ""))? {
-                Some(mark) => mark[..] == [1],
+                Some(mark) => !mark.is_empty(),
                 None => !self.is_admin_issued(account, now_ms)?,
             })
     }

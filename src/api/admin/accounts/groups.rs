@@ -239,7 +239,7 @@ async fn add_grant(
         && let Some(reason) = api.metadata.confirm(Budget::default(), check).await?
     {
         if !has_consent {
-            let hint = "repeat the command with `--consent`, or first rotate the secret or remove those members";
+            let hint = "repeat the command with `--consent`, or first remove those members, or rotate that secret without `--keep-old`";
             return Err(ApiError::new(
                 StatusCode::CONFLICT,
                 "CONSENT_REQUIRED",

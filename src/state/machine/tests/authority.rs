@@ -43,7 +43,7 @@ proptest! {
     #[test]
     fn temporary_administrator_never_gains_more(
         does_account_expire: bool,
-        steps in proptest::collection::vec((0..10, 0..4usize, 0..3usize, 0..5usize, 0..4usize, 0..2usize), 0..40),
+        steps in proptest::collection::vec((0..11, 0..4usize, 0..3usize, 0..5usize, 0..4usize, 0..2usize), 0..40),
     ) {
         let mut replica = Replica::new();
         let mut tmp = record(pb::AccountKind::User, 0, &["shop/*:admin"]);
@@ -62,7 +62,7 @@ proptest! {
             let (attacker, granted, secret) = (admin_of(actor, &["shop/*"]), pb::GrantRecord { expires_at_ms, ..grant(GRANTS[granted]) }, n as u8 + 1);
             let to_group = |grant, authority| Body::SetGrant(pb::SetGrant { group: group.into(), grant: Some(grant), authority, ..Default::default() });
             let robot = pb::AccountRecord { expires_at_ms, grants: vec![grant("shop/*:admin")], ..record(pb::AccountKind::Token, secret, &[]) };
-            let rotate = |authority| Body::RotateSecret(pb::RotateSecret { name: name.into(), hash: hash(secret), keep_old_until_ms: 1, expires_at_ms, now_ms: 1, authority });
+            let rotate = |authority| Body::RotateSecret(pb::RotateSecret { name: name.into(), hash: hash(secret), keep_old_until_ms: if action == 10 { 2 * EXPIRY_MS } else { 1 }, expires_at_ms, now_ms: 1, authority });
             let body = match action {
                 0 => set_grant(name, granted, attacker),
                 1 => to_group(granted, attacker),
@@ -73,7 +73,7 @@ proptest! {
                 6 => remove(name, attacker),
                 7 if view.consent_for_group(group, &granted).unwrap().is_none() => to_group(granted, root_authority()),
                 8 if account > 1 && view.consent_for_robot(name, &granted, 0).unwrap().is_none() => set_grant(name, granted, root_authority()),
-                9 => rotate(root_authority()),
+                9 | 10 => rotate(root_authority()),
                 _ => continue,
             };
             if is_done(&replica.propose(1, body)) {
