@@ -143,8 +143,7 @@ impl Rule {
     /// Returns whether this rule, as an exclusion, covers the image. As in grants and policies, `team`
     /// and `team/*` both stand for that repository and all below it.
     fn excludes(&self, repository: &str, tag: &str) -> bool {
-        let is_subtree =
-            |pattern: &Pattern| matches!(pattern, Pattern::Glob(glob) if glob.ends_with("/*"));
+        let is_subtree = |pattern: &Pattern| matches!(pattern, Pattern::Glob(glob) if glob.trim_end_matches('*').ends_with('/'));
         let has_subtree = self.repositories.these.iter().any(is_subtree);
         let parents = repository
             .match_indices('/')

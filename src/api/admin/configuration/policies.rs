@@ -61,7 +61,7 @@ pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, Stri
             Err((
                 Key::Immutable,
                 format!(
-                    "{:?} would match only that tag; write true or false",
+                    "{:?} would match only that tag; write true or false, in lowercase",
                     pattern.as_str()
                 ),
             ))

@@ -193,22 +193,28 @@ fn untagged(
 
 /// Warns about the images that are lost if the upstream `old` becomes `new`, or is removed.
 pub(super) fn evictions(old: &Upstream, new: Option<&Upstream>) -> Vec<String> {
-    let Some(new) = new else {
-        return vec![format!(
-            "images under {} that are not fully cached can no longer be pulled",
-            old.prefix
-        )];
-    };
-    let (old, new, mut warnings) = (&old.settings, &new.settings, Vec::new());
-    let images = old.pins.iter().map(|pin| pin.image.clone());
+    // A pin protects its image only under the upstream's prefix.
+    let pins = new
+        .filter(|new| new.prefix == old.prefix)
+        .map(|new| &new.settings.pins);
+    let images = old.settings.pins.iter().map(|pin| pin.image.clone());
     let unpinned: Vec<_> = images
-        .filter(|image| new.pins.iter().all(|pin| pin.image != *image))
+        .filter(|image| pins.into_iter().flatten().all(|pin| pin.image != *image))
         .collect();
-    if !unpinned.is_empty() {
-        warnings.push(format!(
+    let mut warnings = Vec::from_iter((!unpinned.is_empty()).then(|| {
+        format!(
             "no longer pinned, and can be evicted without the recycle bin: {}",
             examples(&unpinned)
-        ));
+        )
+    }));
+    if pins.is_none() {
+        warnings.push(format!("this upstream no longer serves {}, or completes the images that are partly cached there", old.prefix));
+    }
+    let Some((old, new)) = new.map(|new| (&old.settings, &new.settings)) else {
+        return warnings;
+    };
+    if !old.user.is_empty() && new.user.is_empty() {
+        warnings.push("the credentials are removed, so the upstream's private images can no longer be fetched".to_owned());
     }
     // 0 stands for no limit.
     let is_lower = |old: u64, new: u64| new != 0 && (old == 0 || new < old);
