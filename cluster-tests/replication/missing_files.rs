@@ -41,7 +41,11 @@ async fn unmounted_volume_is_reported_and_loses_nothing() {
     let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__COMPARE_EVERY", "200")]).await;
     let (client, image) = (cluster.client(0), Image::small("unmounted"));
     push(&cluster, 0, &image).await;
-    let (blobs, volume) = (cluster.data_dir(0).join("blobs"), cluster.dir().join("volume"));
+    cluster.wait_healthy(TIMEOUT).await;
+    let (blobs, volume) = (
+        cluster.data_dir(0).join("blobs"),
+        cluster.dir().join("volume"),
+    );
     std::fs::rename(&blobs, &volume).unwrap();
     std::fs::create_dir(&blobs).unwrap();
 
@@ -54,14 +58,22 @@ async fn unmounted_volume_is_reported_and_loses_nothing() {
     assert!(status["healthy"] == false && status["writable"] == false);
     let health = client.get("/healthz?for=pushes").await.unwrap();
     assert_eq!(health.status(), 503);
-    let refused = client.push(REPOSITORY, "v2", &Image::small("refused")).await;
+    let refused = client
+        .push(REPOSITORY, "v2", &Image::small("refused"))
+        .await;
     assert_eq!(refused.unwrap(), 503);
     let layer = client.blob(REPOSITORY, &image.blobs[1].0).await.unwrap();
     assert_eq!(layer.status(), 503);
     let scrubbed = roadstead(&cluster, &["scrub", "run"]);
     let text = output_text(&scrubbed);
-    assert!(!scrubbed.status.success() && text.contains("mounted"), "{text}");
-    assert_eq!(cluster.status(0).await.unwrap()["under_replicated_blobs"], 0);
+    assert!(
+        !scrubbed.status.success() && text.contains("mounted"),
+        "{text}"
+    );
+    assert_eq!(
+        cluster.status(0).await.unwrap()["under_replicated_blobs"],
+        0
+    );
 
     // This fails if the node has written to the mount point.
     std::fs::rename(&volume, &blobs).unwrap();
@@ -83,7 +95,10 @@ async fn another_region_asks_for_a_layer_whose_only_replica_is_lost() {
     let layer = &image.blobs[1].0;
     let files = (0..3).map(|i| std::fs::remove_file(blob_file(&cluster, i, layer.hex())));
     let is_removed: Vec<bool> = files.map(|removed| removed.is_ok()).collect();
-    let other = is_removed.iter().position(|is_removed| !is_removed).unwrap();
+    let other = is_removed
+        .iter()
+        .position(|is_removed| !is_removed)
+        .unwrap();
     let path = format!("/v2/{REPOSITORY}/blobs/{layer}");
     let head = cluster.client(other).request(Method::HEAD, &path).send();
     assert_eq!(head.await.unwrap().status(), 404);
