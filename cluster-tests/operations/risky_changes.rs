@@ -1,6 +1,8 @@
 //! A risky change has the same effects and safeguards from the API, the CLI and `apply`. The console
 //! calls the same routes as the CLI.
 
+use std::time::{Duration, Instant};
+
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -8,8 +10,11 @@ use crate::harness::admin::{call, expect_ok, put_policy, put_user, token};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{output_text, roadstead};
+use crate::harness::scanner::Adapter;
+use crate::harness::wait::eventually;
 
 const PLAN: &str = "/api/v1/configuration/plan";
+const TIMEOUT: Duration = Duration::from_secs(60);
 const UNUSED_URL: &str = "http://127.0.0.1:1";
 
 /// Runs a command as `admin`, and returns whether it succeeded, and its output.
@@ -356,4 +361,109 @@ async fn write_whose_response_is_lost_is_not_repeated() {
         cluster.client(0).json("/api/v1/groups").await.unwrap()["groups"],
         json!([])
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsetting_immutable_restarts_the_retention_delay() {
+    const DELAY: Duration = Duration::from_secs(3);
+    let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__DAY", "3000")]).await;
+    let client = cluster.client(0);
+    push(&client, "team/app", "v1").await;
+    push(&client, "team/app", "old").await;
+    put_policy(&client, "team", json!({"keep": "main", "immutable": "v*"})).await;
+    let is_deleted = async |tag: &str| {
+        (client.manifest("team/app", tag).await.ok()?.status() == 404).then_some(())
+    };
+    eventually("the rule is in effect", TIMEOUT, || is_deleted("old")).await;
+    let started = Instant::now();
+    expect_ok(
+        call(
+            &client,
+            Method::DELETE,
+            "/api/v1/policies/team?key=immutable",
+            &Value::Null,
+        )
+        .await,
+    );
+    eventually("the release is deleted", TIMEOUT, || is_deleted("v1")).await;
+    assert!(started.elapsed() >= DELAY);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_report_stays_here_and_removing_its_scanner_warns() {
+    let (cluster, partner, adapter) = tokio::join!(
+        Cluster::start_with_accounts(1, &[]),
+        Cluster::start(1),
+        Adapter::start()
+    );
+    let (admin, image) = (cluster.client(0), Image::small("scanned"));
+    let mut file = json!({"policies": {"prod": {"findings": "high"}}, "scanners": {"trivy": {"url": adapter.url}}});
+    declare(&admin, &file).await;
+    assert_eq!(admin.push("prod/app", "v1", &image).await.unwrap(), 201);
+    let referrers = async |client: &Client| {
+        let list = client
+            .json(&format!("/v2/prod/app/referrers/{}", image.digest))
+            .await?;
+        Some(list["manifests"].as_array()?.len())
+    };
+    eventually("the image has its report", TIMEOUT, || async {
+        let is_pullable = admin.manifest("prod/app", "v1").await.ok()?.status() == 200;
+        (is_pullable && referrers(&admin).await? > 0).then_some(())
+    })
+    .await;
+    let rule = json!({"direction": "export", "remote": partner.servers(), "every_seconds": 3600});
+    expect_ok(call(&admin, Method::PUT, "/api/v1/replication-rules/out", &rule).await);
+    let there = partner.client(0);
+    eventually("the image is exported", TIMEOUT, || async {
+        there.pull("prod/app", "v1", &image).await.ok()
+    })
+    .await;
+    let exported = there
+        .json(&format!("/v2/prod/app/referrers/{}", image.digest))
+        .await
+        .unwrap();
+    assert!(
+        !exported.to_string().contains("vulnerability.report"),
+        "{exported}"
+    );
+
+    file["scanners"] = json!({});
+    let planned = apply(&admin, PLAN, &file, true).await;
+    let expected = json!(["the change blocks pulls of prod/app:v1"]);
+    assert_eq!(planned["changes"][0]["warnings"], expected);
+    let removed = expect_ok(
+        call(
+            &admin,
+            Method::DELETE,
+            "/api/v1/scanners/trivy",
+            &Value::Null,
+        )
+        .await,
+    );
+    assert_eq!(removed["effects"], expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rule_whose_remote_never_responds_gives_up_its_slot() {
+    let (cluster, silent) = (
+        Cluster::start(1).await,
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
+    );
+    let remote = format!("http://{}", silent.local_addr().unwrap());
+    let (client, path) = (cluster.client(0), "/api/v1/replication-rules/in");
+    expect_ok(
+        call(
+            &client,
+            Method::PUT,
+            path,
+            &json!({"direction": "import", "remote": remote, "every_seconds": 3600}),
+        )
+        .await,
+    );
+    // All retries would take four minutes.
+    eventually("the run has failed", TIMEOUT * 2, || async {
+        (client.json(path).await?["status"]["has_failed"] == true).then_some(())
+    })
+    .await;
 }
