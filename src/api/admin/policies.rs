@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Path, State};
-use futures_util::StreamExt;
 use serde_json::Value;
 
 use crate::api::admin::call::{
@@ -78,19 +77,13 @@ fn parse_prefix(path: PathParam) -> Result<Prefix, ApiError> {
     Prefix::from_input(&text).map_err(invalid)
 }
 
-async fn read_body(body: Body) -> Result<Vec<u8>, ApiError> {
-    let mut bytes = Vec::new();
-    let mut chunks = body.into_data_stream();
-    while let Some(chunk) = chunks.next().await {
-        let chunk =
-            chunk.map_err(|error| invalid(format!("failed to read the request body: {error}")))?;
-        if bytes.len() + chunk.len() > MAX_BODY_BYTES {
-            let message = format!("the request body exceeds {MAX_BODY_BYTES} bytes");
-            return Err(invalid(message));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
+async fn read_body(body: Body) -> Result<Bytes, ApiError> {
+    let bytes = axum::body::to_bytes(body, MAX_BODY_BYTES).await;
+    bytes.map_err(|_| {
+        invalid(format!(
+            "the request body is incomplete, or exceeds {MAX_BODY_BYTES} bytes"
+        ))
+    })
 }
 
 /// Parses a JSON object of policy keys and values. Numbers may also be given as strings.
@@ -336,24 +329,12 @@ async fn describe_change(
     keys: &[Key],
     after: &Settings,
 ) -> Result<PolicyChange, ApiError> {
-    let before = api.metadata.view();
-    let steps = vec![pb::ConfigurationStep {
-        prune: false,
-        body: Some(policy_step(prefix, after)),
-    }];
-    let command = pb::ApplyConfiguration {
-        steps,
-        now_ms: caller.now_ms(),
-    };
-    let view = api
-        .walk(move |view| view.after_configuration(&command))
-        .await?;
-    let view = view.map_err(|(_, refused)| ApiError::from_rejection(&refused))?;
-    let change = Transition::new(before.clone(), view.clone())?.naming(prefix, keys);
-    let mut effects = change.effects(api, caller).await?;
-    let own = effects
-        .remove(&("policies", prefix.to_string()))
-        .unwrap_or_default();
+    let change = Transition::of_steps(api, caller, &[policy_step(prefix, after)]).await?;
+    let change = change.map_err(|refused| ApiError::from_rejection(&refused))?;
+    let (before, view) = (api.metadata.view(), change.after.clone());
+    let mut effects = change.naming(prefix, keys).effects(api, caller).await?;
+    let own = effects.remove(&("policies", prefix.to_string()));
+    let own = own.unwrap_or_default();
     Ok(PolicyChange {
         prefix: prefix.to_string(),
         before: settings_json(&before.policy_set(prefix)?),

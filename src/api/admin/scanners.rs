@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, node_statuses, update_field,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, node_statuses, update_fields,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::types;
@@ -122,10 +122,7 @@ async fn set(
     let Body(update) = Body::<ScannerRequest>::read(body).await?;
     let mut edit = Edit::<ScannerSpec>::open(&api, &caller, &name, Some(&parts))?;
     edit.spec.authorization = edit.secret(update.authorization);
-    update_field(&mut edit.spec.url, update.url);
-    update_field(&mut edit.spec.prefix, update.prefix.map(Some));
-    update_field(&mut edit.spec.registry, update.registry.map(Some));
-    update_field(&mut edit.spec.ca, update.ca);
+    update_fields!(edit.spec, update: url, prefix, registry, ca);
     let checked = edit.check(&api, HINT).await?;
     let settings = &checked.record.settings;
     let detail = format!("URL {}, prefix {}", settings.url, settings.prefix);

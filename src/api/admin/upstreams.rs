@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
@@ -209,22 +209,14 @@ fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Res
         spec.ecr = request.ecr == Some(true);
     }
     let duration = |seconds: u64| Some(format!("{seconds}s"));
-    update_field(&mut spec.ecr_region, request.ecr_region);
-    update_field(&mut spec.ecr_endpoint, request.ecr_endpoint);
-    update_field(&mut spec.user, request.user);
-    update_field(&mut spec.prefix, request.prefix.map(Some));
-    update_field(&mut spec.ca, request.ca);
-    update_field(&mut spec.mirrors, request.mirrors);
-    update_field(&mut spec.allow, request.allow);
-    update_field(&mut spec.needs_login, request.needs_login);
-    update_field(&mut spec.open, request.open);
+    update_fields!(spec, request: ecr_region, ecr_endpoint, user, prefix, ca);
+    update_fields!(spec, request: mirrors, allow, needs_login, open, pins);
     update_field(&mut spec.keep, request.keep_seconds.map(duration));
     update_field(&mut spec.tag_age, request.tag_age_seconds.map(duration));
     update_field(
         &mut spec.max_size,
         request.max_bytes.map(|bytes| Some(format!("{bytes}B"))),
     );
-    update_field(&mut spec.pins, request.pins);
     Ok(())
 }
 

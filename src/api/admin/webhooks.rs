@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_fields,
 };
 use crate::api::admin::configuration::Edit;
 use crate::api::types;
@@ -155,12 +155,8 @@ async fn set(
     edit.spec.secret = edit.secret(update.secret);
     edit.spec.authorization = edit.secret(update.authorization);
     let spec = &mut edit.spec;
-    update_field(&mut spec.url, update.url);
-    update_field(&mut spec.prefix, update.prefix.map(Some));
-    update_field(&mut spec.format, update.format.map(Some));
-    update_field(&mut spec.registry, update.registry.map(Some));
-    update_field(&mut spec.ca, update.ca);
-    update_field(&mut spec.events, update.events);
+    update_fields!(spec, update: url, prefix, format, registry, ca);
+    update_fields!(spec, update: events);
     let checked = edit.check(&api, HINT).await?;
     let pb::WebhookRecord {
         url,

@@ -10,7 +10,7 @@ use axum::Json;
 use axum::extract::{Path, Request, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::types;
@@ -198,35 +198,23 @@ fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
         let bind_password = edit.secret(request.bind_password);
         let ldap = edit.spec.ldap.get_or_insert_default();
         ldap.bind_password = bind_password;
-        update_field(&mut ldap.urls, request.urls);
-        update_field(&mut ldap.start_tls, request.start_tls);
-        update_field(&mut ldap.bind_dn, request.bind_dn);
-        update_field(&mut ldap.base, request.base);
-        update_field(&mut ldap.filter, request.filter.map(Some));
+        update_fields!(ldap, request: urls, start_tls, bind_dn, base, filter);
+        update_fields!(ldap, request: group_filter);
         update_field(
             &mut ldap.group_base,
             request
                 .group_base
                 .map(|base| Some(base).filter(|base| !base.is_empty())),
         );
-        update_field(&mut ldap.group_filter, request.group_filter.map(Some));
     }
     let spec = &mut edit.spec;
     // A stored mapping to a group that was deleted later must not block other changes.
     if request.groups.is_none() {
         edit.groups.extend(spec.groups.values().flatten().cloned());
     }
-    update_field(&mut spec.title, request.title);
-    update_field(&mut spec.issuer, request.issuer);
-    update_field(&mut spec.client_id, request.client_id);
-    update_field(&mut spec.cli_client_id, request.cli_client_id);
-    update_field(&mut spec.name_claim, request.name_claim.map(Some));
-    update_field(&mut spec.groups_claim, request.groups_claim.map(Some));
-    update_field(&mut spec.ca, request.ca);
-    update_field(&mut spec.groups_url, request.groups_url);
-    update_field(&mut spec.scopes, request.scopes.map(Some));
-    update_field(&mut spec.claims, request.claims);
-    update_field(&mut spec.groups, request.groups);
+    update_fields!(spec, request: title, issuer, client_id, cli_client_id, name_claim);
+    update_fields!(spec, request: groups_claim, ca, groups_url, scopes, claims);
+    update_fields!(spec, request: groups);
     update_field(
         &mut spec.stay,
         request

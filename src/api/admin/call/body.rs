@@ -50,3 +50,11 @@ pub fn update_field<T>(field: &mut T, value: Option<T>) {
         *field = value;
     }
 }
+
+/// Calls [`update_field`] for fields that have the same name in a request and in the settings.
+macro_rules! update_fields {
+    ($settings:expr, $request:ident: $($field:ident),+) => {
+        $($crate::api::admin::call::update_field(&mut $settings.$field, $request.$field.map(Into::into));)+
+    };
+}
+pub(crate) use update_fields;

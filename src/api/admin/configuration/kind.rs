@@ -5,7 +5,7 @@ use std::io;
 
 use serde::Serialize;
 
-use crate::api::admin::call::{Api, Caller};
+use crate::api::admin::call::{Api, ApiError, Caller};
 use crate::api::types::{FieldChange, SecretRef};
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
@@ -59,8 +59,11 @@ pub enum Error {
     Invalid {
         field: String,
         message: String,
-        /// Whether the settings would be valid in another state of the cluster.
-        is_conflict: bool,
+    },
+    /// The settings would be valid in another state of the cluster.
+    Conflict {
+        field: String,
+        message: String,
     },
     Io(io::Error),
 }
@@ -75,15 +78,26 @@ pub fn invalid(field: &str, message: impl ToString) -> Error {
     Error::Invalid {
         field: field.to_owned(),
         message: message.to_string(),
-        is_conflict: false,
     }
 }
 
 pub fn conflict(field: &str, message: String) -> Error {
-    Error::Invalid {
-        field: field.to_owned(),
-        message,
-        is_conflict: true,
+    let field = field.to_owned();
+    Error::Conflict { field, message }
+}
+
+impl Error {
+    pub fn into_response(self, hint: &str) -> ApiError {
+        match self {
+            Error::Io(error) => error.into(),
+            Error::Conflict { message, .. } => ApiError::conflict(message, hint),
+            Error::Invalid { field, message } if field.is_empty() => {
+                ApiError::invalid(message, hint)
+            }
+            Error::Invalid { field, message } => {
+                ApiError::invalid(format!("{field}: {message}"), hint)
+            }
+        }
     }
 }
 

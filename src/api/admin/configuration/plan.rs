@@ -162,7 +162,7 @@ impl Planner<'_> {
             match self.object(name, spec, stored.get(name)) {
                 Ok(entry) => self.puts.extend(entry),
                 Err(Error::Io(error)) => return Err(error),
-                Err(Error::Invalid { field, message, .. }) => {
+                Err(Error::Invalid { field, message } | Error::Conflict { field, message }) => {
                     let mut path = vec![K::SECTION.to_owned(), name.clone()];
                     path.extend(field.split_terminator('.').map(str::to_owned));
                     self.problems.push(ConfigurationProblem { path, message });

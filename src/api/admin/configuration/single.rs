@@ -4,6 +4,7 @@
 //! make the object prunable.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use axum::Json;
 use axum::http::request::Parts;
@@ -12,7 +13,6 @@ use crate::api::admin::call::{Api, ApiError, ApiResult, Caller};
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{GroupSpec, SecretRef, WithEffects};
-use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 
@@ -25,6 +25,9 @@ pub struct Edit<K: Kind> {
     context: Context,
     name: String,
 }
+
+/// The log index and the effects of a change.
+type Committed = (u64, Vec<String>);
 
 /// A valid change that has not been committed.
 pub struct Checked<K: Kind> {
@@ -57,7 +60,7 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
         Ok(Edit::new(context, name, old)?)
     }
 
-    fn new(context: Context, name: &str, old: Option<K::Record>) -> std::io::Result<Edit<K>> {
+    fn new(context: Context, name: &str, old: Option<K::Record>) -> io::Result<Edit<K>> {
         let groups = GroupSpec::stored(&context.view)?.into_iter();
         Ok(Edit {
             spec: old
@@ -68,27 +71,6 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
             context,
             name: name.to_owned(),
         })
-    }
-
-    /// Returns the record that `change` makes of `old` in an empty cluster, unless it is refused.
-    #[cfg(test)]
-    pub fn simulate(
-        old: Option<K::Record>,
-        change: impl FnOnce(&mut Edit<K>) -> Result<(), ApiError>,
-    ) -> Option<K::Record> {
-        let context = Context {
-            view: crate::state::machine::tests::replica::Replica::new().view(),
-            registry: None,
-            authority: pb::Authority::default(),
-            now_ms: 0,
-            origin: String::new(),
-            has_accounts: false,
-            secrets: BTreeMap::new(),
-            prune: false,
-        };
-        let mut edit = Edit::new(context, "test", old).unwrap();
-        change(&mut edit).ok()?;
-        Some(edit.validate().ok()?.record)
     }
 
     /// Returns the reference that stands for `value`: `None` keeps a secret, and an empty one removes it.
@@ -126,54 +108,28 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
     /// Validates the edited settings. `hint` is the next step if they are invalid.
     pub async fn check(self, api: &Api, hint: &str) -> Result<Checked<K>, ApiError> {
         let checked = api.walk(move |_| Ok(self.validate()));
-        checked.await?.map_err(|error| match error {
-            Error::Io(error) => error.into(),
-            Error::Invalid {
-                field,
-                message,
-                is_conflict,
-            } => {
-                let message = if field.is_empty() {
-                    message
-                } else {
-                    format!("{field}: {message}")
-                };
-                if is_conflict {
-                    ApiError::conflict(message, hint)
-                } else {
-                    ApiError::invalid(message, hint)
-                }
-            }
-        })
+        checked.await?.map_err(|error| error.into_response(hint))
     }
 
-    /// Deletes the object, which must exist. Returns the log index and the effects.
-    pub async fn remove(self, api: &Api, caller: &Caller) -> Result<(u64, Vec<String>), ApiError> {
-        let steps = self
-            .old
-            .map(|old| K::remove(&self.context, self.name.clone(), &old));
-        let steps = steps.transpose()?.unwrap_or_default();
-        commit(api, caller, (K::AUDIT_ACTIONS[2], &self.name, ""), steps).await
+    /// Deletes the object, which must exist.
+    pub async fn remove(self, api: &Api, caller: &Caller) -> Result<Committed, ApiError> {
+        let old = self.old.ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        let steps = K::remove(&self.context, self.name.clone(), &old)?;
+        commit(api, caller, [K::AUDIT_ACTIONS[2], &self.name, ""], steps).await
     }
 }
 
 impl<K: Kind> Checked<K> {
     /// Commits the change, and returns its effects. `detail` goes into the audit log.
     pub async fn commit(
-        mut self,
+        self,
         api: &Api,
         caller: &Caller,
         detail: &str,
     ) -> Result<Vec<String>, ApiError> {
-        let (_, effects) = commit(
-            api,
-            caller,
-            (K::AUDIT_ACTIONS[1], &self.name, detail),
-            self.steps,
-        )
-        .await?;
-        self.warnings.extend(effects);
-        Ok(self.warnings)
+        let audit = [K::AUDIT_ACTIONS[1], &self.name, detail];
+        let (_, effects) = commit(api, caller, audit, self.steps).await?;
+        Ok([self.warnings, effects].concat())
     }
 }
 
@@ -185,53 +141,25 @@ pub fn respond<T>(value: T, effects: Vec<String>) -> ApiResult<WithEffects<T>> {
 async fn commit(
     api: &Api,
     caller: &Caller,
-    (action, name, detail): (&str, &str, &str),
+    [action, name, detail]: [&str; 3],
     steps: Vec<Step>,
-) -> Result<(u64, Vec<String>), ApiError> {
-    let wrap = |step: &Step| pb::ConfigurationStep {
-        prune: false,
-        body: Some(step.clone()),
-    };
-    let whole = pb::ApplyConfiguration {
-        steps: steps.iter().map(wrap).collect(),
-        now_ms: caller.now_ms(),
-    };
+) -> Result<Committed, ApiError> {
     let (mut index, mut warnings) = (0, Vec::new());
     // The commands report a refusal themselves.
-    if let Ok(after) = api
-        .walk(move |view| view.after_configuration(&whole))
-        .await?
-    {
-        let effects = Transition::new(api.metadata.view(), after)?
-            .effects(api, caller)
-            .await?;
+    if let Ok(change) = Transition::of_steps(api, caller, &steps).await? {
+        let effects = change.effects(api, caller).await?;
         warnings.extend(effects.into_values().flat_map(|effects| effects.warnings));
     }
     for step in steps {
+        // Only a scanner has steps for an account.
+        let (action, target, detail) = match &step {
+            Step::PutAccount(put) => ("token-add", put.name.clone(), "for a scanner"),
+            Step::RemoveAccount(remove) => ("account-remove", remove.name.clone(), ""),
+            _ => (action, name.to_owned(), detail),
+        };
         let command = match step {
-            // The account of a scanner.
-            Step::PutAccount(put) => {
-                caller
-                    .commit(
-                        "token-add",
-                        put.name.clone(),
-                        "for a scanner",
-                        Command::PutAccount(put),
-                    )
-                    .await?;
-                continue;
-            }
-            Step::RemoveAccount(remove) => {
-                caller
-                    .commit(
-                        "account-remove",
-                        remove.name.clone(),
-                        "",
-                        Command::RemoveAccount(remove),
-                    )
-                    .await?;
-                continue;
-            }
+            Step::PutAccount(put) => Command::PutAccount(put),
+            Step::RemoveAccount(remove) => Command::RemoveAccount(remove),
             Step::PutUpstream(put) => Command::PutUpstream(put),
             Step::RemoveUpstream(remove) => Command::RemoveUpstream(remove),
             Step::PutWebhook(put) => Command::PutWebhook(put),
@@ -239,9 +167,32 @@ async fn commit(
             Step::RemoveScanner(remove) => Command::RemoveScanner(remove),
             Step::PutProvider(put) => Command::PutProvider(put),
             Step::PutReplicationRule(put) => Command::PutReplicationRule(put),
-            _ => return Err(std::io::Error::other("the step has no command").into()),
+            _ => return Err(io::Error::other("the step has no command").into()),
         };
-        index = caller.commit(action, name, detail, command).await?;
+        index = caller.commit(action, target, detail, command).await?;
     }
     Ok((index, warnings))
+}
+
+#[cfg(test)]
+impl<K: Kind + Default + Send + 'static> Edit<K> {
+    /// Returns the record that `change` makes of `old` in an empty cluster, unless it is refused.
+    pub fn simulate(
+        old: Option<K::Record>,
+        change: impl FnOnce(&mut Edit<K>) -> Result<(), ApiError>,
+    ) -> Option<K::Record> {
+        let context = Context {
+            view: crate::state::machine::tests::replica::Replica::new().view(),
+            registry: None,
+            authority: Default::default(),
+            now_ms: 0,
+            origin: String::new(),
+            has_accounts: false,
+            secrets: BTreeMap::new(),
+            prune: false,
+        };
+        let mut edit = Edit::new(context, "test", old).unwrap();
+        change(&mut edit).ok()?;
+        Some(edit.validate().ok()?.record)
+    }
 }

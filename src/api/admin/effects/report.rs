@@ -9,6 +9,8 @@ use crate::api::admin::effects::transition::Transition;
 use crate::api::admin::effects::{deletions, exposure, policy_values};
 use crate::api::types::DeletionPreview;
 use crate::model::policy::Prefix;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
 
 /// A changed object: its section in a configuration file, and its name.
 pub type Cause = (&'static str, String);
@@ -22,6 +24,27 @@ pub struct Effects {
 }
 
 impl Transition {
+    /// Runs `steps` on an overlay of the state. The inner error is their refusal.
+    pub async fn of_steps(
+        api: &Api,
+        caller: &Caller,
+        steps: &[Step],
+    ) -> Result<Result<Transition, pb::Refused>, ApiError> {
+        let steps = steps.iter().map(|step| pb::ConfigurationStep {
+            prune: false,
+            body: Some(step.clone()),
+        });
+        let command = pb::ApplyConfiguration {
+            steps: steps.collect(),
+            now_ms: caller.now_ms(),
+        };
+        let walk = api.walk(move |view| match view.after_configuration(&command)? {
+            Ok(after) => Transition::new(view.clone(), after).map(Ok),
+            Err((_, refused)) => Ok(Err(refused)),
+        });
+        walk.await
+    }
+
     /// Returns the effects of each changed object that has any.
     pub async fn effects(
         self,

@@ -13,7 +13,7 @@ const MAX_EXAMPLES: usize = 5;
 /// A change that has not been committed yet.
 pub struct Transition {
     pub(super) before: View,
-    pub(super) after: View,
+    pub after: View,
     /// The policy keys that change, or that a request sets to their present value, by prefix.
     pub(super) edits: BTreeMap<String, Vec<Key>>,
 }

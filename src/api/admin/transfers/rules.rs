@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
+    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
 };
 use crate::api::admin::configuration::{Edit, remote};
 use crate::api::types::ReplicationSpec;
@@ -159,7 +159,9 @@ fn apply_request(edit: &mut Edit<ReplicationSpec>, request: ReplicationRuleReque
             .every_seconds
             .map(|seconds| (seconds > 0).then(|| format!("{seconds}s"))),
     );
-    update_field(&mut spec.cron, request.cron);
+    update_fields!(spec, request: cron, direction, remote, user, prefix);
+    update_fields!(spec, request: flatten, overwrite, only_new, region, paused);
+    update_fields!(spec, request: ca);
     for (list, new) in [
         (&mut spec.only, request.only),
         (&mut spec.except, request.except),
@@ -170,22 +172,12 @@ fn apply_request(edit: &mut Edit<ReplicationSpec>, request: ReplicationRuleReque
         update_field(list, new);
         list.retain(|item| !item.is_empty());
     }
-    update_field(&mut spec.direction, request.direction.map(Some));
-    update_field(&mut spec.remote, request.remote);
-    update_field(&mut spec.user, request.user);
-    update_field(&mut spec.prefix, request.prefix);
-    update_field(&mut spec.flatten, request.flatten);
     update_field(
         &mut spec.bandwidth,
         request
             .bytes_per_second
             .map(|bytes| Some(format!("{bytes}B"))),
     );
-    update_field(&mut spec.overwrite, request.overwrite);
-    update_field(&mut spec.only_new, request.only_new);
-    update_field(&mut spec.region, request.region);
-    update_field(&mut spec.paused, request.paused.map(Some));
-    update_field(&mut spec.ca, request.ca);
 }
 
 async fn remove(
