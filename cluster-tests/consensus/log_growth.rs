@@ -66,7 +66,10 @@ async fn long_outage_of_a_region_does_not_fill_the_metadata_volume() {
     assert!(peaks.iter().all(|peak| *peak < ALLOWANCE_BYTES));
     let logs = cluster.status(leader).await.unwrap()["metadata_logs"].take();
     for log in logs.as_array().unwrap() {
-        assert!(log["bytes_since_snapshot"].as_u64().unwrap() < 256 << 20, "{log}");
+        assert!(
+            log["bytes_since_snapshot"].as_u64().unwrap() < 256 << 20,
+            "{log}"
+        );
     }
 
     cluster.kill(leader);
