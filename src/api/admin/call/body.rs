@@ -51,10 +51,12 @@ pub fn update_field<T>(field: &mut T, value: Option<T>) {
     }
 }
 
-/// Calls [`update_field`] for fields that have the same name in a request and in the settings.
+/// Like [`update_field`], for fields that have the same name in a request and in the settings.
 macro_rules! update_fields {
     ($settings:expr, $request:ident: $($field:ident),+) => {
-        $($crate::api::admin::call::update_field(&mut $settings.$field, $request.$field.map(Into::into));)+
+        $(if let Some(value) = $request.$field {
+            $settings.$field = value.into();
+        })+
     };
 }
 pub(crate) use update_fields;
