@@ -34,7 +34,7 @@ const MAX_CONCURRENT_IMAGES: usize = 6;
 const MAX_QUEUED_IMAGES: usize = 100_000;
 /// The number of retries after a temporary registry failure.
 const MAX_RETRIES: u32 = 7;
-/// A rule that has completed no image stops retrying after this time, because other rules wait for it.
+/// A rule that has made no progress stops retrying after this time, because other rules wait for it.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 
@@ -204,6 +204,7 @@ impl Transfer {
         let is_futile = || {
             self.copier.is_scheduled
                 && self.copier.counts.completed() == 0
+                && self.copier.counts.bytes.load(Ordering::Relaxed) == 0
                 && started_at.elapsed() > FIRST_RESPONSE_TIMEOUT
         };
         loop {
