@@ -119,7 +119,7 @@ impl Apply<'_> {
             Body::PutAccount(put) if caller.is_some() => {
                 self.record_issuer(&put.name, "", issuer_until_ms)?
             }
-            // An old secret that stays valid is still known to whoever issued it.
+            // The issuer of the old secret retains access while that secret is valid.
             Body::RotateSecret(rotate) if rotate.keep_old_until_ms > rotate.now_ms => {
                 if let Some(until_ms) = self
                     .issued_until(&rotate.name)?
