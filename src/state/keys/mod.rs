@@ -309,7 +309,7 @@ pub(crate) fn scan_summary(digest: &Digest) -> Vec<u8> {
 }
 
 pub(crate) fn inspection(digest: &Digest) -> Vec<u8> {
-    with_digest(b'7', digest)
+    with_digest(b'0', digest)
 }
 
 pub fn manifest_bytes(digest: &Digest) -> Vec<u8> {

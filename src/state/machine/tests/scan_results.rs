@@ -287,12 +287,33 @@ fn cache_eviction_sends_no_events() {
     assert_eq!(event_count(&replica), 0);
 }
 
+fn inspected(m: u8) -> Body {
+    Body::NoteInspection(pb::NoteInspection {
+        digest: digest(m).to_string(),
+        config_has_rootfs: true,
+        has_archive_layer: false,
+    })
+}
+
+#[test]
+fn an_inspection_and_a_scan_summary_do_not_replace_each_other() {
+    let mut replica = Replica::new();
+    replica.propose_ok(put(push("a", 100, &["v1"], &[1])));
+    replica.propose_ok(add_scanner("trivy", "*"));
+    replica.propose_ok(scan(100, "trivy", Some(Severity::High)));
+    assert!(replica.view().inspection(&digest(100)).unwrap().is_none());
+    replica.propose_ok(inspected(100));
+    check(&replica);
+    assert!(replica.view().inspection(&digest(100)).unwrap().is_some());
+}
+
 /// Generates signer, scanner and scan result commands.
 pub fn any_body() -> impl Strategy<Value = Body> {
     let key = select(vec!["one", "two", "three"]);
     prop_oneof![
         (100u8..104, key).prop_map(|(m, key)| signed(m, &[key])),
         (100u8..104).prop_map(|m| scanned(m, "trivy")),
+        (100u8..104).prop_map(inspected),
         select(vec!["*", "a"]).prop_map(|prefix| add_scanner("trivy", prefix)),
         (100u8..104, select(vec![None, Some(Severity::High)]))
             .prop_map(|(m, severity)| scan(m, "trivy", severity)),
