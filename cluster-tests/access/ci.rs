@@ -96,6 +96,11 @@ async fn ci_job_logs_in_with_oidc_token() {
         body["refresh_token"].is_null(),
         "unexpected refresh token: {body}"
     );
+    let job = anonymous.logged_in("oidc", &issuer.token(|_| {}));
+    let session = job.request(Method::POST, "/api/v1/session").send().await;
+    let session = session.unwrap();
+    assert_eq!(session.status(), 200);
+    assert!(!session.headers().contains_key("set-cookie"), "a session");
     let other = Issuer::start().await;
     for (case, token) in [
         (

@@ -22,13 +22,20 @@ pub struct Session {
 }
 
 impl Login {
-    /// Issues a session. Returns `None` if the principal has no account or is limited to the scopes
-    /// of an access token.
+    /// Issues a session. Returns `None` if the principal has no account, is a CI job, or is limited
+    /// to the scopes of an access token.
     pub fn begin_session(&self, principal: &Principal) -> Result<Option<Session>, Denied> {
         let (Who::Account { name, credential }, None) = (&principal.who, &principal.scopes) else {
             return Ok(None);
         };
         let account = self.view().account(name)?;
+        // A session would outlive the CI token, and could be renewed without it.
+        if account
+            .as_ref()
+            .is_some_and(|account| account.record.ci.is_some())
+        {
+            return Ok(None);
+        }
         // The user signed in through a provider if the credential is the external identity.
         let is_sso =
             account.is_some_and(|account| account.identity_id().as_ref() == Some(credential));
