@@ -22,10 +22,13 @@ const MAX_TOKEN_BYTES: usize = 16 << 10;
 impl Login {
     /// Authenticates a CI token as the first CI account, in name order, whose trust settings it
     /// satisfies.
+    ///
+    /// A signature cannot be guessed, so these logins neither count as failures nor wait for those
+    /// of others. All nodes of a Kubernetes cluster may share one address.
     pub async fn by_ci_token(
         &self,
         token: &SecretString,
-        client: Option<IpAddr>,
+        _client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
         let text = token.expose_secret();
         let issuer = claimed_issuer(text).filter(|_| text.len() <= MAX_TOKEN_BYTES);
@@ -39,12 +42,6 @@ impl Login {
         };
         let mut candidates = self.view().accounts()?;
         candidates.retain(trusts_issuer);
-        let _permit = self
-            .inner
-            .throttle
-            .wait(USERNAME, client)
-            .await
-            .ok_or(Denied::Busy)?;
         let kid = jsonwebtoken::decode_header(text)
             .ok()
             .and_then(|header| header.kid);
@@ -63,7 +60,6 @@ impl Login {
                         name: account.name.clone(),
                         credential,
                     };
-                    self.inner.throttle.record_success(USERNAME, client);
                     let principal = Principal {
                         until_s: Some(verified.until_s),
                         ..Principal::new(who)
@@ -74,10 +70,6 @@ impl Login {
                 }
                 Err(denied) => rejection = denied,
             }
-        }
-        // An issuer outage (`NotYet`) is not the client's fault, so it is not a failed login.
-        if !matches!(rejection, Denied::NotYet(_)) {
-            self.inner.throttle.record_failure(USERNAME, client);
         }
         Err(rejection)
     }
