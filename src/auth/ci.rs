@@ -48,8 +48,8 @@ impl Login {
         let mut rejection = Denied::Token("its issuer is not a trusted CI system");
         for account in candidates {
             let trust = account.record.ci.clone().unwrap_or_default();
-            let verified = match self.inner.issuers.get_for_ci(&trust, kid.as_deref()).await {
-                Ok(issuer) => verify(text, &trust, &issuer.keys, now_ms / 1000),
+            let verified = match self.ci_keys(&trust, kid.as_deref()).await {
+                Ok(keys) => verify(text, &trust, &keys, now_ms / 1000),
                 Err(denied) => Err(denied),
             };
             match verified {

@@ -5,6 +5,7 @@
 //! on localhost and do not follow redirects. The cache limits how often a login triggers a fetch.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -14,7 +15,6 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::auth::error::Denied;
-use crate::model::proto::state::v1::CiTrust;
 use crate::util::http_client;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +43,8 @@ pub struct Endpoints {
 pub struct Issuer {
     pub endpoints: Endpoints,
     pub keys: JwkSet,
+    /// Whether this node has offered `keys` to the replicated state.
+    pub(super) is_shared: AtomicBool,
 }
 
 struct CacheEntry {
@@ -204,7 +206,11 @@ impl Issuers {
         let keys = self.get(&endpoints.jwks_uri, issuer, ca).await?;
         let keys = serde_json::from_slice(&keys);
         let keys = keys.map_err(|error| format!("{}: {error}", endpoints.jwks_uri))?;
-        Ok(Issuer { endpoints, keys })
+        Ok(Issuer {
+            endpoints,
+            keys,
+            ..Issuer::default()
+        })
     }
 
     /// Fetches the issuer even if it is cached, and updates the cache on success.
@@ -244,20 +250,10 @@ impl Issuers {
         }
     }
 
-    /// Returns a CI system's keys: those configured in `trust`, or else the discovered ones.
-    pub async fn get_for_ci(
-        &self,
-        trust: &CiTrust,
-        kid: Option<&str>,
-    ) -> Result<Arc<Issuer>, Denied> {
-        if trust.jwks.is_empty() {
-            return self.get_or_discover(&trust.issuer, "", kid).await;
-        }
-        let keys = serde_json::from_str(&trust.jwks);
-        let keys =
-            keys.map_err(|_| Denied::NotYet("the keys configured for this CI system are invalid"))?;
-        let endpoints = Endpoints::default();
-        Ok(Arc::new(Issuer { endpoints, keys }))
+    /// Returns whether the latest request for the keys of `issuer` failed.
+    pub(super) async fn is_unreachable(&self, issuer: &str) -> bool {
+        let entry = self.slot(issuer).lock_owned().await;
+        entry.as_ref().is_some_and(|entry| entry.has_failed)
     }
 }
 

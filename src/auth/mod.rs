@@ -13,6 +13,7 @@ mod account_name;
 mod authenticate;
 mod bootstrap;
 mod ci;
+mod ci_keys;
 mod claims;
 mod credentials;
 mod error;

@@ -41,7 +41,11 @@ fn webhook(u: &mut Unstructured) -> Result<pb::WebhookRecord> {
 
 pub fn body(u: &mut Unstructured) -> Result<Body> {
     let name = text(u)?;
-    Ok(match u.int_in_range(0..=11)? {
+    Ok(match u.int_in_range(0..=12)? {
+        12 => Body::PutIssuerKeys(pb::PutIssuerKeys {
+            issuer: name,
+            jwks: text(u)?,
+        }),
         0 => Body::PutProvider(pb::PutProvider {
             name,
             provider: Some(provider(u)?),

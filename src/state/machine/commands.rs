@@ -113,6 +113,7 @@ impl Apply<'_> {
             | Body::RemoveProvider(_) => self.change_access(body),
             Body::PutGroup(put) => self.put_group(put),
             Body::PutSigningKey(put) => self.put_signing_key(put),
+            Body::PutIssuerKeys(put) => self.put_issuer_keys(put),
             Body::Used(used) => self.used(used),
             Body::PutCa(put) => self.put_ca(put),
             Body::CreateJoinToken(create) => self.create_join_token(create),

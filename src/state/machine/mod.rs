@@ -28,6 +28,7 @@ pub(crate) mod guard;
 pub(crate) mod hash;
 mod holds;
 mod indexes;
+mod issuer_keys;
 pub(crate) mod joining;
 mod leaving;
 pub(crate) mod lineage;

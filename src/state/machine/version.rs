@@ -70,6 +70,9 @@ pub(super) const VERSION_WITH_END_STATE_CHECK: u32 = 14;
 /// secrets and memberships that they issue.
 pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 
+/// Adds the record of the public keys of CI token issuers.
+pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -155,6 +158,7 @@ pub fn of_command(body: &Body) -> u32 {
     match body {
         Body::RaiseVersion(raise) => raise.to,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
+        Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,
         Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,
         Body::ApplyConfiguration(apply)

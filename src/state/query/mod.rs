@@ -9,6 +9,7 @@ mod backups;
 mod blobs;
 mod buckets;
 mod catalog;
+mod ci;
 mod completeness;
 mod configuration;
 pub(crate) mod copies;

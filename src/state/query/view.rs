@@ -134,6 +134,11 @@ impl View {
         Ok(record.as_ref().map(version::of_cluster))
     }
 
+    /// Returns whether the cluster version is at least `feature`, one of the constants in `version`.
+    pub(crate) fn supports(&self, feature: u32) -> io::Result<bool> {
+        Ok(self.cluster_version()? >= Some(feature))
+    }
+
     /// Returns whether the cluster version is 13 or later. Among other changes, that version
     /// records whether items were pushed, imported or cached (their provenance).
     pub fn is_at_least_v13(&self) -> io::Result<bool> {
