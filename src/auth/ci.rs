@@ -7,21 +7,31 @@
 use std::net::IpAddr;
 
 use secrecy::{ExposeSecret, SecretString};
+use serde_json::Value;
 
+use crate::auth::claims::has_claims;
 use crate::auth::error::Denied;
-use crate::auth::issued_token::{claimed_issuer, verify};
+use crate::auth::issued_token::{IssuedToken, unverified_claims, verify};
 use crate::auth::state::Login;
-use crate::model::access::{CredentialId, Principal, Who};
-use crate::model::proto::state::v1::AccountKind;
+use crate::model::access::{CiLogin, CredentialId, Principal, Who};
+use crate::model::proto::state::v1::{AccountKind, CiTrust};
 use crate::state::query::accounts::Account;
 
 /// The username that marks the password as a CI token.
 pub const USERNAME: &str = "oidc";
 const MAX_TOKEN_BYTES: usize = 16 << 10;
+/// The number of identities that apply to one token. The registry's own token names each of them,
+/// and must fit in a header.
+const MAX_IDENTITIES: usize = 20;
+
+/// The account's log index serves as its credential ID, since it has no secret.
+fn credential_of(account: &Account) -> CredentialId {
+    CredentialId(format!("{:016x}", account.record.index))
+}
 
 impl Login {
-    /// Authenticates a CI token as the first CI account, in name order, whose trust settings it
-    /// satisfies.
+    /// Authenticates a CI token as the CI accounts whose trust settings it satisfies. The oldest one
+    /// names the caller, so that a new identity does not change who owns an exemption or an upload.
     ///
     /// A signature cannot be guessed, so these logins neither count as failures nor wait for those
     /// of others. All nodes of a Kubernetes cluster may share one address.
@@ -31,46 +41,88 @@ impl Login {
         _client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
         let text = token.expose_secret();
-        let issuer = claimed_issuer(text).filter(|_| text.len() <= MAX_TOKEN_BYTES);
-        let issuer = issuer.ok_or(Denied::Token("it is not a CI token"))?;
-        let now_ms = self.inner.metadata.wall_ms();
-        let trusts_issuer = |account: &Account| {
-            let trust = account.record.ci.as_ref();
-            account.kind() == AccountKind::Ci
-                && !account.is_expired(now_ms)
-                && trust.is_some_and(|trust| trust.issuer == issuer)
-        };
-        let mut candidates = self.view().accounts()?;
-        candidates.retain(trusts_issuer);
-        let kid = jsonwebtoken::decode_header(text)
-            .ok()
-            .and_then(|header| header.kid);
+        let claims = Some(text).filter(|text| text.len() <= MAX_TOKEN_BYTES);
+        let claims = claims
+            .and_then(unverified_claims)
+            .filter(|claims| claims["iss"].is_string());
+        let claims = claims.ok_or(Denied::Token("it is not a CI token"))?;
+        let (view, now_ms) = (self.view(), self.inner.metadata.wall_ms());
         let mut rejection = Denied::Token("its issuer is not a trusted CI system");
-        for account in candidates {
-            let trust = account.record.ci.clone().unwrap_or_default();
-            let verified = match self.ci_keys(&trust, kid.as_deref()).await {
-                Ok(keys) => verify(text, &trust, &keys, now_ms / 1000),
-                Err(denied) => Err(denied),
-            };
-            match verified {
+        let (mut matches, mut has_exclusive_match, mut until_s) = (Vec::new(), false, None);
+        for (account, trust) in self.candidates(&claims, now_ms)? {
+            let is_exclusive = !view.is_combining_identity(account.name.as_str())?;
+            if is_exclusive && has_exclusive_match {
+                continue;
+            }
+            match self.verify_for(&trust, text, now_ms).await {
                 Ok(verified) => {
-                    // The account's log index serves as its credential ID, since it has no secret.
-                    let credential = CredentialId(format!("{:016x}", account.record.index));
-                    let who = Who::Account {
-                        name: account.name.clone(),
-                        credential,
-                    };
-                    let principal = Principal {
-                        until_s: Some(verified.until_s),
-                        ..Principal::new(who)
-                    };
-                    if let Some(principal) = self.accept_if_valid(principal, &account)? {
-                        return Ok(principal);
-                    }
+                    (has_exclusive_match, until_s) =
+                        (has_exclusive_match || is_exclusive, Some(verified.until_s));
+                    matches.push(account);
                 }
+                // An outage of the issuer is the reason that a client can act on, by retrying.
+                Err(_) if matches!(rejection, Denied::NotYet(_)) => {}
                 Err(denied) => rejection = denied,
             }
         }
-        Err(rejection)
+        matches.sort_by_key(|account| account.record.index);
+        matches.truncate(MAX_IDENTITIES);
+        let Some((first, others)) = matches.split_first() else {
+            return Err(rejection);
+        };
+        let mut login = CiLogin::default();
+        for account in others {
+            self.inner.last_used.record(&account.name, now_ms);
+            login
+                .others
+                .push((account.name.clone(), credential_of(account)));
+        }
+        let who = Who::Account {
+            name: first.name.clone(),
+            credential: login.attach_to(credential_of(first)),
+        };
+        let principal = Principal {
+            until_s,
+            ..Principal::new(who)
+        };
+        self.accept_if_valid(principal, first)?.ok_or(Denied::Wrong)
+    }
+
+    /// Returns the CI accounts to verify a token against, in name order: those that its unverified
+    /// `claims` match, or else one with its issuer, which yields the reason for the rejection.
+    fn candidates(&self, claims: &Value, now_ms: u64) -> Result<Vec<(Account, CiTrust)>, Denied> {
+        let (mut candidates, mut fallback) = (Vec::new(), None);
+        for mut account in self.view().accounts()? {
+            let is_valid = account.kind() == AccountKind::Ci && !account.is_expired(now_ms);
+            match account
+                .record
+                .ci
+                .take()
+                .filter(|trust| is_valid && claims["iss"] == trust.issuer)
+            {
+                Some(trust) if has_claims(claims, &trust.claims) => {
+                    candidates.push((account, trust))
+                }
+                Some(trust) => fallback = Some((account, trust)),
+                None => {}
+            }
+        }
+        if candidates.is_empty() {
+            candidates.extend(fallback);
+        }
+        Ok(candidates)
+    }
+
+    async fn verify_for(
+        &self,
+        trust: &CiTrust,
+        token: &str,
+        now_ms: u64,
+    ) -> Result<IssuedToken, Denied> {
+        let kid = jsonwebtoken::decode_header(token)
+            .ok()
+            .and_then(|header| header.kid);
+        let keys = self.ci_keys(trust, kid.as_deref()).await?;
+        verify(token, trust, &keys, now_ms / 1000)
     }
 }

@@ -94,12 +94,10 @@ pub fn verify(
     }
 }
 
-/// Returns the token's `iss` claim without verifying the token.
-pub fn claimed_issuer(token: &str) -> Option<String> {
-    let claims = jsonwebtoken::dangerous::insecure_decode::<Value>(token)
-        .ok()?
-        .claims;
-    claims.get("iss")?.as_str().map(str::to_owned)
+/// Returns the token's claims without verifying the token.
+pub fn unverified_claims(token: &str) -> Option<Value> {
+    let decoded = jsonwebtoken::dangerous::insecure_decode::<Value>(token);
+    Some(decoded.ok()?.claims)
 }
 
 #[cfg(any(fuzzing, test))]
@@ -109,7 +107,7 @@ pub mod fuzzing {
 
     /// Feeds arbitrary text to the CI token parser and the claim matcher.
     pub fn claims_of_ci(text: &str) {
-        let _ = claimed_issuer(text);
+        let _ = unverified_claims(text);
         let no_keys = JwkSet { keys: Vec::new() };
         assert!(verify(text, &CiTrust::default(), &no_keys, 0).is_err());
         assert!(matches("*", text) && matches(text, text) || text.contains('*'));

@@ -135,7 +135,7 @@ enum Command {
     /// Print the cluster's accounts, policies and integrations as YAML
     ///
     /// The output is valid input for `roadstead apply`. Secrets are replaced by references to environment
-    /// variables. SSO users, access keys and CI identities are omitted.
+    /// variables. SSO users and access keys are omitted.
     #[command(after_help = "Examples:
   roadstead dump > registry.yaml")]
     Dump,

@@ -118,6 +118,16 @@ pub struct Made {
     pub secret: Option<String>,
 }
 
+/// Response of `PUT /api/v1/accounts/NAME`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct CreatedAccount {
+    #[serde(flatten)]
+    pub made: Made,
+    /// Warnings about the effects of the new account on other accounts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub effects: Vec<String>,
+}
+
 /// Request body of `PUT /api/v1/accounts/NAME/password`.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -6,6 +6,7 @@
 //! these types are always valid.
 
 mod action;
+mod ci_login;
 mod effect;
 mod ldap_name;
 mod name;
@@ -16,6 +17,7 @@ mod rights;
 mod scope;
 
 pub use action::Action;
+pub(crate) use ci_login::CiLogin;
 pub(crate) use effect::Effect;
 pub(crate) use ldap_name::{canonical_dn, fold_ldap_value};
 pub use name::{AccountName, GroupName, NameInvalid, ProviderName};

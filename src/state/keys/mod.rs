@@ -65,6 +65,7 @@
 //! X REPOSITORY 0 PEER 0 TAG    a log index (8 bytes) and the digest last synced with PEER
 //! Z                            the last key that the provenance migration has processed
 //! 5 KEY                        empty: ApplyConfiguration created the object at KEY
+//! + ACCOUNT                    empty: the CI identity adds its permissions to those of others
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
@@ -544,6 +545,10 @@ pub(crate) fn managed(key: &[u8]) -> Vec<u8> {
 /// `group` is empty.
 pub(crate) fn issuer(account: &str, group: &str) -> Vec<u8> {
     [b"3", account.as_bytes(), &[0], group.as_bytes()].concat()
+}
+
+pub(crate) fn combining_identity(account: &str) -> Vec<u8> {
+    with_name(b"+", account.as_bytes())
 }
 
 pub(crate) fn issuer_keys(issuer: &str) -> Vec<u8> {

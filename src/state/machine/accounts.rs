@@ -16,6 +16,7 @@ use crate::model::access::{AccountName, Grant, GroupName, Pattern, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::version;
 
 /// Keeps the account list at a size that an operator can manage.
 pub(super) const MAX_ACCOUNTS: usize = 20_000;
@@ -254,6 +255,11 @@ impl Apply<'_> {
             }
             self.tx.put(key, put.name.as_bytes().to_vec());
         }
+        if record.kind() == pb::AccountKind::Ci
+            && version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_COMBINED_IDENTITIES
+        {
+            self.tx.put(keys::combining_identity(&put.name), Vec::new());
+        }
         self.store_account(&put.name, &record);
         Ok(Ok(DONE))
     }
@@ -290,6 +296,7 @@ impl Apply<'_> {
         self.delete_identity_mapping(record);
         self.tx.delete(keys::account(name));
         self.tx.delete(keys::used(name));
+        self.tx.delete(keys::combining_identity(name));
         Ok(())
     }
 

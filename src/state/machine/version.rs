@@ -70,6 +70,8 @@ pub(super) const VERSION_WITH_END_STATE_CHECK: u32 = 14;
 /// secrets and memberships that they issue.
 pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 
+/// A token has the permissions of every matching CI identity that was created from this version on.
+pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
 

@@ -10,8 +10,8 @@ use std::io;
 
 use crate::db::decode::invalid;
 use crate::model::access::{
-    AccountName, CredentialId, Grant, GroupName, Pattern, Principal, Provider, Rights, Who,
-    has_expired,
+    AccountName, CiLogin, CredentialId, Grant, GroupName, Pattern, Principal, Provider, Rights,
+    Who, has_expired,
 };
 use crate::model::oci::RepositoryName;
 use crate::model::policy::Prefix;
@@ -322,7 +322,10 @@ impl View {
         let Some(account) = self.account(name)? else {
             return Ok(None);
         };
-        if !account.credentials(now_ms).contains(credential) {
+        if !account
+            .credentials(now_ms)
+            .contains(&CiLogin::detach(credential).0)
+        {
             return Ok(None);
         }
         if account.kind() == pb::AccountKind::Key {
@@ -333,6 +336,42 @@ impl View {
             }
         }
         Ok(Some(account))
+    }
+
+    /// Returns the valid accounts of `who`, each with its permissions. Only a CI token can have
+    /// more than one.
+    pub(crate) fn accounts_of(
+        &self,
+        who: &Who,
+        now_ms: u64,
+    ) -> io::Result<Vec<(AccountName, Granted)>> {
+        let (Who::Account { credential, .. }, Some(first)) =
+            (who, self.authenticated_account(who, now_ms)?)
+        else {
+            return Ok(Vec::new());
+        };
+        let (_, login) = CiLogin::detach(credential);
+        let mut accounts = vec![first];
+        for (name, credential) in login.others {
+            accounts
+                .extend(self.authenticated_account(&Who::Account { name, credential }, now_ms)?);
+        }
+        let mut all = Vec::new();
+        for account in accounts {
+            let granted = self.granted(&account)?;
+            all.push((account.name, granted));
+        }
+        Ok(all)
+    }
+
+    /// Returns the permissions of all valid accounts of `who`.
+    pub(crate) fn granted_to(&self, who: &Who, now_ms: u64) -> io::Result<Granted> {
+        let mut accounts = self.accounts_of(who, now_ms)?.into_iter();
+        let mut granted = accounts.next().map(|(_, first)| first).unwrap_or_default();
+        granted
+            .grants
+            .extend(accounts.flat_map(|(_, other)| other.grants));
+        Ok(granted)
     }
 
     /// Returns whether the principal's credential is still valid. Always true without an account.
@@ -355,10 +394,9 @@ impl View {
         if principal.is_unrestricted() {
             return Ok(Rights::ADMIN);
         }
-        let mut rights = match self.authenticated_account(&principal.who, now_ms)? {
-            Some(account) => self.granted(&account)?.rights_to(repository, now_ms),
-            None => Rights::NONE,
-        };
+        let mut rights = self
+            .granted_to(&principal.who, now_ms)?
+            .rights_to(repository, now_ms);
         if !rights.has(Rights::PULL) && self.policy(&repository.into())?.public.value {
             rights = rights | Rights::PULL;
         }
@@ -371,12 +409,12 @@ impl View {
         if principal.is_unrestricted() {
             return Ok(vec![Pattern::All]);
         }
-        match self.authenticated_account(&principal.who, now_ms)? {
-            Some(account) if principal.scopes.is_none() => {
-                Ok(self.granted(&account)?.patterns(Rights::ADMIN, now_ms))
-            }
-            _ => Ok(Vec::new()),
+        if principal.scopes.is_some() {
+            return Ok(Vec::new());
         }
+        Ok(self
+            .granted_to(&principal.who, now_ms)?
+            .patterns(Rights::ADMIN, now_ms))
     }
 
     /// Returns patterns that together cover every repository that the principal may pull. They may
@@ -392,9 +430,10 @@ impl View {
                 patterns.push(Pattern::from(&prefix));
             }
         }
-        if let Some(account) = self.authenticated_account(&principal.who, now_ms)? {
-            patterns.extend(self.granted(&account)?.patterns(Rights::PULL, now_ms));
-        }
+        patterns.extend(
+            self.granted_to(&principal.who, now_ms)?
+                .patterns(Rights::PULL, now_ms),
+        );
         Ok(patterns)
     }
 }

@@ -4,10 +4,62 @@ use std::io;
 
 use bytes::Bytes;
 
+use crate::model::proto::state::v1::CiTrust;
 use crate::state::keys;
+use crate::state::machine::version::VERSION_WITH_COMBINED_IDENTITIES;
 use crate::state::query::view::View;
 
+/// Returns whether one token could satisfy both trust settings.
+fn may_overlap(one: &CiTrust, other: &CiTrust) -> bool {
+    let agrees = |(name, value): (&String, &String)| {
+        let theirs = other.claims.get(name);
+        theirs.is_none_or(|theirs| theirs == value || theirs.contains('*') || value.contains('*'))
+    };
+    (&one.issuer, &one.audience) == (&other.issuer, &other.audience)
+        && one.claims.iter().all(agrees)
+}
+
 impl View {
+    /// Returns whether the CI identity adds its permissions to those of other matching identities.
+    /// Of the identities from before cluster version 14, only the first match by name applies.
+    pub(crate) fn is_combining_identity(&self, name: &str) -> io::Result<bool> {
+        Ok(self.tree.get(&keys::combining_identity(name))?.is_some())
+    }
+
+    /// Returns a warning if creating or replacing the CI identity `name` can change which of the
+    /// other identities apply to a token.
+    pub(crate) fn identity_overlap(
+        &self,
+        name: &str,
+        trust: &CiTrust,
+    ) -> io::Result<Option<String>> {
+        let (mut overlapping, mut is_earlier) = (Vec::new(), false);
+        for account in self.accounts()? {
+            let Some(theirs) = &account.record.ci else {
+                continue;
+            };
+            if self.is_combining_identity(account.name.as_str())? {
+                continue;
+            }
+            if account.name.as_str() == name {
+                is_earlier = true;
+            } else if may_overlap(trust, theirs) {
+                overlapping.push(account.name.to_string());
+            }
+        }
+        let consequence = match self.supports(VERSION_WITH_COMBINED_IDENTITIES)? {
+            false => {
+                "only the first identity in name order applies, so the token can lose access; \
+                 identities that are created after `roadstead upgrade finalize` add up"
+            }
+            true if is_earlier => "it now gets the permissions of both",
+            true => return Ok(None),
+        };
+        let names = overlapping.join(", ");
+        Ok((!names.is_empty())
+            .then(|| format!("if a token matches both {name} and {names}, {consequence}")))
+    }
+
     /// Returns the JSON Web Key Set that a node last fetched from `issuer`.
     pub(crate) fn issuer_keys(&self, issuer: &str) -> io::Result<Option<Bytes>> {
         self.tree.get(&keys::issuer_keys(issuer))

@@ -19,7 +19,8 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Ro
 use crate::api::admin::configuration::{parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
-    Accounts, Changed, Ci, Made, NewAccount, NewPassword, ProviderOfAccount, Rotation,
+    Accounts, Changed, Ci, CreatedAccount, Made, NewAccount, NewPassword, ProviderOfAccount,
+    Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
@@ -54,7 +55,7 @@ pub fn routes() -> Vec<Route> {
             .errors(&[404]),
         Route::put(ACCOUNT_PATH, create, MANAGE_ACCOUNT)
             .summary("Create an account")
-            .response::<Made>()
+            .response::<CreatedAccount>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<NewAccount>()
             .errors(&[409]),
@@ -161,7 +162,7 @@ async fn create(
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<NewAccount>,
-) -> ApiResult<Made> {
+) -> ApiResult<CreatedAccount> {
     let name: AccountName = name.parse().map_err(invalid)?;
     let (kind, now_ms) = (parse_kind(&request.kind)?, caller.now_ms());
     let grants = parse_grants(&request.grants, now_ms)?;
@@ -227,6 +228,10 @@ async fn create(
         }];
         secret = Some(generated);
     }
+    let overlap = match &record.ci {
+        Some(trust) => api.metadata.view().identity_overlap(name.as_str(), trust)?,
+        None => None,
+    };
     let grants: Vec<String> = grants.iter().map(Grant::to_string).collect();
     let command = Command::PutAccount(pb::PutAccount {
         name: name.to_string(),
@@ -238,10 +243,12 @@ async fn create(
     caller
         .commit(&action, &name, grants.join(" "), command)
         .await?;
-    Ok(Json(Made {
+    let made = Made {
         name: name.to_string(),
         secret: secret.map(|s| s.expose_secret().to_owned()),
-    }))
+    };
+    let effects = Vec::from_iter(overlap);
+    Ok(Json(CreatedAccount { made, effects }))
 }
 
 async fn show(

@@ -184,10 +184,11 @@ impl Caller {
 
     /// Returns the account's effective grants, including those of its groups.
     pub(crate) fn permissions(&self) -> io::Result<Vec<Grant>> {
-        let Some(account) = &self.account else {
-            return Ok(Vec::new());
-        };
-        let granted = self.api.metadata.view().granted(account)?;
+        let granted = self
+            .api
+            .metadata
+            .view()
+            .granted_to(&self.principal.who, self.now_ms())?;
         Ok(granted.effective(self.now_ms()))
     }
 

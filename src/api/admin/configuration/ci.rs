@@ -72,13 +72,17 @@ impl Kind for CiSpec {
             claims: self.claims.clone(),
             jwks: Some(self.jwks.clone()),
         });
+        let trust = trust.map_err(|error| invalid("", error))?;
+        object
+            .warnings
+            .extend(context.view.identity_overlap(&name, &trust)?);
         let record = pb::AccountRecord {
             kind: pb::AccountKind::Ci.into(),
             grants: parse_grants(&self.grants)?,
             expires_at_ms: parse_time("expires", self.expires.as_deref())?,
             created_at_ms: context.now_ms,
             created_by: context.authority.actor.clone(),
-            ci: Some(trust.map_err(|error| invalid("", error))?),
+            ci: Some(trust),
             ..pb::AccountRecord::default()
         };
         // No command changes the trust of an account, so it is replaced, which also ends its tokens.

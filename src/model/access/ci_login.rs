@@ -1,0 +1,66 @@
+//! The facts about a CI token that its login needs for every later request. They follow the
+//! credential ID of the first CI identity, so the registry's own tokens carry them too.
+
+use crate::model::access::name::AccountName;
+use crate::model::access::principal::CredentialId;
+
+/// What a CI token has proved, besides that it matches its first identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CiLogin {
+    /// The Kubernetes namespace of a service account token.
+    pub namespace: Option<String>,
+    /// The other identities that the token matches, each with its credential ID.
+    pub others: Vec<(AccountName, CredentialId)>,
+}
+
+impl CiLogin {
+    /// Returns `ID`, or `ID;NAMESPACE;NAME:ID;NAME:ID…` if there is more to record.
+    pub fn attach_to(&self, first: CredentialId) -> CredentialId {
+        if *self == CiLogin::default() {
+            return first;
+        }
+        let mut text = format!("{};{}", first.0, self.namespace.as_deref().unwrap_or(""));
+        for (name, credential) in &self.others {
+            text += &format!(";{name}:{}", credential.0);
+        }
+        CredentialId(text)
+    }
+
+    /// Reverses [`Self::attach_to`]. Any other credential ID has an empty login.
+    pub fn detach(credential: &CredentialId) -> (CredentialId, CiLogin) {
+        let mut parts = credential.0.split(';');
+        let first = CredentialId(parts.next().unwrap_or_default().to_owned());
+        let namespace = parts.next().filter(|name| !name.is_empty());
+        let others = parts.filter_map(|part| {
+            let (name, credential) = part.split_once(':')?;
+            Some((name.parse().ok()?, CredentialId(credential.to_owned())))
+        });
+        let login = CiLogin {
+            namespace: namespace.map(str::to_owned),
+            others: others.collect(),
+        };
+        (first, login)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips_and_leaves_a_plain_credential_unchanged() {
+        let id = |text: &str| CredentialId(text.to_owned());
+        assert_eq!(CiLogin::default().attach_to(id("01")), id("01"));
+        let others = ["a", "b@c"].map(|name| (name.parse().unwrap(), id("02")));
+        for namespace in [None, Some("shop".to_owned())] {
+            for count in 0..=2 {
+                let login = CiLogin {
+                    namespace: namespace.clone(),
+                    others: others[..count].to_vec(),
+                };
+                let attached = login.attach_to(id("01"));
+                assert_eq!(CiLogin::detach(&attached), (id("01"), login));
+            }
+        }
+    }
+}
