@@ -15,6 +15,8 @@ use crate::auth::issued_token::{IssuedToken, unverified_claims, verify};
 use crate::auth::state::Login;
 use crate::model::access::{CiLogin, CredentialId, Principal, Who};
 use crate::model::proto::state::v1::{AccountKind, CiTrust};
+use crate::model::validation::check_name;
+use crate::state::machine::version::VERSION_WITH_SEPARATE_RIGHTS;
 use crate::state::query::accounts::Account;
 
 /// The username that marks the password as a CI token.
@@ -71,6 +73,13 @@ impl Login {
             return Err(rejection);
         };
         let mut login = CiLogin::default();
+        // Nodes of earlier releases would reject a credential ID that contains the namespace.
+        if view.supports(VERSION_WITH_SEPARATE_RIGHTS)? {
+            let namespace = claims["kubernetes.io"]["namespace"].as_str();
+            login.namespace = namespace
+                .filter(|name| check_name(name).is_ok())
+                .map(str::to_owned);
+        }
         for account in others {
             self.inner.last_used.record(&account.name, now_ms);
             login

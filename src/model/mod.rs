@@ -16,5 +16,5 @@ pub mod sync;
 pub mod topology;
 pub mod units;
 pub mod upstream;
-mod validation;
+pub(crate) mod validation;
 pub mod webhook;

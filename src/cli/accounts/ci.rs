@@ -18,7 +18,7 @@ pub enum Command {
     ///
     /// Grants permissions to CI jobs whose OpenID Connect (OIDC) token matches the issuer, audience and
     /// claims. A job logs in as user `oidc` with its token as the password. No secret is stored.
-    #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  roadstead ci add forge --issuer https://ci.example.com --audience registry.example.com \\\n    \
+    #[command(after_help = format!("{GRANTS_HELP}\n  pull-namespace\n              For a Kubernetes service account: with apps/*, pull from apps/NAMESPACE/*\n\nExamples:\n  roadstead ci add forge --issuer https://ci.example.com --audience registry.example.com \\\n    \
         --claim repository=acme/app --grant 'acme/app:pull,push'"))]
     Add {
         /// CI identity name (a-z, A-Z, 0-9 and . _ @ + -)

@@ -9,7 +9,8 @@ use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::spelling;
 
-/// A set of permissions, stored as bit flags. [`Rights::ADMIN`] includes all others.
+/// A set of permissions, stored as bit flags. [`Rights::ADMIN`] includes all others that
+/// concern the content of a repository.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rights(u32);
 
@@ -27,15 +28,20 @@ impl Rights {
     pub const ADMIN: Rights = Rights(31);
     /// [`Rights::CREATE`] and [`Rights::OVERWRITE`].
     pub const PUSH: Rights = Rights(6);
+    /// Pull below the grant's prefix, under the name of the caller's Kubernetes namespace.
+    pub(crate) const PULL_NAMESPACE: Rights = Rights(1 << 8);
+    /// The permissions that [`Rights::ADMIN`] does not include.
+    pub(crate) const SEPARATE: Rights = Rights::PULL_NAMESPACE;
 
     /// Decodes stored bits. Unknown bits grant nothing, and the admin bit counts only together
     /// with all other permissions.
     pub fn from_bits(bits: u32) -> Rights {
         const ALL_BUT_ADMIN: u32 = 15;
-        match bits & Rights::ADMIN.0 {
+        let basic = match bits & Rights::ADMIN.0 {
             masked if masked == Rights::ADMIN.0 => Rights::ADMIN,
             masked => Rights(masked & ALL_BUT_ADMIN),
-        }
+        };
+        basic | (Rights(bits) & Rights::SEPARATE)
     }
 
     pub fn bits(self) -> u32 {
@@ -74,13 +80,14 @@ impl BitAnd for Rights {
 }
 
 /// The name of each permission. A set precedes its members, so `Display` picks the shortest form.
-const PERMISSION_NAMES: [(&str, Rights); 6] = [
+const PERMISSION_NAMES: [(&str, Rights); 7] = [
     ("admin", Rights::ADMIN),
     ("pull", Rights::PULL),
     ("push", Rights::PUSH),
     ("create", Rights::CREATE),
     ("overwrite", Rights::OVERWRITE),
     ("delete", Rights::DELETE),
+    ("pull-namespace", Rights::PULL_NAMESPACE),
 ];
 
 impl fmt::Display for Rights {
@@ -163,6 +170,21 @@ impl Grant {
         !has_expired(self.expires_at_ms, now_ms)
     }
 
+    /// Returns the pull permission that `pull-namespace` gives to a service account of `namespace`.
+    pub(crate) fn for_namespace(&self, namespace: &str) -> Option<Grant> {
+        let prefix = match &self.pattern {
+            _ if !self.rights.has(Rights::PULL_NAMESPACE) => return None,
+            Pattern::All => namespace.to_owned(),
+            Pattern::Under(parent) => format!("{parent}/{namespace}"),
+            Pattern::Only(_) => return None,
+        };
+        Some(Grant {
+            pattern: Pattern::Under(prefix.parse().ok()?),
+            rights: Rights::PULL,
+            expires_at_ms: self.expires_at_ms,
+        })
+    }
+
     /// Returns the access that both grants allow, if there is any.
     pub(crate) fn intersection(&self, other: &Grant) -> Option<Grant> {
         let pattern = if self.pattern.covers(&other.pattern) {
@@ -199,11 +221,17 @@ impl FromStr for Grant {
             )));
         };
         let pattern = pattern.parse();
-        Ok(Grant {
+        let grant = Grant {
             pattern: pattern.map_err(|error| GrantInvalid(format!("{error}")))?,
             rights: rights.parse()?,
             expires_at_ms: 0,
-        })
+        };
+        match &grant.pattern {
+            Pattern::Only(name) if grant.rights.has(Rights::PULL_NAMESPACE) => Err(GrantInvalid(
+                format!("pull-namespace needs a prefix, such as '{name}/*:pull-namespace'"),
+            )),
+            _ => Ok(grant),
+        }
     }
 }
 
@@ -265,6 +293,19 @@ mod tests {
         for bad in ["", "pull,", "PULL", "*", "pull push"] {
             assert!(bad.parse::<Rights>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn pull_namespace_allows_only_the_prefix_of_the_namespace() {
+        let expand = |text: &str| text.parse::<Grant>().unwrap().for_namespace("shop");
+        assert_eq!(
+            expand("apps/*:pull-namespace"),
+            "apps/shop/*:pull".parse().ok()
+        );
+        assert_eq!(expand("*:pull-namespace"), "shop/*:pull".parse().ok());
+        assert_eq!(expand("apps/*:admin"), None);
+        assert!("apps:pull-namespace".parse::<Grant>().is_err());
+        assert!(!Rights::PULL_NAMESPACE.has_any(Rights::ADMIN));
     }
 
     #[test]

@@ -12,7 +12,7 @@
 use std::io;
 
 use crate::db::decode::decode;
-use crate::model::access::{AccountName, Grant, GroupName, Pattern, has_expired};
+use crate::model::access::{AccountName, Grant, GroupName, Pattern, Rights, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
@@ -66,6 +66,14 @@ pub(super) fn parse_grants(records: &[pb::GrantRecord]) -> Result<Vec<Grant>, Re
         .iter()
         .map(|record| Grant::try_from(record).map_err(invalid))
         .collect()
+}
+
+/// Refuses `pull-namespace` for a holder that is not a CI identity, and so never has a namespace.
+pub(super) fn namespace_refusal(records: &[pb::GrantRecord]) -> Option<Refusal> {
+    let has_it =
+        |record: &pb::GrantRecord| Rights::from_bits(record.rights).has(Rights::PULL_NAMESPACE);
+    let is_misplaced = records.iter().any(has_it);
+    is_misplaced.then(|| invalid("only a CI identity can have the pull-namespace permission"))
 }
 
 /// The permissions of the caller that requested a change.
@@ -182,6 +190,11 @@ impl Apply<'_> {
             return Ok(Err(invalid_name("an account", &put.name, error)));
         }
         if let Err(refusal) = parse_grants(&record.grants) {
+            return Ok(Err(refusal));
+        }
+        if let Some(refusal) =
+            namespace_refusal(&record.grants).filter(|_| record.kind() != pb::AccountKind::Ci)
+        {
             return Ok(Err(refusal));
         }
         for group in &record.groups {

@@ -12,7 +12,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
-use crate::state::machine::accounts::{invalid, parse_grants, unknown};
+use crate::state::machine::accounts::{invalid, namespace_refusal, parse_grants, unknown};
 use crate::state::machine::administrators::last_administrator;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal};
 use crate::state::machine::groups::MAX_GROUPS_PER_USER;
@@ -164,6 +164,9 @@ impl Apply<'_> {
             return Ok(Err(unknown("account", &update.name)));
         };
         if let Err(refusal) = parse_grants(&update.grants) {
+            return Ok(Err(refusal));
+        }
+        if let Some(refusal) = namespace_refusal(&update.grants) {
             return Ok(Err(refusal));
         }
         if update.groups.len() > MAX_GROUPS_PER_USER {

@@ -14,7 +14,7 @@ use crate::model::access::{Grant, GroupName, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::accounts::{
-    CallerAuthority, MAX_GRANTS, invalid, invalid_name, unknown,
+    CallerAuthority, MAX_GRANTS, invalid, invalid_name, namespace_refusal, unknown,
 };
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 
@@ -70,6 +70,9 @@ impl Apply<'_> {
             if let Err(error) = Grant::try_from(grant) {
                 return Ok(Err(invalid(error)));
             }
+        }
+        if let Some(refusal) = namespace_refusal(&record.grants) {
+            return Ok(Err(refusal));
         }
         let key = keys::group(&put.name);
         if self.tx.has(&key)? {
@@ -155,6 +158,13 @@ impl Apply<'_> {
                  that it matches"
             );
             return Ok(Err(refuse(pb::Reason::NotAllowed, message).shown_as(shown)));
+        }
+        if let Some(refusal) = namespace_refusal(set.grant.as_slice())
+            && self
+                .account(&set.account)?
+                .is_none_or(|account| account.kind() != pb::AccountKind::Ci)
+        {
+            return Ok(Err(refusal));
         }
         match (set.account.as_str(), set.group.as_str()) {
             ("", name) => {

@@ -8,6 +8,7 @@
 //! version adds. Command and field names are part of the stored log format and cannot change, so
 //! the unclear ones are explained where they appear.
 
+use crate::model::access::Rights;
 use crate::model::policy::{Keep, Key, Signers};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -72,6 +73,8 @@ pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 
 /// A token has the permissions of every matching CI identity that was created from this version on.
 pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
+/// Adds the permissions that `admin` does not include.
+pub(crate) const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
 
@@ -135,6 +138,28 @@ fn is_admission_key(key: &str) -> bool {
     keys.map(Key::as_str).contains(&key)
 }
 
+fn grants_separate_rights(body: &Body) -> bool {
+    let any = |grants: &[pb::GrantRecord]| {
+        grants
+            .iter()
+            .any(|grant| Rights::from_bits(grant.rights).has_any(Rights::SEPARATE))
+    };
+    let in_account = |put: &pb::PutAccount| put.record.iter().any(|record| any(&record.grants));
+    let in_group = |put: &pb::PutGroup| put.record.iter().any(|record| any(&record.grants));
+    match body {
+        Body::PutAccount(put) => in_account(put),
+        Body::PutGroup(put) => in_group(put),
+        Body::SetGrant(set) => any(set.grant.as_slice()),
+        Body::ApplyConfiguration(apply) => apply.steps.iter().any(|step| match &step.body {
+            Some(Step::PutAccount(put)) => in_account(put),
+            Some(Step::UpdateAccount(update)) => any(&update.grants),
+            Some(Step::ReplaceGroup(put)) => in_group(put),
+            _ => false,
+        }),
+        _ => false,
+    }
+}
+
 /// Returns the lowest version that can express the command, so that an older node stops only at
 /// commands that it would apply differently.
 pub fn of_command(body: &Body) -> u32 {
@@ -159,6 +184,7 @@ pub fn of_command(body: &Body) -> u32 {
     let is_visibility_key = |key: &String| key == Key::Visibility.as_str();
     match body {
         Body::RaiseVersion(raise) => raise.to,
+        _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,

@@ -358,7 +358,14 @@ impl View {
         }
         let mut all = Vec::new();
         for account in accounts {
-            let granted = self.granted(&account)?;
+            let mut granted = self.granted(&account)?;
+            if let Some(namespace) = &login.namespace {
+                let own = granted
+                    .grants
+                    .iter()
+                    .filter_map(|grant| grant.for_namespace(namespace));
+                granted.grants.extend(own.collect::<Vec<_>>());
+            }
             all.push((account.name, granted));
         }
         Ok(all)
