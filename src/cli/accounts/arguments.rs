@@ -18,7 +18,8 @@ Permissions:
   create      Push images to new tags only
   overwrite   Push images to existing tags only
   delete      Delete tags, manifests and blobs
-  admin       All of the above, and manage robot accounts, grants and visibility for the pattern";
+  admin       All of the above, and manage robot accounts, grants and visibility for the pattern
+  report      Report images as in use (`roadstead in-use`); only `*:admin` can grant it";
 
 /// The grants and expiry of a new account or access key.
 #[derive(Clone, Debug, clap::Args)]

@@ -30,8 +30,10 @@ impl Rights {
     pub const PUSH: Rights = Rights(6);
     /// Pull below the grant's prefix, under the name of the caller's Kubernetes namespace.
     pub(crate) const PULL_NAMESPACE: Rights = Rights(1 << 8);
+    /// Report images as in use, which protects them from automatic deletion.
+    pub(crate) const REPORT: Rights = Rights(1 << 9);
     /// The permissions that [`Rights::ADMIN`] does not include.
-    pub(crate) const SEPARATE: Rights = Rights::PULL_NAMESPACE;
+    pub(crate) const SEPARATE: Rights = Rights(Rights::PULL_NAMESPACE.0 | Rights::REPORT.0);
 
     /// Decodes stored bits. Unknown bits grant nothing, and the admin bit counts only together
     /// with all other permissions.
@@ -80,7 +82,7 @@ impl BitAnd for Rights {
 }
 
 /// The name of each permission. A set precedes its members, so `Display` picks the shortest form.
-const PERMISSION_NAMES: [(&str, Rights); 7] = [
+const PERMISSION_NAMES: [(&str, Rights); 8] = [
     ("admin", Rights::ADMIN),
     ("pull", Rights::PULL),
     ("push", Rights::PUSH),
@@ -88,6 +90,7 @@ const PERMISSION_NAMES: [(&str, Rights); 7] = [
     ("overwrite", Rights::OVERWRITE),
     ("delete", Rights::DELETE),
     ("pull-namespace", Rights::PULL_NAMESPACE),
+    ("report", Rights::REPORT),
 ];
 
 impl fmt::Display for Rights {

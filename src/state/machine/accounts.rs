@@ -119,13 +119,14 @@ impl CallerAuthority {
     }
 
     /// Returns whether the caller administers every grant. Only a registry administrator covers an
-    /// empty list.
+    /// empty list, or the `report` permission.
     pub(super) fn covers_all(&self, records: &[pb::GrantRecord]) -> bool {
         let is_covered = |record: &pb::GrantRecord| {
-            record
-                .pattern
-                .parse()
-                .is_ok_and(|pattern| self.covers(&pattern))
+            !Rights::from_bits(record.rights).has(Rights::REPORT)
+                && record
+                    .pattern
+                    .parse()
+                    .is_ok_and(|pattern| self.covers(&pattern))
         };
         self.registry_admin || !records.is_empty() && records.iter().all(is_covered)
     }

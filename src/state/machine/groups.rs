@@ -159,6 +159,10 @@ impl Apply<'_> {
             );
             return Ok(Err(refuse(pb::Reason::NotAllowed, message).shown_as(shown)));
         }
+        if !caller.covers_all(std::slice::from_ref(&grant)) {
+            let message = "granting the report permission requires `*:admin`";
+            return Ok(Err(refuse(pb::Reason::NotAllowed, message)));
+        }
         if let Some(refusal) = namespace_refusal(set.grant.as_slice())
             && self
                 .account(&set.account)?
