@@ -211,7 +211,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
         PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
         ApplyConfiguration ConfigurationStep UpdateAccount ChangeDelegatedPolicy
-        RecordBucket BucketRecord BucketClaim BlockRegion PutIssuerKeys
+        RecordBucket BucketRecord BucketClaim BlockRegion PutIssuerKeys UpdateInUse InUseRecord
         NoteScan NoteInspection ScanRecord ScanFailure
         Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord
         RejectEvent ForgetRejections ResolvePendingTags ResolvedTag RejectedEventRecord

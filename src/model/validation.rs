@@ -1,7 +1,9 @@
-//! Checks that the settings of scanners, upstreams and webhooks have in common.
+//! Checks that the settings of scanners, upstreams, webhooks and reports have in common.
 
 use crate::model::access::is_secure_url;
 use crate::model::oci::RepositoryName;
+
+const MAX_REPORT_NAME_BYTES: usize = 63;
 
 /// Fails with a message for the user unless `name` is one component of a repository name.
 pub fn check_name(name: &str) -> Result<(), String> {
@@ -11,6 +13,16 @@ pub fn check_name(name: &str) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Like [`check_name`], for a report of images in use. Each of its images stores the name.
+pub fn check_report_name(name: &str) -> Result<(), String> {
+    if name.len() > MAX_REPORT_NAME_BYTES {
+        return Err(format!(
+            "the name of a report can have at most {MAX_REPORT_NAME_BYTES} characters"
+        ));
+    }
+    check_name(name)
 }
 
 /// Like [`is_secure_url`], but also accepts plain HTTP, which services inside a cluster often use.

@@ -41,7 +41,14 @@ fn webhook(u: &mut Unstructured) -> Result<pb::WebhookRecord> {
 
 pub fn body(u: &mut Unstructured) -> Result<Body> {
     let name = text(u)?;
-    Ok(match u.int_in_range(0..=12)? {
+    Ok(match u.int_in_range(0..=13)? {
+        13 => Body::UpdateInUse(pb::UpdateInUse {
+            name,
+            revision: u.int_in_range(0..=40)?,
+            added: vec![format!("{}:v1", text(u)?)],
+            removed: vec![format!("{}:v1", text(u)?)],
+            record: u.arbitrary::<bool>()?.then(pb::InUseRecord::default),
+        }),
         12 => Body::PutIssuerKeys(pb::PutIssuerKeys {
             issuer: name,
             jwks: text(u)?,

@@ -1,7 +1,8 @@
 //! Delays automatic deletions after a protection is weakened, so that a mistake can be corrected.
 //!
-//! The protections are legal holds, pins and the limits of a pull-through cache. Every node times
-//! changes from when it first saw them, so a failover does not shorten the delay.
+//! The protections are legal holds, pins, the limits of a pull-through cache, and the existence of
+//! a report of images in use. Every node times changes from when it first saw them, so a failover
+//! does not shorten the delay.
 
 use std::collections::HashMap;
 use std::io;
@@ -19,6 +20,8 @@ use crate::util::tasks::Tasks;
 /// The images that a protection belongs to.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Owner {
+    /// A removed report no longer says which repositories it concerned.
+    Registry,
     Repository(RepositoryName),
     /// The upstream with this prefix.
     Cache(String),
@@ -32,6 +35,9 @@ fn protections(view: &View) -> io::Result<Protections> {
     for hold in view.holds()? {
         let owner = Owner::Repository(hold.repository);
         found.insert((owner, hold.digest.to_string()), hold.record.until_ms);
+    }
+    for (name, _) in view.in_use_reports()? {
+        found.insert((Owner::Registry, name), 1);
     }
     for upstream in view.upstreams()? {
         let (owner, settings) = (Owner::Cache(upstream.prefix.to_string()), upstream.settings);
@@ -72,8 +78,8 @@ impl ProtectionDelay {
     /// Returns whether no protection of the images in `repository` was weakened within the delay.
     pub fn has_elapsed(&self, view: &View, repository: &RepositoryName) -> io::Result<bool> {
         let delayed = self.delayed(view)?;
-        if delayed.is_empty() {
-            return Ok(true);
+        if delayed.is_empty() || delayed.contains(&Owner::Registry) {
+            return Ok(delayed.is_empty());
         }
         let upstream = view.upstream_of(repository)?;
         let cache = upstream.map(|upstream| Owner::Cache(upstream.prefix.to_string()));

@@ -11,6 +11,7 @@ use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, su
 use crate::consensus::Metadata;
 use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
+use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -25,6 +26,11 @@ const PAGE_SIZE: usize = 1000;
 pub fn start(metadata: &Metadata, tasks: &Tasks) {
     let job = RecycleBinExpiry {
         delay: RuleDelay::start(metadata, tasks, |settings| settings.bin_days),
+        protection_delay: ProtectionDelay::start(
+            metadata,
+            tasks,
+            metadata.tuning().retention_interval,
+        ),
         metadata: metadata.clone(),
         tasks: tasks.clone(),
     };
@@ -37,6 +43,7 @@ struct RecycleBinExpiry {
     tasks: Tasks,
     /// Suspends purges for an hour after `bin_days` changes, so that a mistake can be corrected.
     delay: Arc<RuleDelay<u32>>,
+    protection_delay: Arc<ProtectionDelay>,
 }
 
 impl Job for RecycleBinExpiry {
@@ -80,7 +87,10 @@ impl RecycleBinExpiry {
     /// Purges the expired entries among `images`, which belong to one repository.
     async fn purge(&self, view: &View, images: &[Binned]) -> io::Result<()> {
         let repository = &images[0].repository;
-        if self.delay.may_have_missed_unset() || !self.delay.has_elapsed(view, repository)? {
+        if self.delay.may_have_missed_unset()
+            || !self.delay.has_elapsed(view, repository)?
+            || !self.protection_delay.has_elapsed(view, repository)?
+        {
             return Ok(());
         }
         let days = view.policy(&repository.into())?.bin_days.value;

@@ -65,6 +65,9 @@
 //! X REPOSITORY 0 PEER 0 TAG    a log index (8 bytes) and the digest last synced with PEER
 //! Z                            the last key that the provenance migration has processed
 //! 5 KEY                        empty: ApplyConfiguration created the object at KEY
+//! ! NAME                       InUseRecord: the report of the images that a cluster uses
+//! @ NAME 0 REPOSITORY 0 REF    empty: the report lists the image. REF is a TAG or a DIGEST
+//! # REPOSITORY 0 REF           the names of the reports that list the image, separated by commas
 //! + ACCOUNT                    empty: the CI identity adds its permissions to those of others
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
@@ -80,7 +83,7 @@
 //! and stores its cursor. *Binned* means in the recycle bin.
 
 pub use crate::db::kv::STATE_TREE_PREFIX;
-use crate::model::oci::{Algorithm, Digest};
+use crate::model::oci::{Algorithm, Digest, ImageName, Reference};
 use crate::model::policy::ReplicaRequirements;
 use crate::model::topology::NodeId;
 
@@ -387,6 +390,48 @@ pub fn holds(name: &str) -> Vec<u8> {
 
 pub fn hold(name: &str, digest: &Digest) -> Vec<u8> {
     in_repository_digest(b'L', name, digest)
+}
+
+pub(crate) const IN_USE_REPORTS: &[u8] = b"!";
+pub(crate) const IN_USE_IMAGES: &[u8] = b"#";
+
+pub(crate) fn in_use_report(name: &str) -> Vec<u8> {
+    with_name(IN_USE_REPORTS, name.as_bytes())
+}
+
+/// Returns the prefix of the images that a report lists. An [`image_path`] follows it.
+pub(crate) fn reported_by(name: &str) -> Vec<u8> {
+    in_repository(b'@', name)
+}
+
+/// Returns the prefix of a repository's images that any report lists.
+pub(crate) fn in_use_of(name: &str) -> Vec<u8> {
+    in_repository(IN_USE_IMAGES[0], name)
+}
+
+pub(crate) fn in_use(name: &str, reference: &Reference) -> Vec<u8> {
+    of_path(IN_USE_IMAGES, &image_path(name, reference))
+}
+
+/// Returns `REPOSITORY 0 TAG` or `REPOSITORY 0 DIGEST`. No tag starts with an algorithm byte.
+pub(crate) fn image_path(name: &str, reference: &Reference) -> Vec<u8> {
+    match reference {
+        Reference::Tag(tag) => path(name, tag.as_str().as_bytes()),
+        Reference::Digest(digest) => path(name, &encoded_digest(digest)),
+    }
+}
+
+/// Parses an [`image_path`].
+pub(crate) fn take_image(path: &[u8]) -> Option<ImageName> {
+    let end = path.iter().position(|byte| *byte == 0)?;
+    let reference = match take_digest(&path[end + 1..]) {
+        Some((digest, _)) => Reference::Digest(digest),
+        None => Reference::Tag(std::str::from_utf8(&path[end + 1..]).ok()?.parse().ok()?),
+    };
+    Some(ImageName {
+        repository: std::str::from_utf8(&path[..end]).ok()?.parse().ok()?,
+        reference,
+    })
 }
 
 pub fn usage(prefix: &str) -> Vec<u8> {

@@ -151,6 +151,7 @@ impl Apply<'_> {
             Body::EmptyBin(empty) => self.empty_bin(empty),
             Body::ExpireTags(expire) => self.expire_tags(expire),
             Body::SetHold(set) => self.set_hold(set),
+            Body::UpdateInUse(update) => self.update_in_use(update),
             Body::NoteTransfer(note) => self.record_transfer(note),
             Body::PutReplicationRule(put) => self.put_replication_rule(put),
             Body::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),

@@ -19,6 +19,9 @@ pub struct Apply<'a> {
     pub proposer: NodeId,
     /// Blobs whose references changed, or whose set of storing nodes did.
     pub blobs: BTreeSet<Digest>,
+    /// Whether a user requested the deletion in progress, including the cleanup after it. Reports
+    /// of images in use do not prevent such a deletion.
+    pub is_manual_deletion: bool,
 }
 
 /// The rejection of a command.
@@ -82,6 +85,7 @@ impl<'a> Apply<'a> {
             version: 0,
             proposer: NodeId(0),
             blobs: BTreeSet::new(),
+            is_manual_deletion: false,
         }
     }
 

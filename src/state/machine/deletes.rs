@@ -141,6 +141,7 @@ impl Apply<'_> {
             let message = format!("the tags of {repository}@{digest} changed during the deletion");
             return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
         }
+        self.is_manual_deletion = step.cause() != Cause::Eviction;
         let request = Request {
             cause: step.cause(),
             actor: &delete.actor,

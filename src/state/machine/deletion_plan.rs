@@ -95,6 +95,7 @@ impl Apply<'_> {
         repository: &RepositoryName,
         scope: &Scope,
     ) -> Guarded<DeletionPlan> {
+        self.is_manual_deletion = !matches!(scope, Scope::Eviction(_));
         let mut planner = Planner {
             state: self,
             repository,

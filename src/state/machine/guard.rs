@@ -7,12 +7,13 @@
 //! date), or is *pinned* (an operator told the pull-through cache to keep the tag). Depending on
 //! the `Cause` of the deletion, it is also protected while an index lists it, or while it is
 //! *attached* to an image as a signature or similar artifact. *Eviction* is deletion by the cache.
+//! A *report* of the images that a Kubernetes cluster uses prevents only automatic deletions.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use crate::db::decode::invalid;
-use crate::model::oci::{Digest, RepositoryName, Tag, subject_of_tag};
+use crate::model::oci::{Digest, Reference, RepositoryName, Tag, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 pub use crate::model::proto::state::v1::Cause;
 use crate::model::upstream::owner;
@@ -100,7 +101,7 @@ impl Apply<'_> {
         let Some(digest) = &self.target(repository, deletion)? else {
             return Ok(None);
         };
-        let checks: [&dyn Fn() -> Check; 4] = [
+        let checks: [&dyn Fn() -> Check; 5] = [
             &|| self.check_immutability(repository, deletion, digest),
             &|| self.check_holds_and_pins(repository, deletion, digest),
             &|| match (cause, deletion) {
@@ -112,6 +113,12 @@ impl Apply<'_> {
             },
             &|| match cause {
                 Cause::Eviction => self.check_evictable(repository, deletion, digest),
+                _ => Ok(None),
+            },
+            &|| match cause {
+                Cause::Policy | Cause::Eviction if !self.is_manual_deletion => {
+                    self.check_reports(repository, deletion, digest)
+                }
                 _ => Ok(None),
             },
         ];
@@ -279,6 +286,37 @@ impl Apply<'_> {
                 Protection::new("in use", message)
             }),
         })
+    }
+
+    /// Protects a reported tag, a reported digest with its tags, and an index that lists one. The
+    /// rule on references then protects their platforms and signatures.
+    pub(crate) fn check_reports(
+        &self,
+        repository: &RepositoryName,
+        deletion: Deletion,
+        digest: &Digest,
+    ) -> Check {
+        let name = repository.as_str();
+        let is_listed = |digest: &Digest| self.is_reported(name, Reference::Digest(digest.clone()));
+        let mut is_reported = is_listed(digest)?;
+        match deletion {
+            Deletion::Tag(tag) => {
+                is_reported |= self.is_reported(name, Reference::Tag(tag.clone()))?
+            }
+            Deletion::Manifest(_) => {
+                let prefix = keys::in_use_of(name);
+                if !self.tx.page(&prefix, &prefix, 1)?.is_empty() {
+                    // The index may carry the signature of a platform that runs by digest.
+                    let parts = ancestors(digest, |next| self.children(next))?;
+                    is_reported |= parts.is_none();
+                    for part in parts.iter().flatten() {
+                        is_reported |= is_listed(part)?;
+                    }
+                }
+            }
+        }
+        Ok(is_reported
+            .then(|| Protection::new("reported in use", format!("a cluster uses {name}@{digest}"))))
     }
 
     /// Only cached items may be evicted.

@@ -27,6 +27,7 @@ mod groups;
 pub(crate) mod guard;
 pub(crate) mod hash;
 mod holds;
+pub(crate) mod in_use;
 mod indexes;
 mod issuer_keys;
 pub(crate) mod joining;

@@ -11,9 +11,10 @@
 //! - A manifest in the recycle bin retains all of its blobs, and is restored with them.
 //! - An undelete never overwrites a tag that has been pushed again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use crate::model::fault::Fault;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -315,7 +316,7 @@ impl Apply<'_> {
     }
 
     /// Permanently deletes manifests from the recycle bin, except for those that are protected or
-    /// were deleted again after the command was proposed.
+    /// were deleted again after the command was proposed. Only a user can purge a reported image.
     pub fn empty_bin(&mut self, empty: &pb::EmptyBin) -> Decision {
         let Ok(repository) = empty.repository.parse::<RepositoryName>() else {
             return Ok(Err(invalid("not a repository name")));
@@ -331,6 +332,14 @@ impl Apply<'_> {
         if empty.days > 0 && (is_paused || days > empty.days) {
             return Ok(Ok(DONE));
         }
+        let mut reported = BTreeMap::new();
+        if empty.days > 0 && !Fault::PurgesReportedImages.is_injected() {
+            let digests = empty
+                .manifests
+                .iter()
+                .flat_map(|binned| binned.digest.parse());
+            reported = self.reported_among(repository.as_str(), &Vec::from_iter(digests))?;
+        }
         for binned in &empty.manifests {
             let Ok(digest) = &binned.digest.parse::<Digest>() else {
                 continue;
@@ -338,6 +347,7 @@ impl Apply<'_> {
             let key = keys::binned(repository.as_str(), digest);
             let record: Option<pb::BinnedRecord> = self.tx.message(&key)?;
             if record.is_some_and(|record| record.index == binned.index)
+                && !reported.contains_key(digest)
                 && self.purge_protection(&repository, digest)?.is_none()
             {
                 let repository = repository.as_str();

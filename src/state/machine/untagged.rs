@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A manifest is retained if it has a tag, a parent index, or a `subject` in the repository.
-//! - The period restarts if the manifest is pushed again or referenced in the meantime.
+//! - The period restarts if the manifest is pushed again, referenced or reported as in use in the meantime.
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
@@ -53,7 +53,12 @@ impl Apply<'_> {
                 continue;
             };
             let since_ms = record.untagged_since_ms;
-            if self.is_needed(repo_manifest.repository, &digest)? {
+            let manifest = Deletion::Manifest(&digest);
+            if self.is_needed(repo_manifest.repository, &digest)?
+                || self
+                    .check_reports(&repository, manifest, &digest)?
+                    .is_some()
+            {
                 self.set_untagged_since(&repo_manifest, 0)?;
             } else if since_ms == 0 {
                 self.set_untagged_since(&repo_manifest, now_ms)?;
@@ -64,10 +69,7 @@ impl Apply<'_> {
                     actor: POLICY_ACTOR,
                     ..Request::default()
                 };
-                if self
-                    .delete(&repository, Deletion::Manifest(&digest), request)?
-                    .is_ok()
-                {
+                if self.delete(&repository, manifest, request)?.is_ok() {
                     blobs += count;
                 }
             }

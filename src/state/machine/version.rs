@@ -75,6 +75,8 @@ pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 /// Adds the permissions that `admin` does not include.
 pub(crate) const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
+/// Adds reports of the images that Kubernetes clusters use.
+pub(crate) const VERSION_WITH_IN_USE_REPORTS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
 
@@ -186,6 +188,7 @@ pub fn of_command(body: &Body) -> u32 {
         Body::RaiseVersion(raise) => raise.to,
         _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
+        Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,
         Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,

@@ -18,6 +18,7 @@ mod exemptions;
 mod gc;
 mod history;
 mod images;
+pub(crate) mod in_use;
 pub(crate) mod issuers;
 mod join_tokens;
 mod maintenance;

@@ -1,6 +1,8 @@
 //! Lists a repository's untagged, unreferenced manifests and when the `untagged` policy deletes
 //! them.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::{Path, State};
 
@@ -46,9 +48,15 @@ async fn list(
     let repository = name.clone();
     let walked = api.walk(move |view| {
         let days = view.policy(&(&repository).into())?.untagged_days.value;
-        Ok((days, view.log_time_ms()?, view.untagged(&repository)?))
+        let (found, mut reported) = (view.untagged(&repository)?, BTreeSet::new());
+        for manifest in &found {
+            if view.is_protected_by_report(&repository, &manifest.digest)? {
+                reported.insert(manifest.digest.clone());
+            }
+        }
+        Ok((days, view.log_time_ms()?, found, reported))
     });
-    let (days, now_ms, found) = walked.await?;
+    let (days, now_ms, found, reported) = walked.await?;
     let day_ms = api.metadata.tuning().day_ms;
     let limit = page.limit(MAX_PAGE_SIZE);
     let rest = found
@@ -59,7 +67,9 @@ async fn list(
         .map(|manifest| UntaggedManifest {
             digest: manifest.digest.to_string(),
             pushed_at_ms: manifest.pushed_at_ms,
-            seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms).map(|left| left / 1000),
+            seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms)
+                .filter(|_| !reported.contains(&manifest.digest))
+                .map(|left| left / 1000),
         })
         .collect();
     let last = manifests.last().filter(|_| manifests.len() == limit);

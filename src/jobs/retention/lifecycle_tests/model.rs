@@ -60,6 +60,12 @@ pub struct Model {
     pub holds: BTreeMap<Image, u64>,
     /// The cached tag that an operator has pinned, which forbids its deletion.
     pub pin: Option<TagName>,
+    /// The tag that a cluster reports as in use.
+    pub reported_tag: Option<TagName>,
+    /// The image that a cluster reports by its digest.
+    pub reported_image: Option<Image>,
+    /// `reported_image`, until a user deletes anything. It must stay pullable without a tag.
+    pub running: Option<Image>,
     pub rules: Vec<Rule>,
     pub restorable: BTreeMap<TagName, Deleted>,
     /// The image on which this registry and the upstream last agreed.
@@ -96,10 +102,15 @@ impl Model {
     /// Drops the guarantees that have ended.
     pub fn expire(&mut self) {
         self.holds.retain(|_, until| *until > self.now);
-        self.restorable
-            .retain(|_, deleted| deleted.at / DAY_MS + BIN_DAYS > self.now / DAY_MS);
+        self.restorable.retain(|name, deleted| {
+            self.reported_tag == Some(name)
+                || self.reported_image == Some(deleted.tag.image)
+                || deleted.at / DAY_MS + BIN_DAYS > self.now / DAY_MS
+        });
         let needed = |image: &Image| {
-            self.holds.contains_key(image) || self.tags.values().any(|tag| tag.image == *image)
+            self.running == Some(*image)
+                || self.holds.contains_key(image)
+                || self.tags.values().any(|tag| tag.image == *image)
         };
         self.complete.retain(needed);
         self.signatures.retain(|image, _| needed(image));
@@ -113,6 +124,11 @@ impl Model {
                 .holds
                 .keys()
                 .any(|held| held.parts().contains(&self.tags[name].image))
+    }
+
+    /// Returns whether a report forbids the automatic deletion of the tag.
+    pub fn is_reported(&self, name: TagName) -> bool {
+        self.reported_tag == Some(name) || self.reported_image == Some(self.tags[name].image)
     }
 
     pub fn was_pulled(&self, name: TagName, days: u64) -> bool {

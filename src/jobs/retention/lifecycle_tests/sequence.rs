@@ -42,6 +42,7 @@ enum Operation {
     Evict,
     Hold,
     Pin,
+    Report,
     Delete,
     DeleteRepository,
     Undelete,
@@ -53,7 +54,7 @@ enum Operation {
 
 use Operation::*;
 
-const WEIGHTS: [(Operation, usize); 23] = [
+const WEIGHTS: [(Operation, usize); 24] = [
     (Push, 6),
     (Sign, 4),
     (Retag, 2),
@@ -70,6 +71,7 @@ const WEIGHTS: [(Operation, usize); 23] = [
     (Evict, 3),
     (Hold, 1),
     (Pin, 1),
+    (Report, 3),
     (Delete, 2),
     (DeleteRepository, 1),
     (Undelete, 4),
@@ -128,8 +130,9 @@ impl Sequence {
             Push | Retag | Promote | Import | CacheFill => {
                 rng.choice([&RELEASES[..], &OTHER_TAGS].concat())?
             }
+            Report if rng.bool() => *rng.choice(model.restorable.keys())?,
             Undelete => *rng.choice(model.restorable.keys())?,
-            Sign | Pull | Hold | Pin | ApplyPins | Delete | Rollback => {
+            Sign | Pull | Hold | Pin | Report | ApplyPins | Delete | Rollback => {
                 *rng.choice(model.tags.keys())?
             }
             _ => "",
@@ -231,13 +234,16 @@ impl Sequence {
             }
             Retention => {
                 system.run_retention();
-                self.accept_deletions(Model::is_retained)?;
+                self.accept_deletions(|model, name| {
+                    model.is_retained(name) || model.is_reported(name)
+                })?;
             }
             Evict => {
                 let by_age = rng.bool();
                 system.evict(u64::from(by_age) * IDLE_DAYS * DAY_MS, u64::from(!by_age));
                 self.accept_deletions(|model, name| {
                     model.tags[name].origin != Origin::Cached
+                        || model.is_reported(name)
                         || by_age && model.was_pulled(name, IDLE_DAYS)
                 })?;
             }
@@ -259,17 +265,34 @@ impl Sequence {
                     .set_upstream(self.prefix, &[&format!("app:{name}")]);
                 model.pin = Some(name);
             }
+            Report => {
+                model.reported_tag = rng.bool().then_some(name);
+                let image = model
+                    .restorable
+                    .get(name)
+                    .map_or(image, |deleted| deleted.tag.image);
+                model.reported_image = rng.bool().then_some(image);
+                model.running = model.reported_image.filter(|_| current.is_some());
+                let tag = model.reported_tag.map(|tag| format!("{repository}:{tag}"));
+                let digest = model
+                    .reported_image
+                    .map(|image| format!("{repository}@{}", image.digest()));
+                let images = Vec::from_iter(tag.into_iter().chain(digest));
+                system.replica.report("cluster", &images);
+            }
             Delete => {
                 let deleted = system
                     .replica
                     .delete(&repository, Scope::Tag(name.parse().unwrap()));
                 assert_eq!(deleted.is_err(), model.is_protected(name), "{deleted:?}");
                 deleted.ok()?;
+                model.running = None;
                 model.delete(name);
             }
             DeleteRepository => {
                 system.replica.delete(&repository, Scope::Repository).ok()?;
                 assert!(!system.view.has_repository(&system.repository).unwrap());
+                model.running = None;
                 self.accept_deletions(|_, _| false)?;
             }
             Undelete => self.undelete(name),
@@ -468,6 +491,7 @@ fn model_detects_injected_faults() {
         Fault::RanksHashesAsVersions,
         Fault::CountsUnrecordedTimeAsIdle,
         Fault::KeepsImportsCached,
+        Fault::ExpiresReportedImages,
     ] {
         fault.assert_caught_by("jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable");
     }

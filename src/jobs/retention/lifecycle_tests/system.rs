@@ -261,7 +261,7 @@ impl System {
         self.replica.propose_ok(Body::EmptyBin(pb::EmptyBin {
             repository: repository(),
             manifests,
-            days: 0,
+            days: BIN_DAYS as u32,
         }));
         let tags = self.view.obsolete_histories(&self.repository).unwrap();
         self.replica

@@ -14,6 +14,7 @@ mod exemptions;
 mod failover;
 mod gc;
 mod guard;
+mod in_use;
 mod indexes;
 mod joining;
 mod leaving;

@@ -117,6 +117,7 @@ pub fn any_body() -> impl Strategy<Value = pb::command::Body> {
         1 => crate::state::machine::tests::delegation::any_body(),
         2 => crate::state::machine::tests::webhooks::any_body(),
         1 => crate::state::machine::tests::scan_results::any_body(),
+        1 => crate::state::machine::tests::in_use::any_body(),
         2 => crate::state::machine::tests::untagged::any_body(),
         1 => crate::state::machine::tests::repositories::any_body(),
         1 => crate::state::machine::tests::upstreams::any_body(),
@@ -170,6 +171,7 @@ pub fn check_invariants(replica: &Replica) {
     crate::state::machine::tests::configuration::check(replica);
     crate::state::machine::tests::webhooks::check(replica);
     crate::state::machine::tests::scan_results::check(replica);
+    crate::state::machine::tests::in_use::check(replica);
     // Reference and link counts must match the manifests in the repositories (I2).
     let mut refs: BTreeMap<Digest, u64> = BTreeMap::new();
     let mut links: BTreeMap<(&str, Digest), u32> = BTreeMap::new();
