@@ -66,6 +66,8 @@ async fn populate(admin: &Client, prefix: &str, shared: &Image, remote: &str) {
     }
     let deletion = json!({"name": format!("{repository}:codename-deleted")});
     send(admin, Method::POST, "deletions", deletion).await;
+    let report = json!({"images": [format!("{repository}:codename-deleted")]});
+    send(admin, Method::PUT, &format!("in-use/{prefix}"), report).await;
     let hold = json!({"until_ms": 9_999_999_999_999u64});
     send(
         admin,

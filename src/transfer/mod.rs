@@ -49,8 +49,8 @@ pub(crate) use filters::parse_exclusions;
 pub use filters::parse_filters;
 pub use lists::{SyncPass, read as read_list};
 pub use range::VersionRange;
-pub(crate) use reference::full_image_name;
 pub use reference::{Aliases, ImagePath};
+pub(crate) use reference::{full_image_name, split_host};
 pub use report::{
     FIRST_REPORT_DELAY, REPORT_INTERVAL, TransferDifference, TransferReport, TransferStatus,
 };

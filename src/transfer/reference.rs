@@ -11,7 +11,7 @@ use crate::model::upstream::DOCKER_HUB_ADDRESS;
 pub type Aliases = HashMap<(String, String), Reference>;
 
 /// Splits off the first component if Docker would treat it as a registry host.
-pub(super) fn split_host(name: &str) -> (Option<&str>, &str) {
+pub(crate) fn split_host(name: &str) -> (Option<&str>, &str) {
     match name.split_once('/') {
         Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => {
             (Some(host), path)

@@ -14,6 +14,7 @@ mod effects;
 mod gc;
 mod health;
 mod images;
+mod in_use;
 mod jobs;
 mod locations;
 mod openapi;

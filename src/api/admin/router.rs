@@ -6,8 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::api::admin::call::{Access, Api, ApiError, Caller, Route};
 use crate::api::admin::{
-    accounts, backup, configuration, drills, gc, health, images, jobs, openapi, policies, regions,
-    retention, risk, scanners, scrub, transfers, upgrade, upstreams, usage, verify, webhooks,
+    accounts, backup, configuration, drills, gc, health, images, in_use, jobs, openapi, policies,
+    regions, retention, risk, scanners, scrub, transfers, upgrade, upstreams, usage, verify,
+    webhooks,
 };
 
 /// Returns the admin API and the browser sign-in routes. All other requests go to `registry`.
@@ -77,6 +78,8 @@ fn all_routes() -> Vec<Route> {
         images::search::routes(),
         images::tags::routes(),
         images::untagged::routes(),
+        in_use::list::routes(),
+        in_use::report::routes(),
         jobs::routes(),
         policies::routes(),
         regions::changes::routes(),

@@ -243,6 +243,11 @@ impl Upstream {
         }
     }
 
+    /// Returns whether a reference with this host is pulled from the upstream or from its cache.
+    pub(crate) fn serves_host(&self, host: &str) -> bool {
+        self.matches_registry_host(host) || self.matches_mirror_host(host)
+    }
+
     /// Returns whether `host`, from the `ns` parameter or an image reference, names this upstream.
     fn matches_registry_host(&self, host: &str) -> bool {
         self.settings.host.eq_ignore_ascii_case(host)

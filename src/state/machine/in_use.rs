@@ -114,7 +114,7 @@ impl Apply<'_> {
     }
 
     /// Returns the digest of a tag, or the last one that it had if it is deleted.
-    fn last_target(&self, repository: &str, tag: &str) -> io::Result<Option<Digest>> {
+    pub(crate) fn last_target(&self, repository: &str, tag: &str) -> io::Result<Option<Digest>> {
         let records = match self.tag_record(repository, tag)? {
             Some(current) => vec![current],
             None => self.history(repository, tag)?,

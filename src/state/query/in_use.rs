@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use crate::db::decode::invalid;
-use crate::model::oci::{Digest, ImageName, Reference, RepositoryName};
+use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::guard::Deletion;
@@ -129,6 +129,15 @@ impl View {
                 .has_manifest(&image.repository, digest)?
                 .then(|| digest.clone())),
         }
+    }
+
+    /// Returns the digest of a tag, or the last one that it had if it is deleted.
+    pub(crate) fn last_target(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+    ) -> io::Result<Option<Digest>> {
+        self.dry_run(|apply| apply.last_target(repository.as_str(), tag.as_str()))
     }
 
     /// Returns the reports that list exactly this tag or digest.

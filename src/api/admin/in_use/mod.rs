@@ -1,0 +1,5 @@
+//! Reports of the images that Kubernetes clusters use.
+
+pub mod list;
+mod names;
+pub mod report;

@@ -1,0 +1,277 @@
+//! Routes that replace and remove the report of one cluster.
+//!
+//! A report belongs to the account that sent it first, so one cluster cannot end the protection of
+//! another. Only the differences from the stored report enter the Raft log.
+
+use std::collections::HashSet;
+
+use axum::Json;
+use axum::extract::{Path, Request, State};
+
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::in_use::names::{Resolved, Resolver};
+use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, ReportChange};
+use crate::model::access::{Pattern, Rights};
+use crate::model::oci::{ImageName, RepositoryName};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::topology::RegionName;
+use crate::model::validation::check_report_name;
+use crate::state::query::in_use::StoredReport;
+use crate::util::audit::Outcome;
+use crate::util::budget::Budget;
+
+const PATH: &str = "/api/v1/in-use/{name}";
+const NAME_DESCRIPTION: &str = "Name of the Kubernetes cluster";
+const REPORT_ACTION: &str = "in-use-report";
+const REMOVE_ACTION: &str = "in-use-remove";
+const HINT: &str = "nothing was changed; see `roadstead in-use report --help`";
+const MAX_BODY_BYTES: usize = 16 << 20;
+const MAX_WARM_REGIONS: usize = 64;
+const DEFAULT_OVERDUE_SECONDS: u64 = 3600;
+/// The number of references that a warning names.
+const MAX_EXAMPLES: usize = 5;
+
+pub fn routes() -> Vec<Route> {
+    let access = Access::Custom(
+        "Requires the report permission, or `*:admin`. Protects only images that the caller may pull.",
+    );
+    vec![
+        Route::put(PATH, replace, access)
+            .summary("Report the images that a Kubernetes cluster uses, which protects them from automatic deletion")
+            .response::<ReportChange>()
+            .path_param("name", NAME_DESCRIPTION, "prod")
+            .body::<NewReport>()
+            .errors(&[409]),
+        Route::delete(PATH, remove, Access::GlobalAdmin(REMOVE_ACTION))
+            .summary("Remove the report of a Kubernetes cluster")
+            .response::<ReportChange>()
+            .path_param("name", NAME_DESCRIPTION, "prod")
+            .errors(&[404, 409]),
+    ]
+}
+
+fn deny(caller: &Caller, name: &str, message: String) -> ApiError {
+    caller.audit(
+        caller
+            .event(REPORT_ACTION, name, Outcome::Denied)
+            .with_detail(&message),
+    );
+    ApiError::denied(message)
+}
+
+/// Returns the caller's accounts that may report, and the repositories that they may report.
+fn reporters(api: &Api, caller: &Caller) -> Result<(Vec<String>, Vec<Pattern>), ApiError> {
+    let (principal, now_ms) = (&caller.principal, caller.now_ms());
+    if caller.is_global_admin() {
+        return Ok((vec![principal.as_str().to_owned()], vec![Pattern::All]));
+    }
+    let (mut names, mut patterns) = (Vec::new(), Vec::new());
+    for (name, granted) in api.metadata.view().accounts_of(&principal.who, now_ms)? {
+        let own = granted.patterns(Rights::REPORT, now_ms);
+        if !own.is_empty() && principal.scopes.is_none() {
+            names.push(name.to_string());
+            patterns.extend(own);
+        }
+    }
+    Ok((names, patterns))
+}
+
+fn validate(report: &NewReport) -> Result<(), String> {
+    let count = report.images.len() + report.possible_images.len();
+    if count == 0 {
+        return Err(
+            "the report is empty; to end a report, run `roadstead in-use remove`".to_owned(),
+        );
+    }
+    if count > MAX_REPORT_REFERENCES {
+        return Err(format!(
+            "the report has {count} references, but the limit is {MAX_REPORT_REFERENCES}; split it under several names"
+        ));
+    }
+    if report.warm_regions.len() > MAX_WARM_REGIONS {
+        return Err(format!(
+            "a report can name at most {MAX_WARM_REGIONS} warm regions"
+        ));
+    }
+    if report.overdue_after_seconds == Some(0) {
+        return Err("the age at which a report is overdue must be at least one second".to_owned());
+    }
+    for region in &report.warm_regions {
+        region
+            .parse::<RegionName>()
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// Reads a report from state that the leader has confirmed as current.
+async fn load(api: &Api, name: String) -> Result<StoredReport, ApiError> {
+    check_report_name(&name).map_err(|error| ApiError::invalid(error, HINT))?;
+    api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
+    api.walk(move |view| view.stored_report(&name)).await
+}
+
+async fn replace(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> ApiResult<ReportChange> {
+    let (accounts, patterns) = reporters(&api, &caller)?;
+    let Some(account) = accounts.first() else {
+        let message = "reporting images as in use requires the report permission";
+        return Err(deny(&caller, &name, message.to_owned()));
+    };
+    let (parts, body) = request.into_parts();
+    let Body(report) = Body::<NewReport>::read_up_to(body, MAX_BODY_BYTES).await?;
+    validate(&report).map_err(|message| ApiError::invalid(message, HINT))?;
+    let stored = load(&api, name.clone()).await?;
+    let reporter = if stored.record.revision == 0 {
+        account
+    } else {
+        &stored.record.reporter
+    }
+    .clone();
+    if !accounts.contains(&reporter) && !caller.is_global_admin() {
+        let message = format!(
+            "the report {name} belongs to another account; choose another name, or ask an \
+             administrator to run `roadstead in-use remove {name}`"
+        );
+        return Err(deny(&caller, &name, message));
+    }
+    let origins = api
+        .login
+        .origins(&parts)
+        .into_iter()
+        .chain(api.login.request_origin(&parts).origin);
+    let own_hosts =
+        Vec::from_iter(origins.filter_map(|url| Some(url.split_once("://")?.1.to_owned())));
+    let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
+    let walked = api.walk(move |view| {
+        let may_protect = |repository: &RepositoryName| {
+            Ok(patterns.iter().any(|pattern| pattern.matches(repository))
+                && view
+                    .rights(&principal, repository, now_ms)?
+                    .has(Rights::PULL))
+        };
+        let resolver = Resolver {
+            view,
+            own_hosts: &own_hosts,
+            previous: &stored.images,
+            may_protect: &may_protect,
+        };
+        Ok((resolver.resolve(&report)?, report, stored))
+    });
+    let (resolved, report, stored) = walked.await?;
+    let (before, after) = (stored.images.len(), resolved.images.len());
+    if 2 * after < before && !report.allow_shrink {
+        return Err(ApiError::conflict(
+            format!(
+                "the report would shrink from {before} to {after} references, so the listing may be partial"
+            ),
+            "nothing was changed; list all namespaces and kinds, or add `--allow-shrink`",
+        ));
+    }
+    let effects = warnings(&api, &report, &resolved)?;
+    let record = pb::InUseRecord {
+        reporter,
+        reported_at_ms: now_ms,
+        overdue_after_ms: report
+            .overdue_after_seconds
+            .unwrap_or(DEFAULT_OVERDUE_SECONDS)
+            .saturating_mul(1000),
+        warm_regions: report.warm_regions.into_iter().collect(),
+        denied: u32::try_from(resolved.denied.len() + resolved.hidden).unwrap_or(u32::MAX),
+        ..pb::InUseRecord::default()
+    };
+    let change = write(&api, caller, &stored, &resolved.images, Some(record)).await?;
+    Ok(Json(ReportChange {
+        ignored: resolved.ignored,
+        effects,
+        ..change
+    }))
+}
+
+/// A removed region is only a warning, because a refusal would leave new images unprotected.
+fn warnings(api: &Api, report: &NewReport, resolved: &Resolved) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    if !resolved.denied.is_empty() {
+        let examples = &resolved.denied[..resolved.denied.len().min(MAX_EXAMPLES)];
+        warnings.push(format!(
+            "{} reference(s) are not protected, because that requires the pull and report permissions; for example: {}",
+            resolved.denied.len(),
+            examples.join(", ")
+        ));
+    } else if resolved.images.is_empty() {
+        warnings.push("the report protects nothing: none of its images is in a repository that you may pull and report".to_owned());
+    }
+    let nodes = api.metadata.view().nodes()?;
+    for region in &report.warm_regions {
+        if !nodes
+            .iter()
+            .any(|node| node.keeps_blobs() && node.region.as_str() == region)
+        {
+            warnings.push(format!(
+                "region {region} cannot be kept warm: it does not exist or does not store blobs"
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+async fn remove(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> ApiResult<ReportChange> {
+    let stored = load(&api, name).await?;
+    if stored.record.revision == 0 {
+        let message = format!("report {} does not exist", stored.name);
+        return Err(ApiError::unknown(
+            message,
+            "list the reports with `roadstead in-use list`",
+        ));
+    }
+    Ok(Json(
+        write(&api, caller, &stored, &HashSet::new(), None).await?,
+    ))
+}
+
+/// Commits the new content of a report, or its removal if there is no `record`.
+async fn write(
+    api: &Api,
+    caller: Caller,
+    stored: &StoredReport,
+    images: &HashSet<ImageName>,
+    record: Option<pb::InUseRecord>,
+) -> Result<ReportChange, ApiError> {
+    let action = if record.is_some() {
+        REPORT_ACTION
+    } else {
+        REMOVE_ACTION
+    };
+    let commands = stored.update(images, record);
+    let (name, mut revision) = (stored.name.clone(), stored.record.revision);
+    let change = ReportChange {
+        name: name.clone(),
+        references: images.len(),
+        added: images.difference(&stored.images).count(),
+        removed: stored.images.difference(images).count(),
+        ..ReportChange::default()
+    };
+    let commit_all = async move {
+        for update in commands {
+            let detail = format!(
+                "references added: {}, removed: {}",
+                update.added.len(),
+                update.removed.len()
+            );
+            let command = Command::UpdateInUse(pb::UpdateInUse { revision, ..update });
+            revision = caller.commit(action, &name, detail, command).await?;
+        }
+        Ok(change)
+    };
+    // A client that kept disconnecting between additions and removals would exceed the size limit.
+    api.tasks.run_to_completion(commit_all).await
+}
