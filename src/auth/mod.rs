@@ -38,6 +38,7 @@ mod token_cache;
 mod tokens;
 
 pub use bootstrap::{ADMIN, PASSWORD_FILE, PASSWORD_VARIABLE, initial_password};
+pub(crate) use ci::USERNAME as CI_USERNAME;
 pub use credentials::Credentials;
 pub use error::Denied;
 pub use forwarded::{RequestOrigin, ReverseProxies};

@@ -11,6 +11,7 @@ use crate::cli::accounts::{ci, group, key, provider, token, user};
 use crate::cli::backup::recover;
 use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
+use crate::cli::kubernetes::in_use;
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
@@ -105,6 +106,12 @@ enum Command {
   roadstead hold list
   roadstead hold end team/app:v1")]
     Hold(hold::Command),
+    /// Protect the images that Kubernetes clusters use from automatic deletion
+    #[command(subcommand)]
+    #[command(after_help = "Examples:
+  roadstead in-use report prod -f pods.json
+  roadstead in-use list")]
+    InUse(in_use::Command),
     /// Show storage and quota usage by prefix
     Usage(usage::Args),
     /// Show which tags cannot be pulled if a region fails
@@ -416,6 +423,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
             Box::pin(retention::run(command, connection.open()?, format))
         }
         Command::Hold(command) => Box::pin(hold::run(command, connection.open()?, format)),
+        Command::InUse(command) => Box::pin(in_use::run(command, connection, format)),
         Command::Usage(args) => Box::pin(usage::run(args, connection.open()?, format)),
         Command::Risk(args) => Box::pin(risk::run(args, connection.open()?, format)),
         Command::Gc(command) => Box::pin(gc::run(command, connection.open()?, format)),

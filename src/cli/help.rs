@@ -26,6 +26,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "audit",
         ],
     ),
+    ("Kubernetes commands", &["in-use"]),
     ("Configuration commands", &["apply", "dump"]),
     ("Integration commands", &["upstream", "webhook", "scanner"]),
     (

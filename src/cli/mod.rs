@@ -27,6 +27,7 @@ mod help;
 mod images;
 mod input;
 mod jobs;
+mod kubernetes;
 mod lifecycle;
 mod login;
 mod maintenance;

@@ -28,3 +28,4 @@ pub use reference::sample;
 pub(crate) use values::local_path;
 
 pub use crate::consensus::Profile;
+pub(crate) use sources::decode_text;

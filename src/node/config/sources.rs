@@ -18,7 +18,7 @@ impl Draft {
     pub fn add_file(&mut self, path: &Path, content: &[u8]) -> Vec<Problem> {
         let location = |line: usize| format!("{}:{line}", path.display());
         let problem = |(line, message): (usize, String)| Problem::new(location(line), message);
-        let content = match decode(content) {
+        let content = match decode_text(content) {
             Ok(content) => content,
             Err(error) => return vec![problem(error)],
         };
@@ -134,7 +134,7 @@ impl Draft {
 
 /// Decodes UTF-8, with or without a byte-order mark, or UTF-16 with one, as Windows editors write.
 /// An error contains the line number and a message.
-fn decode(content: &[u8]) -> Result<String, (usize, String)> {
+pub(crate) fn decode_text(content: &[u8]) -> Result<String, (usize, String)> {
     let invalid = |encoding: &str| format!("the file is not valid {encoding}; save it as UTF-8");
     let decode_utf16 = |bytes: &[u8], to_unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes

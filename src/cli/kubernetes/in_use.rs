@@ -1,0 +1,257 @@
+//! `roadstead in-use`: reports the images that a Kubernetes cluster uses, and lists the reports.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use reqwest::Method;
+
+use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports};
+use crate::cli::connection::{Client, Connection, Credential};
+use crate::cli::kubernetes::api_server::ApiServer;
+use crate::cli::kubernetes::listing::Listing;
+use crate::cli::output::{Failure, Format};
+use crate::cli::{input, output};
+use crate::model::topology::RegionName;
+use crate::model::validation::check_report_name;
+use crate::node::config::decode_text;
+
+const PATH: &str = "/api/v1/in-use";
+const MAX_FILE_BYTES: u64 = 1 << 30;
+/// A new report takes one log entry for every few hundred images.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(240);
+const UNCHANGED: &str = "the previous report is unchanged";
+
+fn report_name(text: &str) -> Result<String, String> {
+    check_report_name(text).map(|()| text.to_owned())
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Report the images that one Kubernetes cluster uses
+    ///
+    /// Replaces the previous report of this name. Inside a Pod, lists all Pods and workloads through the
+    /// Kubernetes API. Requires the report permission, and protects only images that you may pull.
+    #[command(
+        after_help = "Examples:\n  roadstead in-use report prod --warm r1,r2\n  roadstead in-use report prod -f images.txt"
+    )]
+    Report(ReportArgs),
+    /// List the reports, and the reported images that are missing or blocked
+    #[command(after_help = "Examples:\n  roadstead in-use list\n  roadstead in-use list prod")]
+    List {
+        /// Report name [default: all reports]
+        #[arg(value_parser = report_name)]
+        name: Option<String>,
+    },
+    /// Remove a report, which ends the protection of its images
+    #[command(
+        visible_alias = "delete",
+        after_help = "Examples:\n  roadstead in-use remove prod"
+    )]
+    Remove {
+        /// Report name
+        #[arg(value_parser = report_name)]
+        name: String,
+        /// Skip the confirmation prompt
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ReportArgs {
+    /// Name of the Kubernetes cluster
+    #[arg(value_parser = report_name)]
+    name: String,
+    /// Read the output of `kubectl get … -o json`, or one image reference per line, from this file (- for stdin)
+    #[arg(short, long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Replicate the reported images to these regions (comma-separated)
+    #[arg(long, value_delimiter = ',', value_name = "REGION")]
+    warm: Vec<RegionName>,
+    /// Raise an alert if no report follows within this time
+    #[arg(long, value_parser = output::duration, default_value = "1h", value_name = "TIME")]
+    overdue_after: Duration,
+    /// Accept a file that protects less than half as many references as the previous report
+    #[arg(long, requires = "file")]
+    allow_shrink: bool,
+    /// Log in with the service account token in this file
+    #[arg(long, value_name = "FILE")]
+    oidc_token_file: Option<PathBuf>,
+}
+
+pub async fn run(command: Command, connection: Connection, format: Format) -> Result<(), Failure> {
+    let client = connection.open()?;
+    match command {
+        Command::Report(args) => format.show(&report(args, client).await?, render_change),
+        Command::List { name } => {
+            format.show(&list(&client, name.as_deref()).await?, render_reports)
+        }
+        Command::Remove { name, yes } => {
+            let found: Reports = client.get(&format!("{PATH}?name={name}")).await?;
+            if format == Format::Table && !found.reports.is_empty() {
+                output::print(&render_table(&found.reports))?;
+            }
+            if !output::confirm(
+                "Remove this report, so that retention can delete its images?",
+                yes,
+            )? {
+                return Ok(());
+            }
+            let path = format!("{PATH}/{name}");
+            let change: ReportChange = client
+                .with_timeout(WRITE_TIMEOUT)
+                .call(Method::DELETE, &path)
+                .await?;
+            format.show(&change, |change| {
+                format!("{name}: removed; {} reference(s) are no longer protected, and automatic deletions resume in an hour\n", change.removed)
+            })
+        }
+    }
+}
+
+fn read_listing(path: &Path) -> Result<Listing, Failure> {
+    let (mut bytes, limit) = (Vec::new(), MAX_FILE_BYTES + 1);
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(limit).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
+    };
+    let text = match read.map_err(|error| Failure::file("read", path, &error))? as u64 {
+        0..=MAX_FILE_BYTES => decode_text(&bytes).map_err(|(_, message)| message),
+        _ => Err(format!(
+            "it is larger than {}",
+            output::bytes(MAX_FILE_BYTES)
+        )),
+    };
+    drop(bytes);
+    text.and_then(|text| Listing::parse(&text)).map_err(|reason| {
+        Failure::refused(
+            format!("cannot report {}: {reason}", path.display()),
+            format!("{UNCHANGED}; pass the output of `kubectl get … -o json`, or one image reference per line"),
+        )
+    })
+}
+
+async fn report(args: ReportArgs, mut client: Client) -> Result<ReportChange, Failure> {
+    let listing = match &args.file {
+        Some(path) => read_listing(path)?,
+        None => ApiServer::in_cluster()?.list().await?,
+    };
+    let count = listing.images.len() + listing.possible_images.len();
+    if count > MAX_REPORT_REFERENCES {
+        return Err(Failure::refused(
+            format!("the listing has {count} references, but the limit is {MAX_REPORT_REFERENCES}"),
+            format!("{UNCHANGED}; split the listing into several reports"),
+        ));
+    }
+    if let Some(path) = &args.oidc_token_file {
+        client = client.with_credential(Credential::User {
+            name: crate::auth::CI_USERNAME.to_owned(),
+            password: input::read_file(path)?.trim().into(),
+        });
+    }
+    let report = NewReport {
+        images: listing.images,
+        possible_images: listing.possible_images,
+        warm_regions: args.warm.iter().map(RegionName::to_string).collect(),
+        overdue_after_seconds: Some(args.overdue_after.as_secs()),
+        // A listing from the API is known to be complete.
+        allow_shrink: args.allow_shrink || args.file.is_none(),
+    };
+    let (client, path) = (
+        client.with_timeout(WRITE_TIMEOUT),
+        format!("{PATH}/{}", args.name),
+    );
+    // A report can be repeated safely, so an unknown outcome or a partitioned region need not end it.
+    let mut result = Err(Failure::no_server(
+        "no server is configured",
+        "set `--server`",
+    ));
+    for server in client.servers() {
+        result = client
+            .filter_servers(|other| other == server)
+            .send(Method::PUT, &path, &report)
+            .await;
+        if !matches!(&result, Err(failure) if !failure.is_refused()) {
+            break;
+        }
+    }
+    result
+}
+
+async fn list(client: &Client, name: Option<&str>) -> Result<Reports, Failure> {
+    let path = format!(
+        "{PATH}?{}",
+        name.map_or(String::new(), |name| format!("name={name}&"))
+    );
+    let mut all: Reports = client.get(&path).await?;
+    while let Some(last) = all.last.take() {
+        let page: Reports = client.get(&format!("{path}last={last}")).await?;
+        all.problems.extend(page.problems);
+        all.staleness_ms = all.staleness_ms.max(page.staleness_ms);
+        all.last = page.last;
+    }
+    Ok(all)
+}
+
+fn render_change(change: &ReportChange) -> String {
+    let ReportChange {
+        name,
+        references,
+        added,
+        removed,
+        ignored,
+        ..
+    } = change;
+    format!(
+        "{name}: {references} reference(s) protected ({added} added, {removed} removed); {ignored} of other registries ignored\n"
+    )
+}
+
+fn render_table(reports: &[Report]) -> String {
+    output::Columns::of(reports)
+        .column("NAME", |report| &report.name)
+        .column(
+            "STATE",
+            |report| if report.overdue { "OVERDUE" } else { "current" },
+        )
+        .optional("LAST REPORT", |report| {
+            report.reported_at_ms.map(output::time)
+        })
+        .column("PROTECTED", |report| report.references)
+        .optional("NOT PERMITTED", |report| report.denied)
+        .optional("WARM", |report| {
+            Some(report.warm_regions.join(",")).filter(|names| !names.is_empty())
+        })
+        .column("REPORTER", |report| &report.reporter)
+        .render()
+}
+
+fn render_reports(all: &Reports) -> String {
+    let mut text = match all.reports.as_slice() {
+        [] => {
+            "no reports that you may view; to send one: roadstead in-use report NAME\n".to_owned()
+        }
+        reports => render_table(reports),
+    };
+    if all.reports.iter().any(|report| report.overdue) {
+        text += "\nwarning: an overdue report still protects its images, but not those deployed since; check the cluster's reporter\n";
+    }
+    if all.reports.iter().any(|report| report.denied > Some(0)) {
+        text += "\nwarning: a reporter lacks the pull or report permission for some images, which are not protected\n";
+    }
+    if !all.problems.is_empty() {
+        let table = output::Columns::of(&all.problems)
+            .column("IMAGE", |row| &row.image)
+            .column("USED IN", |row| {
+                Vec::from_iter(row.clusters.clone()).join(",")
+            })
+            .column("PROBLEM", |row| &row.problem)
+            .column("DETAIL", |row| &row.detail);
+        text += &format!("\n{}", table.render());
+    } else if !all.reports.is_empty() {
+        text += "\nno reported image is missing or blocked\n";
+    }
+    text + &output::staleness_warning(all.staleness_ms)
+}
