@@ -127,6 +127,10 @@ impl Gauges {
         // A drill is a rehearsed outage of a region.
         let passed_at = gauge_value(view.drill_passed_at_ms()? / 1000);
         metrics.drill_last_passed_timestamp_seconds.set(passed_at);
+        let overdue = view.overdue_reports(self.metadata.wall_ms())?;
+        metrics
+            .in_use_reports_overdue
+            .set(gauge_value(overdue as u64));
         let backups = view.last_backups()?;
         let seconds = |at_ms: Option<u64>| gauge_value(at_ms.unwrap_or_default() / 1000);
         let (full, metadata) = (seconds(backups.full_ms), seconds(backups.metadata_ms));

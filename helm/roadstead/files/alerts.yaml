@@ -188,6 +188,13 @@ alerts:
     annotations:
       summary: "A scheduled import or export is failing: {{ $labels.name }}"
       description: The last run failed or did not copy every image. Run `roadstead transfers` to see the error.
+  - alert: RoadsteadInUseReportOverdue
+    expr: roadstead_in_use_reports_overdue > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: A Kubernetes cluster has stopped reporting the images that it uses
+      description: Images that it has deployed since are not protected from retention. Run `roadstead in-use list` to find the cluster.
   - alert: RoadsteadBackupOld
     expr: (0 < roadstead_backup_last_success_timestamp_seconds < time() - 172800) or (0 < roadstead_backup_last_metadata_timestamp_seconds < time() - 172800)
     for: 15m

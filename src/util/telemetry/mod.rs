@@ -351,6 +351,8 @@ metrics! {
     transfer_failed: Family<JobName, Gauge> = "Whether the last completed run of the import or export failed (1) or not (0)";
     transfer_last_success_timestamp_seconds: Family<JobName, Gauge> = "Unix time at which the last successful run of the import or export ended, or 0 if there is none";
 
+    in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
+
     backup_last_success_timestamp_seconds: Gauge = "Unix time at which the last successful backup with blobs was taken, or 0 if there is none";
     backup_last_metadata_timestamp_seconds: Gauge = "Unix time at which the last successful backup with or without blobs was taken, or 0 if there is none";
 

@@ -96,6 +96,7 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
         has_upstreams: !view.upstreams()?.is_empty(),
         pending_joins: pending_joins.collect(),
         failing_rules: failing_rules.count(),
+        overdue_reports: view.overdue_reports(now_ms)?,
         is_stale: api.metadata.check_fresh().is_err(),
         now_ms,
         round_trips: RoundTrips::from_statuses(&statuses),

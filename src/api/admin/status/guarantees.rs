@@ -59,6 +59,12 @@ impl StatusInputs {
                 "the node at {address} rejects the calls to the member with that address; if it was restored from a backup, it is a second cluster, so stop it"
             ));
         }
+        if self.overdue_reports > 0 {
+            findings.warnings.push(format!(
+                "{} report(s) of images in use are overdue; see `roadstead in-use list`",
+                self.overdue_reports
+            ));
+        }
         if self.failing_rules > 0 {
             findings.warnings.push(format!(
                 "{} replication rule(s) failed or are overdue; see `roadstead transfers`",

@@ -51,6 +51,8 @@ pub struct StatusInputs {
     pub pending_joins: Vec<PendingJoin>,
     /// The number of replication rules whose last run failed or is overdue.
     pub failing_rules: usize,
+    /// The number of overdue reports of images in use.
+    pub overdue_reports: usize,
     /// Whether no leader has recently confirmed that this node is up to date.
     pub is_stale: bool,
     pub now_ms: u64,

@@ -104,6 +104,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         has_upstreams: false,
         pending_joins: Vec::new(),
         failing_rules: 0,
+        overdue_reports: 0,
         is_stale: false,
         now_ms: 0,
         profile: Profile::Local,
