@@ -1,12 +1,15 @@
 //! API types for the reports of the images that Kubernetes clusters use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of references in one report, including those of other registries.
 pub(crate) const MAX_REPORT_REFERENCES: usize = 40_000;
+
+/// The names of the clusters that use each image, by `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+pub(crate) type ImageUsers = BTreeMap<String, BTreeSet<String>>;
 
 /// Request body of `PUT /api/v1/in-use/NAME`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -79,4 +82,29 @@ pub(crate) struct ReportedProblem {
     /// `missing`, `not cached`, `incomplete`, `blocked`, `unknown` or `cold`.
     pub problem: String,
     pub detail: String,
+}
+
+/// Adds the clusters that use the images of a response to that response.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}", description = "")]
+pub(crate) struct WithUsers<T> {
+    #[serde(flatten)]
+    pub response: T,
+    /// The clusters that report these images as in use, by `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub in_use: ImageUsers,
+}
+
+impl<T> WithUsers<T> {
+    /// Omits the images that no cluster uses.
+    pub fn new(response: T, mut in_use: ImageUsers) -> WithUsers<T> {
+        in_use.retain(|_, clusters| !clusters.is_empty());
+        WithUsers { response, in_use }
+    }
+
+    /// Returns the names of all clusters, separated by commas, or `None` if there are none.
+    pub fn clusters(&self) -> Option<String> {
+        let names: BTreeSet<&str> = self.in_use.values().flatten().map(String::as_str).collect();
+        (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
+    }
 }

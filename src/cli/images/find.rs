@@ -2,7 +2,7 @@
 //!
 //! The command prints nothing until it has every page, so a failure never leaves a partial result.
 
-use crate::api::types::{FoundImage, SearchResults, VulnerabilityStatus};
+use crate::api::types::{FoundImage, SearchResults, VulnerabilityStatus, WithUsers};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -70,24 +70,33 @@ impl FindArgs {
 }
 
 pub async fn run(client: &Client, args: &FindArgs, format: Format) -> Result<(), Failure> {
-    let mut results: SearchResults = client.get(&args.path(None)).await?;
+    let mut found: WithUsers<SearchResults> = client.get(&args.path(None)).await?;
+    let results = &mut found.response;
     while let Some(last) = results.last.take() {
-        let page: SearchResults = client.get(&args.path(Some(&last))).await?;
+        let page: WithUsers<SearchResults> = client.get(&args.path(Some(&last))).await?;
+        found.in_use.extend(page.in_use);
+        let page = page.response;
         results.images.extend(page.images);
         results.last = page.last;
         results.staleness_ms = results.staleness_ms.max(page.staleness_ms);
         let times = [results.oldest_scan_at_ms, page.oldest_scan_at_ms];
         results.oldest_scan_at_ms = times.into_iter().flatten().min();
     }
-    format.show(&results, |results| render(results, args))
+    format.show(&found, |found| render(found, args))
 }
 
-fn render(results: &SearchResults, args: &FindArgs) -> String {
+fn render(found: &WithUsers<SearchResults>, args: &FindArgs) -> String {
+    let results = &found.response;
+    let name = |image: &FoundImage| format!("{}@{}", image.repository, image.digest);
     let mut columns = output::Columns::of(&results.images)
-        .column("IMAGE", |image| {
-            format!("{}@{}", image.repository, image.digest)
-        })
+        .column("IMAGE", name)
         .column("TAGS", format_tags);
+    if !found.in_use.is_empty() {
+        let clusters = |image| found.in_use.get(&name(image)).cloned();
+        columns = columns.optional("USED IN", |image| {
+            Some(Vec::from_iter(clusters(image)?).join(","))
+        });
+    }
     if args.cve.is_some() {
         columns = columns.optional("STATUS", format_status);
     }

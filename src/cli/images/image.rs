@@ -11,7 +11,7 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{Extent, Images, Pin, Pinned, TagOrder, Where, WhereRegion};
+use crate::api::types::{Extent, Images, Pin, Pinned, TagOrder, Where, WhereRegion, WithUsers};
 use crate::cli::connection::Client;
 use crate::cli::images::copy::CopyArgs;
 use crate::cli::images::delete::DeleteArgs;
@@ -148,7 +148,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&response, render_list)
         }
         Command::Find(args) => find::run(&client, &args, format).await,
-        Command::Where { image } => format.show(&locate(&client, &image).await?, render_status),
+        Command::Where { image } => {
+            let found: WithUsers<Where> = client.get(&format!("/api/v1/images/{image}")).await?;
+            format.show(&found, |found| {
+                let users = found
+                    .clusters()
+                    .map(|names| format!("\nin use in: {names}\n"));
+                render_status(&found.response) + &users.unwrap_or_default()
+            })
+        }
         Command::Findings { image } => scan_results::show(&client, &image, format).await,
         Command::Copy(args) => {
             let request = || copy::request(&client, &args);
@@ -238,10 +246,6 @@ fn render_list(list: &Images) -> String {
         + &output::staleness_warning(list.staleness_ms)
 }
 
-async fn locate(client: &Client, image: &ImageName) -> Result<Where, Failure> {
-    client.get(&format!("/api/v1/images/{image}")).await
-}
-
 fn render_status(status: &Where) -> String {
     let image = if status.reference == status.digest {
         format!("{}@{}", status.repository, status.digest)
@@ -328,7 +332,7 @@ impl ReplicationWait<'_> {
     async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
         let deadline = Instant::now() + self.timeout;
         let path = format!("/api/v1/images/{}", self.image);
-        let mut response = match locate(client, self.image).await {
+        let mut response = match client.get(&path).await {
             // A wrong `--server` fails immediately.
             Err(failure) if failure.is_transient() && !failure.is_no_server() => {
                 client.poll(&path, deadline).await?

@@ -192,6 +192,9 @@ impl View {
         repository: &RepositoryName,
         manifests: &[Digest],
     ) -> io::Result<BTreeMap<Digest, Clusters>> {
+        if manifests.is_empty() {
+            return Ok(BTreeMap::new());
+        }
         self.dry_run(|apply| apply.reported_among(repository.as_str(), manifests))
     }
 

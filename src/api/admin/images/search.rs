@@ -11,10 +11,12 @@ use crate::api::admin::call::{
     parse_optional, parse_query,
 };
 use crate::api::admin::images::scan_results::describe_finding;
-use crate::api::types::{FoundImage, ParentIndex, SearchResults, VulnerabilityStatus};
+use crate::api::types::{
+    FoundImage, ImageUsers, ParentIndex, SearchResults, VulnerabilityStatus, WithUsers,
+};
 use crate::model::access::Pattern;
 use crate::model::exposure::Exposure;
-use crate::model::oci::Tag;
+use crate::model::oci::{Digest, Tag};
 use crate::model::policy::Prefix;
 use crate::state::View;
 use crate::state::query::{ManifestLocation, SearchQuery};
@@ -23,7 +25,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/search", search, Access::Authenticated)
             .summary("Find images by name, layer or vulnerability")
-            .response::<SearchResults>()
+            .response::<WithUsers<SearchResults>>()
             .query_param(
                 "name",
                 "Text in the repository name or in `REPOSITORY:TAG`, or the start of a manifest digest",
@@ -99,7 +101,7 @@ async fn search(
     State(api): State<Api>,
     caller: Caller,
     params: QueryParams<Params>,
-) -> ApiResult<SearchResults> {
+) -> ApiResult<WithUsers<SearchResults>> {
     caller.require_current_permissions()?;
     let query = parse(parse_query(params, HINT)?)?;
     let read = api.metadata.read(|_| Ok(())).await?;
@@ -107,7 +109,29 @@ async fn search(
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let walked = api.walk(move |view| {
         let page = view.search(&query, &principal, now_ms)?;
-        let mut images = Vec::new();
+        let (mut images, mut in_use) = (Vec::new(), ImageUsers::new());
+        for matches in page
+            .matches
+            .chunk_by(|(one, _), (next, _)| one.repository == next.repository)
+        {
+            let (repository, mut binned) = (&matches[0].0.repository, Vec::new());
+            let name = |digest: &Digest| format!("{repository}@{digest}");
+            for (
+                ManifestLocation {
+                    digest,
+                    in_recycle_bin,
+                    ..
+                },
+                _,
+            ) in matches
+            {
+                in_use.insert(name(digest), view.clusters_using(repository, digest)?);
+                binned.extend(in_recycle_bin.then(|| digest.clone()));
+            }
+            for (digest, clusters) in view.reported_among(repository, &binned)? {
+                in_use.entry(name(&digest)).or_default().extend(clusters);
+            }
+        }
         for (location, exposure) in &page.matches {
             let mut image = describe(view, location)?;
             image.status = exposure.and_then(status);
@@ -120,12 +144,13 @@ async fn search(
             }
             images.push(image);
         }
-        Ok(SearchResults {
+        let results = SearchResults {
             images,
             last: page.last.map(|last| last.to_string()),
             oldest_scan_at_ms: page.oldest_scan_at_ms,
             staleness_ms,
-        })
+        };
+        Ok(WithUsers::new(results, in_use))
     });
     Ok(Json(walked.await?))
 }

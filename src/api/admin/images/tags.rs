@@ -8,7 +8,7 @@ use crate::api::admin::call::{
     Route, invalid_image, milliseconds, resolve_image_path, too_large,
 };
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
-use crate::api::types::{Extent, Images, Where, WhereRegion};
+use crate::api::types::{Extent, Images, Where, WhereRegion, WithUsers};
 use crate::model::access::Rights;
 use crate::model::oci::{ImageName, Reference, RepositoryName};
 use crate::model::topology::RegionName;
@@ -27,7 +27,7 @@ pub fn routes() -> Vec<Route> {
             Access::Pull("image-where"),
         )
         .summary("Get an image's replication status in each region")
-        .response::<Where>()
+        .response::<WithUsers<Where>>()
         .path_param("image", IMAGE_PARAM, "team/app:v1")
         .errors(&[422]),
     ]
@@ -35,7 +35,7 @@ pub fn routes() -> Vec<Route> {
 
 const MAX_PAGE_SIZE: usize = 100;
 
-async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<Where> {
+async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<Where>> {
     let (name, digest, staleness_ms) = resolve_image_path(&api, path).await?;
     let (repository, root) = (name.repository.clone(), digest.clone());
     let walked = api.walk(move |view| {
@@ -48,9 +48,15 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<Where> {
         let blobs = sizes.clone().count() as u64;
         let bytes = sizes.fold(0, u64::saturating_add);
         let copies = view.copies_of(&image)?;
-        Ok(Some((blobs, bytes, absent.manifests.len() as u64, copies)))
+        Ok(Some((
+            blobs,
+            bytes,
+            absent.manifests.len() as u64,
+            copies,
+            view.clusters_using(&repository, &root)?,
+        )))
     });
-    let (blobs_total, bytes_total, absent_manifests, copies) =
+    let (blobs_total, bytes_total, absent_manifests, copies, clusters) =
         walked.await?.ok_or_else(|| too_large(&name))?;
     // A node's replica records may be outdated if the leader has declared the node unreachable
     // (`gone`), or if the node has not checked its blob files since it started (`!listed`).
@@ -69,13 +75,15 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<Where> {
         bytes_held: copies.held_bytes,
         bytes_total,
     };
-    Ok(Json(Where {
+    let status = Where {
         repository: name.repository.to_string(),
         reference: name.reference.to_string(),
         digest: digest.to_string(),
         regions: copies.into_iter().map(region).collect(),
         staleness_ms,
-    }))
+    };
+    let in_use = [(format!("{}@{digest}", name.repository), clusters)];
+    Ok(Json(WithUsers::new(status, in_use.into())))
 }
 
 /// Classifies a region by how many of an image's `total` parts it stores. `Metadata` means that it
