@@ -10,6 +10,7 @@ use crate::api::distribution::audit::{Auditor, image_name};
 use crate::api::distribution::auth::{Caller, RequiredAccess};
 use crate::api::distribution::body::Incoming;
 use crate::api::distribution::handlers::*;
+use crate::api::distribution::headers::add_warnings;
 use crate::api::distribution::path::RouteError;
 use crate::api::distribution::route::Route;
 use crate::api::distribution::uploads::{
@@ -126,8 +127,18 @@ async fn handle_repository_route(
                 Reference::Digest(_) => "delete-manifest",
             };
             let target = image_name(repository.name(), reference);
+            let users = registry
+                .metadata()
+                .view()
+                .clusters_affected(repository.name(), reference);
+            let users = Vec::from_iter(users.map_err(registry::Error::from)?).join(", ");
             auditor.delete(action, &target, delete).await?;
-            Ok(empty_response(StatusCode::ACCEPTED))
+            let mut response = empty_response(StatusCode::ACCEPTED);
+            if !users.is_empty() {
+                let warning = format!("deleted, but in use in these clusters: {users:.1000}");
+                add_warnings(response.headers_mut(), [warning.as_str()]);
+            }
+            Ok(response)
         }
         Route::StartUpload(_) => start_upload(registry, caller, repository, request, body).await,
         Route::UploadStatus(name, id) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED};
+use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED, WithUsers};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
@@ -37,21 +37,39 @@ pub async fn run(
     format: Format,
 ) -> Result<(), Failure> {
     let preview = request(client, name, None).await?;
+    let warn = || {
+        warn_if_in_use(
+            &preview,
+            "after the deletion, Pods that need it cannot start on new nodes",
+        )
+    };
     if args.dry_run {
-        return format.show(&preview, |preview| {
-            render_preview(preview) + "dry run: nothing was deleted\n"
-        });
+        format.show(&preview, |preview| {
+            render_preview(&preview.response) + "dry run: nothing was deleted\n"
+        })?;
+        warn();
+        return Ok(());
     }
     if format == Format::Table {
-        output::print(&render_preview(&preview))?;
+        output::print(&render_preview(&preview.response))?;
     }
+    warn();
     if !output::confirm("Delete these items?", args.yes)? {
         return Ok(());
     }
     let client = client.clone().with_timeout(DELETION_TIMEOUT);
     // `plan` identifies the previewed deletion.
-    let report = request(&client, name, Some(preview.plan)).await?;
-    format.show(&report, |report| render_result(name, report))
+    let report = request(&client, name, Some(preview.response.plan)).await?;
+    format.show(&report, |report| render_result(name, &report.response))
+}
+
+/// Names the clusters that use the items of a deletion.
+pub fn warn_if_in_use<T>(items: &WithUsers<T>, consequence: &str) {
+    if let Some(clusters) = items.clusters() {
+        output::eprint(&format!(
+            "warning: this is in use in {clusters}; {consequence}\n"
+        ));
+    }
 }
 
 /// Executes the previewed `plan`, or requests a preview if there is none.
@@ -59,7 +77,7 @@ async fn request(
     client: &Client,
     name: &str,
     plan: Option<String>,
-) -> Result<DeleteReport, Failure> {
+) -> Result<WithUsers<DeleteReport>, Failure> {
     let (name, dry_run) = (name.to_owned(), plan.is_none());
     let body = DeleteRequest {
         name,

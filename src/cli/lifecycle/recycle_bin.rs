@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use reqwest::Method;
 
-use crate::api::types::{Bin, BinnedManifest, Emptied};
+use crate::api::types::{Bin, BinnedManifest, Emptied, WithUsers};
 use crate::cli::connection::Client;
+use crate::cli::images::delete::warn_if_in_use;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 use crate::model::oci::RepositoryName;
@@ -46,9 +47,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         }
         Command::Empty { repository, yes } => {
             let contents = list(&client, Some(&repository)).await?;
-            if format == Format::Table && !contents.manifests.is_empty() {
+            if format == Format::Table && !contents.response.manifests.is_empty() {
                 output::print(&render(&contents))?;
             }
+            warn_if_in_use(&contents, "a purged image cannot be restored for them");
+            let contents = contents.response;
             let question = "Delete these images permanently?";
             if !contents.manifests.is_empty() && !output::confirm(question, yes)? {
                 return Ok(());
@@ -84,33 +87,50 @@ fn selections(listed: &Bin, skips_prompt: bool) -> Vec<String> {
 }
 
 /// Fetches all pages of the recycle bin, optionally filtered to one repository.
-async fn list(client: &Client, repository: Option<&RepositoryName>) -> Result<Bin, Failure> {
+async fn list(
+    client: &Client,
+    repository: Option<&RepositoryName>,
+) -> Result<WithUsers<Bin>, Failure> {
     let path = "/api/v1/bin";
-    let mut contents: Bin = client.get(path).await?;
-    while let Some(last) = contents.last.take() {
-        let page: Bin = client.get(&format!("{path}?last={last}")).await?;
-        contents.manifests.extend(page.manifests);
-        contents.last = page.last;
+    let mut contents: WithUsers<Bin> = client.get(path).await?;
+    while let Some(last) = contents.response.last.take() {
+        let page: WithUsers<Bin> = client.get(&format!("{path}?last={last}")).await?;
+        contents.response.manifests.extend(page.response.manifests);
+        contents.response.last = page.response.last;
+        contents.in_use.extend(page.in_use);
     }
-    let is_wanted = |row: &BinnedManifest| {
-        repository.is_none_or(|repository| row.repository == repository.as_str())
-    };
-    contents.manifests.retain(is_wanted);
+    let is_wanted = |name: &str| repository.is_none_or(|repository| name == repository.as_str());
+    contents
+        .response
+        .manifests
+        .retain(|row| is_wanted(&row.repository));
+    contents
+        .in_use
+        .retain(|image, _| image.split('@').next().is_some_and(is_wanted));
     Ok(contents)
 }
 
-fn render(contents: &Bin) -> String {
+fn render(contents: &WithUsers<Bin>) -> String {
     let tags = |row: &BinnedManifest| Some(row.tags.join(",")).filter(|tags| !tags.is_empty());
     let ago = |seconds| format!("{} ago", output::approximate_duration(seconds));
-    let ahead = |seconds| format!("in {}", output::approximate_duration(seconds));
-    output::Columns::of(&contents.manifests)
+    let expiry = |row: &BinnedManifest| match contents
+        .in_use
+        .get(&format!("{}@{}", row.repository, row.digest))
+    {
+        Some(clusters) => format!(
+            "not while in use in {}",
+            Vec::from_iter(clusters.clone()).join(",")
+        ),
+        None => format!("in {}", output::approximate_duration(row.seconds_left)),
+    };
+    output::Columns::of(&contents.response.manifests)
         .column("REPOSITORY", |row| &row.repository)
         .optional("TAGS", tags)
         .column("IMAGE", |row| &row.digest)
         .column("SIZE", |row| output::bytes(row.bytes))
         .column("DELETED", |row| ago(row.deleted_seconds_ago))
         .column("BY", |row| &row.deleted_by)
-        .column("EXPIRES", |row| ahead(row.seconds_left))
+        .column("EXPIRES", expiry)
         .render()
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use crate::db::decode::invalid;
-use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag};
+use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::guard::Deletion;
@@ -141,7 +141,7 @@ impl View {
     }
 
     /// Returns the reports that list exactly this tag or digest.
-    pub(crate) fn reports_listing(
+    fn reports_listing(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
@@ -181,6 +181,30 @@ impl View {
                     clusters.extend(self.reports_listing(repository, &reference)?);
                 }
             }
+        }
+        Ok(clusters)
+    }
+
+    /// Returns the clusters whose pulls can fail if this tag or manifest is deleted.
+    pub(crate) fn clusters_affected(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> io::Result<Clusters> {
+        let (mut clusters, mut next) = (
+            self.reports_listing(repository, reference)?,
+            match reference {
+                Reference::Tag(tag) => subject_of_tag(tag.as_str()),
+                Reference::Digest(digest) => Some(digest.clone()),
+            },
+        );
+        // A signature matters to the clusters that use its image.
+        for _ in 0..2 {
+            let Some(digest) = next else { break };
+            clusters.extend(self.clusters_using(repository, &digest)?);
+            next = self
+                .manifest_record(&digest)?
+                .and_then(|record| record.subject.parse().ok());
         }
         Ok(clusters)
     }

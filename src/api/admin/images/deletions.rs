@@ -12,9 +12,9 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, authorize, find_confirmed,
     parse_image_or_repository,
 };
-use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED};
+use crate::api::types::{DeleteReport, DeleteRequest, ImageUsers, NOTHING_DELETED, WithUsers};
 use crate::model::access::Effect;
-use crate::model::oci::{Algorithm, Digest, Reference};
+use crate::model::oci::{Algorithm, Digest, Reference, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::{DeletionPlan, Scope, View};
 use crate::util::audit::Outcome;
@@ -30,7 +30,7 @@ pub fn routes() -> Vec<Route> {
             Access::Custom("Requires the delete permission on the repository."),
         )
         .summary("Delete a tag, image or repository, or preview the deletion")
-        .response::<DeleteReport>()
+        .response::<WithUsers<DeleteReport>>()
         .body::<DeleteRequest>()
         .errors(&[404, 409]),
     ]
@@ -40,7 +40,7 @@ async fn delete(
     State(api): State<Api>,
     caller: Caller,
     Body(request): Body<DeleteRequest>,
-) -> ApiResult<DeleteReport> {
+) -> ApiResult<WithUsers<DeleteReport>> {
     let (repository, reference) = parse_image_or_repository(&request.name)?;
     let (action, scope) = match reference {
         Some(Reference::Tag(tag)) => ("delete-tag", Scope::Tag(tag)),
@@ -73,9 +73,16 @@ async fn delete(
         caller.audit(event(Outcome::Failed).with_detail(&protection));
         ApiError::conflict(protection, NOTHING_DELETED)
     })?;
-    let mut report = report(&api.metadata.view(), &plan)?;
+    let previewed = plan.clone();
+    let described = api.walk(move |view| {
+        Ok(WithUsers::new(
+            report(view, &previewed)?,
+            users(view, &previewed)?,
+        ))
+    });
+    let mut report = described.await?;
     if let Some(expected) = &request.plan
-        && *expected != report.plan
+        && *expected != report.response.plan
     {
         let message = format!("{} changed after the preview", request.name);
         return Err(ApiError::conflict(
@@ -109,8 +116,30 @@ async fn delete(
             "the deletion stopped; `roadstead bin list` shows the images deleted so far",
         )
     })?;
-    report.deleted = true;
+    report.response.deleted = true;
     Ok(Json(report))
+}
+
+/// Returns the clusters that use the items of a plan.
+fn users(view: &View, plan: &DeletionPlan) -> io::Result<ImageUsers> {
+    let (repository, mut users, mut manifests) = (&plan.repository, ImageUsers::new(), Vec::new());
+    for step in &plan.steps {
+        let digest: Digest = step.digest.parse().map_err(io::Error::other)?;
+        match step.tag.parse::<Tag>() {
+            Ok(tag) => {
+                let name = format!("{repository}:{tag}");
+                users.insert(
+                    name,
+                    view.clusters_affected(repository, &Reference::Tag(tag))?,
+                );
+            }
+            Err(_) => manifests.push(digest),
+        }
+    }
+    for (digest, clusters) in view.reported_among(repository, &manifests)? {
+        users.insert(format!("{repository}@{digest}"), clusters);
+    }
+    Ok(users)
 }
 
 /// Describes a deletion plan, with a fingerprint that detects changes after a preview.

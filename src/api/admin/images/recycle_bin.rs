@@ -4,6 +4,7 @@
 //! `bin` policy have passed. They are measured in log time, the replicated clock of the Raft log.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -13,11 +14,12 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, allowed_actions,
     invalid_image, parse_optional, parse_query,
 };
-use crate::api::types::{Bin, BinnedManifest, Emptied};
+use crate::api::types::{Bin, BinnedManifest, Emptied, ImageUsers, WithUsers};
 use crate::jobs::retention::days;
 use crate::jobs::retention::recycle_bin::{prune_history, purge_entries};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, RepositoryName};
+use crate::state::View;
 use crate::state::query::Binned;
 use crate::util::audit::Outcome;
 
@@ -25,13 +27,13 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/bin", list, Access::Authenticated)
             .summary("List the images in the recycle bin")
-            .response::<Bin>()
+            .response::<WithUsers<Bin>>()
             .query_param("repository", "Return only this repository's manifests")
             .query_param("last", "The `last` value of the previous page")
             .query_param("limit", "Maximum number of manifests per page (up to 1000)"),
         Route::delete("/api/v1/bin/{*name}", purge, Access::Delete("bin-empty"))
             .summary("Permanently delete a repository's images from the recycle bin")
-            .response::<Emptied>()
+            .response::<WithUsers<Emptied>>()
             .path_param(
                 "name",
                 "Repository name; append `@DIGEST,DIGEST` to purge only those manifests",
@@ -76,7 +78,7 @@ async fn list(
     State(api): State<Api>,
     caller: Caller,
     query: QueryParams<BinQuery>,
-) -> ApiResult<Bin> {
+) -> ApiResult<WithUsers<Bin>> {
     let hint = "the parameters are `repository`, `last` and `limit`";
     let page = parse_query(query, hint)?;
     let only: Option<RepositoryName> = parse_optional(page.repository, hint)?;
@@ -140,7 +142,33 @@ async fn list(
         }
     });
     let (manifests, last) = walked.await?;
-    Ok(Json(Bin { manifests, last }))
+    let described = api.walk(move |view| {
+        let mut in_use = ImageUsers::new();
+        for rows in manifests.chunk_by(|row, next| row.repository == next.repository) {
+            let repository = rows[0].repository.parse().map_err(io::Error::other)?;
+            in_use.extend(users(
+                view,
+                &repository,
+                rows.iter().flat_map(|row| row.digest.parse()),
+            )?);
+        }
+        Ok(WithUsers::new(Bin { manifests, last }, in_use))
+    });
+    Ok(Json(described.await?))
+}
+
+/// Returns the clusters that use manifests in a repository's recycle bin.
+fn users(
+    view: &View,
+    repository: &RepositoryName,
+    manifests: impl Iterator<Item = Digest>,
+) -> io::Result<ImageUsers> {
+    let found = view
+        .reported_among(repository, &Vec::from_iter(manifests))?
+        .into_iter();
+    Ok(found
+        .map(|(digest, clusters)| (format!("{repository}@{digest}"), clusters))
+        .collect())
 }
 
 /// Parses `REPOSITORY` or `REPOSITORY@DIGEST,…`. The digests are part of the path because an older
@@ -156,7 +184,11 @@ fn parse_selection(text: &str) -> Result<(RepositoryName, Option<Vec<Digest>>), 
     ))
 }
 
-async fn purge(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<Emptied> {
+async fn purge(
+    State(api): State<Api>,
+    caller: Caller,
+    path: PathParam,
+) -> ApiResult<WithUsers<Emptied>> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let (repository, only) = parse_selection(&text)?;
     let action = "bin-empty";
@@ -167,9 +199,10 @@ async fn purge(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRe
             binned.retain(|entry| only.contains(&entry.digest));
         }
         let bytes = view.bytes_only_in_bin(&name, &binned)?;
-        Ok((binned, bytes))
+        let in_use = users(view, &name, binned.iter().map(|entry| entry.digest.clone()))?;
+        Ok((binned, bytes, in_use))
     });
-    let (binned, bytes) = walked.await?;
+    let (binned, bytes, in_use) = walked.await?;
     let entries: Vec<&Binned> = binned.iter().collect();
     let event = caller.event(action, &repository, Outcome::Done);
     let purge = purge_entries(&api.metadata, &repository, &entries, 0);
@@ -193,9 +226,10 @@ async fn purge(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRe
             "`roadstead bin list` shows them; restore one with `roadstead undelete REPOSITORY@DIGEST`",
         ));
     }
-    Ok(Json(Emptied {
+    let emptied = Emptied {
         repository: repository.to_string(),
         manifests: purged,
         bytes,
-    }))
+    };
+    Ok(Json(WithUsers::new(emptied, in_use)))
 }
