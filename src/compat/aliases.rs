@@ -56,6 +56,7 @@ pub(crate) mod api {
 }
 
 pub(crate) mod api_types {
+    pub use crate::compat::removed::Risk;
     pub use crate::util::audit::Event;
 }
 

@@ -11,9 +11,9 @@ use serde::Deserialize;
 
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, QueryParams, Route, milliseconds, node_statuses,
-    parse_optional, parse_query, serving,
+    parse_optional, parse_query, serving, unpullable_in_use,
 };
-use crate::api::types::{RegionRisk, Risk, UnmetPush};
+use crate::api::types::{RegionLoss, RegionRisk, RiskReport, UnmetPush};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::{NodeInfo, UnderReplicatedPush};
 
@@ -21,7 +21,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/risk", show, Access::GlobalAdmin("risk"))
             .summary("List the tags that could not be pulled if a region were lost now")
-            .response::<Risk>()
+            .response::<RiskReport>()
             .query_param(
                 "lose",
                 "Region to assume lost (default: each region in turn)",
@@ -41,7 +41,7 @@ struct RiskQuery {
     lose: Option<String>,
 }
 
-async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<Risk> {
+async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<RiskReport> {
     let RiskQuery { lose } = parse_query(query, HINT)?;
     let lose: Option<RegionName> = parse_optional(lose, HINT)?;
     let read = api.metadata.read(|view| view.nodes()).await?;
@@ -58,29 +58,33 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         }
     }
     let walked = api.walk(move |view| {
-        let mut risks = Vec::new();
+        let (mut losses, mut in_use) = (Vec::new(), unpullable_in_use(view, &serving)?);
         for (name, nodes) in regions {
             let risk = view.risk_while(&serving, &nodes, MAX_TAGS)?;
-            risks.push(RegionRisk {
+            let risk = RegionRisk {
                 lose: name.to_string(),
                 unpullable_tags: risk.tags.into_iter().collect(),
                 truncated: risk.truncated,
                 single_copy_blobs: risk.blobs,
                 single_copy_bytes: risk.bytes,
                 staleness_ms,
+            };
+            losses.push(RegionLoss {
+                risk,
+                unpullable_in_use: in_use.remove(name.as_str()),
             });
         }
         let pushes = view.under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?;
-        Ok((risks, pushes))
+        Ok((losses, pushes))
     });
     let (mut regions, pushes) = walked.await?;
     if lose.is_some()
-        && let Some(risk) = regions.pop()
+        && let Some(loss) = regions.pop()
     {
-        return Ok(Json(Risk::One(risk)));
+        return Ok(Json(RiskReport::One(loss)));
     }
     let unmet_pushes = pushes.into_iter().filter_map(describe_push).collect();
-    Ok(Json(Risk::All {
+    Ok(Json(RiskReport::All {
         regions,
         unmet_pushes,
     }))

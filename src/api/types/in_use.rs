@@ -108,3 +108,11 @@ impl<T> WithUsers<T> {
         (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
     }
 }
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UnpullableInUse {
+    /// The number of tags and digests.
+    pub count: usize,
+    /// The first 1,000 of them, each with the clusters that use it.
+    pub images: ImageUsers,
+}

@@ -3,18 +3,31 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::in_use::UnpullableInUse;
+
 /// The impact of losing a region. Response of `GET /api/v1/risk?lose=REGION`.
 /// Without `lose`, each region is evaluated separately.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub enum Risk {
+#[schemars(rename = "Risk")]
+pub(crate) enum RiskReport {
     All {
-        regions: Vec<RegionRisk>,
+        regions: Vec<RegionLoss>,
         /// Up to 100 pushes that were accepted with fewer regions than required and are still under-replicated.
         #[serde(default)]
         unmet_pushes: Vec<UnmetPush>,
     },
-    One(RegionRisk),
+    One(RegionLoss),
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RegionRisk")]
+pub(crate) struct RegionLoss {
+    #[serde(flatten)]
+    pub risk: RegionRisk,
+    /// The images in use that could not be pulled. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unpullable_in_use: Option<UnpullableInUse>,
 }
 
 // A push that was accepted with fewer replicas than its policy requires.

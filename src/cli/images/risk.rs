@@ -3,7 +3,7 @@
 //! `unmet_pushes` are pushes that were accepted with too few replicas and are still
 //! under-replicated. `blobs_short` is the number of blobs affected.
 
-use crate::api::types::{RegionRisk, Risk, UnmetPush};
+use crate::api::types::{RegionLoss, RegionRisk, RiskReport, UnmetPush};
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
 use crate::cli::output;
@@ -24,15 +24,40 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
         Some(region) => format!("/api/v1/risk?lose={region}"),
         None => "/api/v1/risk".to_owned(),
     };
-    let risk: Risk = client.get(&path).await?;
-    format.show(&risk, render)
+    let report: RiskReport = client.get(&path).await?;
+    format.show(&report, render)
 }
 
-fn render(risk: &Risk) -> String {
-    let regions = match risk {
-        Risk::All { regions, .. } => regions.as_slice(),
-        Risk::One(region) => std::slice::from_ref(region),
+/// Lists the reported images that depend on a region, or only counts them.
+fn render_in_use(loss: &RegionLoss, is_listed: bool) -> String {
+    let (Some(found), region) = (&loss.unpullable_in_use, &loss.risk.lose) else {
+        return String::new();
     };
+    let warning = format!(
+        "\nwarning: {} image reference(s) in use could not be pulled without {region}",
+        found.count
+    );
+    if !is_listed {
+        return format!("{warning}; to list them: roadstead risk --lose {region}\n");
+    }
+    let images = Vec::from_iter(&found.images);
+    let table = output::Columns::of(&images)
+        .column("IMAGE", |(image, _)| image)
+        .column("USED IN", |(_, clusters)| {
+            Vec::from_iter((*clusters).clone()).join(",")
+        });
+    format!(
+        "{warning}; to replicate them, report with `--warm REGION`\n\n{}",
+        table.render()
+    )
+}
+
+fn render(risk: &RiskReport) -> String {
+    let losses = match risk {
+        RiskReport::All { regions, .. } => regions.as_slice(),
+        RiskReport::One(region) => std::slice::from_ref(region),
+    };
+    let regions = &Vec::from_iter(losses.iter().map(|loss| loss.risk.clone()));
     let tags = |region: &RegionRisk| {
         let more = if region.truncated { " or more" } else { "" };
         format!("{}{more}", region.unpullable_tags.len())
@@ -44,12 +69,12 @@ fn render(risk: &Risk) -> String {
         .column("BYTES", |region| output::bytes(region.single_copy_bytes))
         .render();
     let is_at_risk = |region: &&RegionRisk| !region.unpullable_tags.is_empty();
-    if let Risk::One(region) = risk
+    if let RiskReport::One(RegionLoss { risk: region, .. }) = risk
         && is_at_risk(&region)
     {
         text += &format!("\n{}\n", region.unpullable_tags.join("\n"));
     }
-    if let Risk::All { unmet_pushes, .. } = risk
+    if let RiskReport::All { unmet_pushes, .. } = risk
         && !unmet_pushes.is_empty()
     {
         text += "\npushes that were accepted while too few regions were up and are still under-replicated:\n";
@@ -64,10 +89,10 @@ fn render(risk: &Risk) -> String {
     }
     let hint = match (risk, regions.iter().find(is_at_risk)) {
         (_, None) => "all tags remain pullable if any one listed region is lost".to_owned(),
-        (Risk::All { .. }, Some(region)) => {
+        (RiskReport::All { .. }, Some(region)) => {
             format!("to list the affected tags: roadstead risk --lose {}", region.lose)
         }
-        (Risk::One(_), Some(_)) => {
+        (RiskReport::One(_), Some(_)) => {
             "to replicate one image to another region: roadstead image pin IMAGE --regions REGION; for all images: roadstead policy set '*' copies=2".to_owned()
         }
     };
@@ -75,7 +100,13 @@ fn render(risk: &Risk) -> String {
         .iter()
         .filter_map(|region| region.staleness_ms)
         .max();
-    text + &format!("\n{hint}\n") + &output::staleness_warning(staleness_ms)
+    text += &format!("\n{hint}\n");
+    text.extend(
+        losses
+            .iter()
+            .map(|loss| render_in_use(loss, matches!(risk, RiskReport::One(_)))),
+    );
+    text + &output::staleness_warning(staleness_ms)
 }
 
 #[cfg(test)]
@@ -93,22 +124,22 @@ mod tests {
 
     #[test]
     fn lists_tags_for_one_region_and_counts_for_all() {
-        let one: Risk = serde_json::from_value(region("r1", &["a/b:v1"])).unwrap();
+        let one: RiskReport = serde_json::from_value(region("r1", &["a/b:v1"])).unwrap();
         let text = render(&one);
         assert!(
             text.contains("\na/b:v1\n") && text.contains("image pin"),
             "{text}"
         );
         let all = json!({"regions": [region("r1", &["a/b:v1"]), region("r2", &[])]});
-        let mut all: Risk = serde_json::from_value(all).unwrap();
-        assert!(matches!(all, Risk::All { .. }));
+        let mut all: RiskReport = serde_json::from_value(all).unwrap();
+        assert!(matches!(all, RiskReport::All { .. }));
         let text = render(&all);
         assert!(!text.contains("a/b:v1"), "{text}");
         assert!(
             text.ends_with("to list the affected tags: roadstead risk --lose r1\n"),
             "{text}"
         );
-        if let Risk::All { unmet_pushes, .. } = &mut all {
+        if let RiskReport::All { unmet_pushes, .. } = &mut all {
             unmet_pushes.push(UnmetPush {
                 repository: "a/b".to_owned(),
                 digest: "sha256:0".to_owned(),

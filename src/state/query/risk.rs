@@ -54,6 +54,10 @@ impl Serving {
         )
     }
 
+    pub fn has(&self, node: NodeId) -> bool {
+        self.0.contains(&node)
+    }
+
     pub fn without(&self, lost: &BTreeSet<NodeId>) -> Serving {
         Serving(self.0.difference(lost).copied().collect())
     }

@@ -7,7 +7,8 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Route, active_node, node_statuses,
+    Access, Api, ApiError, ApiResult, Body, Route, active_node, node_statuses, serving,
+    unpullable_in_use,
 };
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
 use crate::api::admin::status::status;
@@ -15,6 +16,9 @@ use crate::api::types;
 use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Region, Scenario, Status};
 use crate::model::policy::Prefix;
 use crate::model::topology::NodeId;
+
+/// The number of images that the details of a check name.
+const MAX_EXAMPLES: usize = 3;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -55,6 +59,9 @@ pub async fn make_plan(api: &Api, request: &DrillRequest) -> Result<DrillPlan, A
     let peer = peer.map(|name| find_region(&status, name)).transpose()?;
     let mut checks = cluster_checks(&status);
     checks.extend(scenario_checks(api, request, region, peer, &status)?);
+    if request.scenario.partitions_region() {
+        checks.extend(in_use_check(api, request, region).await?);
+    }
     if request.scenario.simulates_fault() {
         checks.extend(node_checks(api, request, region, peer).await?);
     }
@@ -158,6 +165,43 @@ fn scenario_checks(
             ack_check(api, region, status)?,
         ],
     })
+}
+
+/// Names the reported images that depend on `region`, even if the request accepts their outage.
+/// Returns `None` if no cluster reports its images.
+async fn in_use_check(
+    api: &Api,
+    request: &DrillRequest,
+    region: &Region,
+) -> Result<Option<DrillCheck>, ApiError> {
+    let view = api.metadata.view();
+    if view.in_use_reports()?.is_empty() {
+        return Ok(None);
+    }
+    let nodes = view.nodes()?;
+    let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    let serving = serving(&nodes, &node_statuses(api, &ids).await?);
+    let mut by_region = api
+        .walk(move |view| unpullable_in_use(view, &serving))
+        .await?;
+    let found = by_region.remove(&region.name).unwrap_or_default();
+    let examples = found.images.into_iter().take(MAX_EXAMPLES);
+    let examples = examples
+        .map(|(image, clusters)| format!("{image} (in {})", Vec::from_iter(clusters).join(", ")));
+    let detail = format!(
+        "{} could not be pulled, such as {}; see `roadstead risk --lose {}`",
+        found.count,
+        Vec::from_iter(examples).join(", "),
+        region.name
+    );
+    let (description, is_safe) = match found.count {
+        1.. if request.accept_single_copies => ("the outage of images in use is accepted", true),
+        count => ("every image in use stays pullable", count == 0),
+    };
+    Ok(Some(DrillCheck {
+        ok: is_safe,
+        ..check(description, found.count == 0, detail)
+    }))
 }
 
 fn quorum_check(region: &Region, status: &Status) -> DrillCheck {
