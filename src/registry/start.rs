@@ -208,6 +208,7 @@ impl Registry {
         node.spawn_after_boot(inner.inventory.clone().run());
         node.spawn_after_boot(inner.inventory.clone().report_bad_copies(parts.bad_copies));
         node.spawn_after_boot(evictor.clone().delete_surplus());
+        node.spawn_after_boot(repairer.clone().keep_reported_images_warm());
         tasks.spawn_until_stop(repairer.clone().run_prefetches(queues.prefetches));
         let links = inner.links.clone();
         tasks.spawn_until_stop(async move { links.presence.watch().await });

@@ -7,3 +7,4 @@ pub(super) mod inventory;
 pub(super) mod queue;
 pub(super) mod repair;
 mod surplus;
+mod warm;

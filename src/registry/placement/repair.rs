@@ -83,7 +83,7 @@ impl Repairer {
     }
 
     /// Fetches a blob if this node lacks it and may store it, and queues its registration.
-    async fn replicate_here(&self, digest: &Digest, size: u64) -> Result<(), Error> {
+    pub(super) async fn replicate_here(&self, digest: &Digest, size: u64) -> Result<(), Error> {
         if !self.node.may_store(digest, None)? {
             return Ok(());
         }
