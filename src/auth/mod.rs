@@ -42,6 +42,7 @@ pub(crate) use ci::USERNAME as CI_USERNAME;
 pub use credentials::Credentials;
 pub use error::Denied;
 pub use forwarded::{RequestOrigin, ReverseProxies};
+pub(crate) use issued_token::unverified_claims;
 pub(crate) use passwords::verify as verify_password;
 pub use passwords::{hash as hash_password, is_bcrypt, is_imported_hash, pbkdf2_hash};
 pub use secret::{SECRET_PREFIX, new_secret, secret_hash};

@@ -11,7 +11,7 @@ use crate::cli::accounts::{ci, group, key, provider, token, user};
 use crate::cli::backup::recover;
 use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
-use crate::cli::kubernetes::in_use;
+use crate::cli::kubernetes::{credential_provider, in_use};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
@@ -112,6 +112,13 @@ enum Command {
   roadstead in-use report prod -f pods.json
   roadstead in-use list")]
     InUse(in_use::Command),
+    /// Give the kubelet a Pod's service account token to pull with
+    ///
+    /// The kubelet runs this command as an image credential provider. The token is returned only for the
+    /// listed hosts.
+    #[command(after_help = "Examples:
+  roadstead credential-provider --host registry.example.com < request.json")]
+    CredentialProvider(credential_provider::Args),
     /// Show storage and quota usage by prefix
     Usage(usage::Args),
     /// Show which tags cannot be pulled if a region fails
@@ -424,6 +431,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Hold(command) => Box::pin(hold::run(command, connection.open()?, format)),
         Command::InUse(command) => Box::pin(in_use::run(command, connection, format)),
+        Command::CredentialProvider(args) => Box::pin(credential_provider::run(args, format)),
         Command::Usage(args) => Box::pin(usage::run(args, connection.open()?, format)),
         Command::Risk(args) => Box::pin(risk::run(args, connection.open()?, format)),
         Command::Gc(command) => Box::pin(gc::run(command, connection.open()?, format)),

@@ -26,7 +26,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "audit",
         ],
     ),
-    ("Kubernetes commands", &["in-use"]),
+    ("Kubernetes commands", &["in-use", "credential-provider"]),
     ("Configuration commands", &["apply", "dump"]),
     ("Integration commands", &["upstream", "webhook", "scanner"]),
     (
@@ -68,7 +68,8 @@ pub fn grouped(root: Command) -> Command {
                 command.get_name(),
                 command.get_about().cloned().unwrap_or_default(),
             );
-            template += &format!("  {literal}{name:<13}{literal:#}{about}");
+            let width = names.iter().map(|name| name.len() + 2).fold(13, usize::max);
+            template += &format!("  {literal}{name:<width$}{literal:#}{about}");
             for alias in command.get_visible_aliases() {
                 template += &format!(" [alias: {alias}]");
             }

@@ -1,5 +1,8 @@
 //! Commands for the Kubernetes clusters that pull from the registry.
 
 mod api_server;
+pub mod credential_provider;
+mod host;
 pub mod in_use;
 mod listing;
+mod setup;
