@@ -431,7 +431,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Hold(command) => Box::pin(hold::run(command, connection.open()?, format)),
         Command::InUse(command) => Box::pin(in_use::run(command, connection, format)),
-        Command::CredentialProvider(args) => Box::pin(credential_provider::run(args, format)),
+        Command::CredentialProvider(args) => {
+            Box::pin(credential_provider::run(args, connection, format))
+        }
         Command::Usage(args) => Box::pin(usage::run(args, connection.open()?, format)),
         Command::Risk(args) => Box::pin(risk::run(args, connection.open()?, format)),
         Command::Gc(command) => Box::pin(gc::run(command, connection.open()?, format)),

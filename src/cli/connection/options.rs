@@ -35,7 +35,7 @@ pub struct Connection {
     pub server: Vec<String>,
     /// Trust these CA certificates (PEM) instead of the system trust store
     #[arg(long, global = true, env = "ROADSTEAD_CACERT", value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    pub cacert: Option<PathBuf>,
     /// Authenticate as this account; prompts for the password if it is omitted
     #[arg(
         long,

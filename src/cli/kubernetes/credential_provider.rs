@@ -9,7 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::auth::{CI_USERNAME, unverified_claims};
+use crate::cli::connection::Connection;
 use crate::cli::kubernetes::host::Host;
+use crate::cli::kubernetes::install;
 use crate::cli::kubernetes::setup::{self, PROVIDER_API};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -35,6 +37,14 @@ enum Command {
         --issuer https://oidc.example.com --parent apps"
     )]
     Setup(setup::Args),
+    /// Install the provider and containerd's hosts.toml on this node
+    ///
+    /// Does not change or restart the kubelet. A hosts.toml from another source is left alone.
+    #[command(
+        after_help = "Examples:\n  roadstead credential-provider install --bin-dir /var/lib/kubelet/credential-provider \\\n    \
+        --hosts-dir /etc/containerd/certs.d --host registry.example.com \\\n    --server https://r1.example.com,https://r2.example.com"
+    )]
+    Install(install::Args),
 }
 
 #[derive(Deserialize)]
@@ -46,9 +56,10 @@ struct Request {
     service_account_token: String,
 }
 
-pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
+pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(), Failure> {
     match args.command {
         Some(Command::Setup(args)) => setup::run(&args, format),
+        Some(Command::Install(args)) => install::run(&args, &connection).await,
         None => {
             let mut request = Vec::new();
             let read = std::io::stdin()

@@ -4,5 +4,6 @@ mod api_server;
 pub mod credential_provider;
 mod host;
 pub mod in_use;
+mod install;
 mod listing;
 mod setup;
