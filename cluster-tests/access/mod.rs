@@ -16,6 +16,7 @@ mod reports;
 mod revoked;
 mod route_permissions;
 mod secrets;
+mod service_accounts;
 mod sessions;
 mod sso;
 mod tenants;

@@ -1,5 +1,7 @@
 //! A mock CI system that issues OpenID Connect tokens to its jobs.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::SystemRandom;
@@ -15,6 +17,7 @@ use tokio::net::TcpListener;
 pub struct Issuer {
     pub url: String,
     key: EncodingKey,
+    is_down: Arc<AtomicBool>,
 }
 
 impl Issuer {
@@ -26,8 +29,13 @@ impl Issuer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
         let url = format!("http://{}", listener.local_addr().expect("its address"));
         let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
+        let is_down = Arc::new(AtomicBool::new(false));
+        let drops_connections = is_down.clone();
         roadstead::util::tasks::Tasks::new().spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
+                if drops_connections.load(Ordering::Relaxed) {
+                    continue;
+                }
                 let mut request = vec![0; 4096];
                 let read = stream.read(&mut request).await.unwrap_or(0);
                 let is_keys = request[..read].starts_with(b"GET /keys");
@@ -42,7 +50,13 @@ impl Issuer {
         Issuer {
             url,
             key: EncodingKey::from_ed_der(pkcs8.as_ref()),
+            is_down,
         }
+    }
+
+    /// Makes every later request fail.
+    pub fn go_down(&self) {
+        self.is_down.store(true, Ordering::Relaxed);
     }
 
     /// Returns a signed token that is valid for five minutes. `change` can edit the claims first.

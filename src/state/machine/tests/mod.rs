@@ -8,6 +8,7 @@ mod accounts;
 mod authority;
 mod backups;
 mod buckets;
+mod ci;
 mod configuration;
 mod delegation;
 mod exemptions;

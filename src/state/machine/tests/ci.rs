@@ -1,0 +1,81 @@
+//! Tests what an upgrade changes for CI identities.
+
+use pb::command::Body;
+
+use crate::model::access::Grant;
+use crate::state::machine::tests::replica::*;
+use crate::state::machine::version::of_command;
+
+fn trust(namespace: &str) -> pb::CiTrust {
+    pb::CiTrust {
+        issuer: "issuer".into(),
+        claims: [("namespace".into(), namespace.into())].into(),
+        ..Default::default()
+    }
+}
+
+fn add(name: &str, namespace: &str, grant: &str) -> Body {
+    Body::PutAccount(pb::PutAccount {
+        name: name.into(),
+        record: Some(pb::AccountRecord {
+            kind: pb::AccountKind::Ci.into(),
+            ci: Some(trust(namespace)),
+            grants: vec![(&grant.parse::<Grant>().unwrap()).into()],
+            ..Default::default()
+        }),
+        authority: Some(pb::Authority {
+            everything: true,
+            ..Default::default()
+        }),
+        only_first: false,
+    })
+}
+
+#[test]
+fn earlier_identities_stay_exclusive_and_changes_of_their_order_warn() {
+    let mut replica = Replica::with_version(13);
+    let view = replica.view();
+    let warning =
+        |name: &str, namespace: &str| view.identity_overlap(name, &trust(namespace)).unwrap();
+    replica.propose_ok(add("shop", "shop", "shop/*:pull"));
+    assert_eq!(warning("mail", "mail"), None);
+    assert!(warning("all", "*").unwrap().contains("can lose access"));
+    replica.propose_ok(add("all", "*", "base/*:pull"));
+    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion { to: 14 }));
+    assert_eq!(warning("new", "*"), None);
+    replica.propose_ok(add("new", "*", "base/*:pull"));
+    let combines = ["shop", "all", "new"].map(|name| view.is_combining_identity(name).unwrap());
+    assert_eq!(combines, [false, false, true]);
+    assert!(
+        warning("shop", "shop")
+            .unwrap()
+            .contains("shop and all, it now gets")
+    );
+}
+
+#[test]
+fn new_permissions_need_version_14() {
+    for (grant, version) in [
+        ("a/*:admin", 1),
+        ("a/*:pull-namespace", 14),
+        ("a:report", 14),
+    ] {
+        assert_eq!(of_command(&add("ci", "*", grant)), version, "{grant}");
+    }
+}
+
+#[test]
+fn keys_are_stored_only_for_trusted_issuers() {
+    let mut replica = Replica::new();
+    replica.propose_ok(add("ci", "*", "a:pull"));
+    for (issuer, is_stored) in [("issuer", true), ("other", false)] {
+        replica.propose_ok(Body::PutIssuerKeys(pb::PutIssuerKeys {
+            issuer: issuer.into(),
+            jwks: "{}".into(),
+        }));
+        assert_eq!(
+            replica.view().issuer_keys(issuer).unwrap().is_some(),
+            is_stored
+        );
+    }
+}
