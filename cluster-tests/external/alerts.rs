@@ -333,3 +333,22 @@ tests:
 fn transfer_alerts_fire_for_lasting_problems_and_clear_after_a_successful_run() {
     check_rules(TRANSFER_RULE_TEST);
 }
+
+const IN_USE_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: roadstead_in_use_reports_overdue, values: 0x2 1x10 0x5}
+  promql_expr_test:
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 10m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="RoadsteadInUseReportOverdue",alertstate="firing",severity="warning"}', value: 1}
+  - {expr: ALERTS, eval_time: 15m, exp_samples: []}
+"#;
+
+#[test]
+fn an_overdue_report_raises_an_alert_until_the_next_one_arrives() {
+    check_rules(IN_USE_RULE_TEST);
+}

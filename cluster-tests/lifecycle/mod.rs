@@ -3,6 +3,7 @@
 mod copy;
 mod deletion;
 mod gc;
+mod in_use;
 pub mod policies;
 mod recycle_bin;
 mod retention;

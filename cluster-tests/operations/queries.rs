@@ -53,7 +53,7 @@ pub fn run_failing(cluster: &Cluster, i: usize, args: &[&str], code: i32) -> Str
 }
 
 /// Starts a cluster that stores one replica of each blob and has repair disabled.
-async fn start_with_one_replica(regions: usize) -> Cluster {
+pub async fn start_with_one_replica(regions: usize) -> Cluster {
     let cluster = Cluster::start_with(regions, &[NO_REPAIR]).await;
     // A region that has not discovered its peers yet would store a blob that a peer already has.
     cluster.wait_healthy(Duration::from_secs(60)).await;
