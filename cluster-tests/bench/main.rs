@@ -46,7 +46,7 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 27] = [
+const BENCHMARKS: [(&str, Bench); 28] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -65,6 +65,7 @@ const BENCHMARKS: [(&str, Bench); 27] = [
     ("bucket", bucket::bucket),
     ("import", import::import),
     ("rules", retention::retention_rules),
+    ("reports", retention::in_use_reports),
     ("scale", scale::scale),
     ("distinct", scale::distinct_blobs),
     ("million", scale::million),

@@ -1,4 +1,5 @@
-//! Benchmarks tag retention: the time to compute a plan, and the effect of a run on pushes.
+//! Benchmarks tag retention: the time to compute a plan, the effect of a run on pushes, and the
+//! cost of reports of images in use.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,10 +9,11 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::connection::Connection;
-use crate::harness::client::Image;
+use crate::harness::admin::{call, expect_ok};
+use crate::harness::client::{Image, sha256};
 use crate::load::{Until, WRITERS, run_clients};
 use crate::report::Row;
-use crate::{Testbed, measure_interleaved, registry, seconds};
+use crate::{Testbed, measure_interleaved, median, registry, seconds};
 
 const TAGS: usize = 100_000;
 const RULES: u64 = 50;
@@ -19,6 +21,8 @@ const REPOSITORY: &str = "bench/manifests";
 const ROUND_DURATION: Duration = Duration::from_secs(5);
 /// The number of tags that one request deletes.
 const BATCH_SIZE: usize = 1000;
+const REPORTS: usize = 100;
+const IMAGES_PER_REPORT: usize = 5000;
 
 /// Returns retention rules of every kind for various tag prefixes. They leave some tags unmatched.
 fn rules() -> String {
@@ -98,4 +102,72 @@ pub fn retention_rules(bed: &Testbed) {
     let row = Row::new("Manifest pushes during retention", rate_during_run, "/s");
     let row = row.baseline("no retention", baseline_rate);
     bed.report(row.target_ratio(0.9, "no retention"));
+}
+
+/// Compares two registries with the same tags, one of which has the reports of many clusters. Each
+/// cluster lists an image by tag and by digest, and the clusters together use half of the images.
+pub fn in_use_reports(bed: &Testbed) {
+    let (clusters, image) = ([bed.cluster(1), bed.cluster(1)], Image::small("in use"));
+    let addresses = [0, 1].map(|variant| registry(&clusters[variant], 0));
+    let call_api = |variant: usize, method: Method, path: &str, body: Value| {
+        expect_ok(bed.run(call(&clusters[variant].client(0), method, path, &body)))
+    };
+    for (variant, address) in addresses.into_iter().enumerate() {
+        Connection::new(address).push(REPOSITORY, "v", &image);
+        write_many(address, &image, Until::Count(TAGS));
+        call_api(
+            variant,
+            Method::PUT,
+            "/api/v1/policies/bench",
+            json!({"keep": rules()}),
+        );
+    }
+    let report = |cluster: usize| {
+        let numbers = (0..IMAGES_PER_REPORT).map(|n| 2 * (cluster * 500 + n) % TAGS);
+        let images = numbers.flat_map(|n| {
+            let digest = sha256(&image.annotated("number", &n.to_string()));
+            [
+                format!("{REPOSITORY}:v{n}"),
+                format!("{REPOSITORY}@{digest}"),
+            ]
+        });
+        let body = json!({"images": Vec::from_iter(images)});
+        seconds(|| {
+            drop(call_api(
+                1,
+                Method::PUT,
+                &format!("/api/v1/in-use/c{cluster}"),
+                body,
+            ))
+        })
+    };
+    let note = format!("{REPORTS} clusters with {IMAGES_PER_REPORT} images each");
+    for label in ["First report", "Unchanged report"] {
+        bed.report(Row::new(label, median((0..REPORTS).map(report).collect()), "s").note(&note));
+    }
+    let [baseline, elapsed] = measure_interleaved(9, |_, variant| {
+        seconds(|| {
+            drop(call_api(
+                variant,
+                Method::GET,
+                "/api/v1/retention/bench",
+                Value::Null,
+            ))
+        })
+    });
+    let row = Row::new("Retention plan with reports", elapsed, "s").note(&note);
+    bed.report(
+        row.baseline("no reports", baseline)
+            .target_ratio(1.0 / 1.1, "no reports"),
+    );
+    let [baseline, rate] = measure_interleaved(7, |round, variant| {
+        let image = Image::small(&format!("round {round}"));
+        Connection::new(addresses[variant]).push(REPOSITORY, "w", &image);
+        write_many(addresses[variant], &image, Until::Elapsed(ROUND_DURATION))
+    });
+    let row = Row::new("Manifest pushes with reports", rate, "/s").note(&note);
+    bed.report(
+        row.baseline("no reports", baseline)
+            .target_ratio(1.0 / 1.1, "no reports"),
+    );
 }
