@@ -313,8 +313,9 @@ test('what dies with a region is found, and brought to another', async () => {
   }
   await row('Policies', 'solo').getByText('copies=1').waitFor();
   await cluster.image('solo/app', { tag: 'v1' });
+  await cluster.api('PUT', '/in-use/prod', { images: ['solo/app:v1'] });
   await go('risk');
-  const image = page.getByRole('link', { name: 'solo/app:v1' });
+  const image = row('Images in use at risk', 'solo/app:v1').getByRole('link');
   const loses = page.getByRole('radio', { name: /[1-9]\d* tags? at risk/ });
   // Which region took it is nobody's choice.
   await until('the region that has it', async () => {
@@ -323,7 +324,13 @@ test('what dies with a region is found, and brought to another', async () => {
       if (await image.isVisible()) return true;
     }
   });
+  await accessible(page);
   await image.click();
+  await page.getByText('In use in prod').waitFor();
+  await button('Delete tag …').click();
+  await page.getByRole('dialog').getByText('This is in use in prod').waitFor();
+  await page.keyboard.press('Escape');
+  await dialogClosed(page);
   const lacks = page.getByRole('region', { name: /Replication status of/ }).getByRole('row').filter({ has: button('Replicate …') });
   const region = await lacks.first().getByRole('rowheader').textContent();
   await act('Replicate …', {}, lacks.first());

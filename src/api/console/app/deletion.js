@@ -2,18 +2,20 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call } from './api.js';
+import { clusterNames } from './in-use.js';
 import { Pager } from './pager.js';
 import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js';
 import { counted, duration, list, short } from './words.js';
 
 /**
- * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number}} Report
+ * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number,
+ *   in_use?: import('./in-use.js').Users}} Report
  * @typedef {{name: string, report: Report}} Deletion
  * @typedef {{report?: Report, problem?: import('./api.js').Problem}} Preview
  * @typedef {{delete: boolean, restore: boolean, roll_back: boolean, replicate: boolean}} Allowed Earlier releases omit it.
  * @typedef {{repository: string, digest: string, tags: string[], deleted_by: string, deleted_seconds_ago: number,
  *   seconds_left: number, allowed?: Allowed}} Binned
- * @typedef {{manifests: Binned[], last: string | null}} BinPage
+ * @typedef {{manifests: Binned[], last: string | null, in_use?: import('./in-use.js').Users}} BinPage
  */
 
 const MAX_LISTED_ITEMS = 10;
@@ -39,6 +41,7 @@ function Consequences({ name, preview: { report, problem }, setPreview }) {
   return html`<p>This deletes ${counted(tags.length, 'tag')} and ${counted(manifests.length, 'manifest')} in all regions:</p>
     <ul>${items.slice(0, MAX_LISTED_ITEMS).map(([kind, item]) => html`<li>${kind} <code>${item}</code></li>`)}
       ${items.length > MAX_LISTED_ITEMS && html`<li>${counted(items.length - MAX_LISTED_ITEMS, 'more item')}</li>`}</ul>
+    ${report.in_use && html`<p class="warning"><strong>This is in use in ${clusterNames(report.in_use)}.</strong> Pods that need it will not start on new nodes.</p>`}
     ${report.permanent ? html`<p class="warning">These manifests bypass the recycle bin and cannot be restored.</p>`
       : manifests.length ? html`<p>The manifests, which include any platforms and signatures, move to the recycle bin and can be restored.</p>`
         : html`<p>The image is kept, because ${others.length ? `it is also tagged ${list(others)}` : 'it is part of another image'}.</p>`}`;
@@ -159,7 +162,10 @@ export function RecycleBin({ repository, page, done }) {
     ['Tag', row => row.tag || 'untagged'],
     ['Digest', row => html`<code>${short(row.digest)}</code>`],
     ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
-    ['Permanent deletion', row => `in ${duration(row.seconds_left)}`],
+    ['Permanent deletion', row => {
+      const clusters = page.data?.in_use?.[`${row.repository}@${row.digest}`];
+      return clusters ? `not while in use in ${list(clusters)}` : `in ${duration(row.seconds_left)}`;
+    }],
   ];
   if (rows.some(row => row.allowed?.restore)) {
     columns.push(['Actions', row => html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}

@@ -10,6 +10,7 @@ import { Findings } from './findings.js';
 import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
 import { Hold } from './holds.js';
+import { clusterNames } from './in-use.js';
 import { Promote, mayPromote } from './promote.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
@@ -53,6 +54,7 @@ function Where({ name, canReplicate }) {
         : there.length && permitted.every(region => there.includes(region)) ? 'Stored in all regions that the regions policy allows.'
         : there.length ? `Stored in ${list(there)}. Other regions fetch the image when it is pulled.`
           : 'No region has the complete image.'}</p>
+        ${told.in_use && html`<p>In use in <strong>${clusterNames(told.in_use)}</strong>, so it is not deleted automatically.</p>`}
         <${Table} of="Replication status of ${name}" columns=${columns} rows=${told.regions} id=${row => row.name} />
         ${permitted.length > 0 && html`<${Command} text="roadstead image wait ${name} --regions ${permitted}">Wait for replication in a script:<//>`}`;
     }}<//></section>`;

@@ -20,6 +20,8 @@ const RIGHTS = {
   overwrite: 'Push existing tags only',
   delete: 'Delete images',
   admin: 'All of these, and manage access',
+  report: 'Report images as in use',
+  'pull-namespace': 'Read the prefix of a Kubernetes namespace (CI identities only)',
 };
 const DAY_SECONDS = 86400;
 
@@ -89,9 +91,12 @@ const guardLockout = (atRisk, form) => ({
   children: (/** @type {Fields} */ fields) => html`${form}${LockoutWarning({ patterns: atRisk(fields) })}`,
 });
 
-/** @param {string[]} rights @param {string} days */
+/**
+ * Only CI identities can have `pull-namespace`, so it is offered only for a grant that has it.
+ * @param {string[]} rights @param {string} days
+ */
 const rightsFields = (rights, days) => html`<fieldset class="choice stacked"><legend>Permissions</legend>
-  ${Object.entries(RIGHTS).map(([right, description]) => html`<label>
+  ${Object.entries(RIGHTS).filter(([right]) => right !== 'pull-namespace' || rights.includes(right)).map(([right, description]) => html`<label>
     <input type="checkbox" name=${right} defaultChecked=${rights.includes(right)} /> ${right} <span class="quiet">${description}</span></label>`)}
   </fieldset>
   <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="7300" defaultValue=${days} /></label>`;

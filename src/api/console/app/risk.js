@@ -2,6 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
+import { InUseAtRisk } from './in-use.js';
 import { Answer, Command } from './ui.js';
 import { bytes, counted, duration } from './words.js';
 
@@ -16,10 +17,10 @@ function Repair({ status }) {
 }
 
 function Loss({ of }) {
-  const { lose, unpullable_tags: tags } = of;
-  return html`<section class="health ${tags.length ? 'ill' : 'well'}" role="status">
+  const { lose, unpullable_tags: tags, unpullable_in_use: inUse } = of;
+  return html`<section class="health ${tags.length || inUse ? 'ill' : 'well'}" role="status">
     <h2>${tags.length ? `${of.truncated ? 'More than ' : ''}${counted(tags.length, 'tag')} would become unavailable`
-      : `All images would remain available without ${lose}`}</h2>
+      : inUse ? 'Images in use would become unavailable' : `All images would remain available without ${lose}`}</h2>
     <p>${of.single_copy_blobs ? `${lose} holds the only replica of ${counted(of.single_copy_blobs, 'blob')} (${bytes(of.single_copy_bytes)}).`
       : `No blob has its only replica in ${lose}.`}</p></section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
@@ -40,7 +41,7 @@ export default function RiskPage({ status, rest }) {
       return html`<fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
         <label><input type="radio" name="region" checked=${region === of} onChange=${() => choose(region.lose)} />
           <strong>${region.lose}</strong> <span>${region.truncated ? 'more than ' : ''}${counted(region.unpullable_tags.length, 'tag')} at risk</span></label>`)}</fieldset>
-        <${Loss} of=${of} />
+        <${Loss} of=${of} /><${InUseAtRisk} region=${of.lose} found=${of.unpullable_in_use} />
         ${unmet.length > 0 && html`<h2>Under-replicated pushes</h2><p>These pushes were accepted while some regions were unreachable.</p>
           <ul>${unmet.map(push => html`<li><a href="#/image/${push.repository}@${push.digest}">${push.repository}</a>:
             ${' '}${counted(push.blobs_short, 'blob')}</li>`)}</ul>`}`;

@@ -4,12 +4,12 @@ import { html } from './vendor/preact-htm.js';
 import { parseAttachedTag } from './attachments.js';
 import { Pager, usePage } from './pager.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { shellWord, short } from './words.js';
+import { list, shellWord, short } from './words.js';
 
 /**
  * @typedef {{ repository: string, digest: string, tags: string[], indexes: { tags: string[] }[], has_more_references: boolean,
  *   in_recycle_bin: boolean, subject: string | null, status: string | null, findings: import('./findings.js').Finding[] }} Found
- * @typedef {{ images: Found[], last: string | null, oldest_scan_at_ms: number | null }} Results
+ * @typedef {{ images: Found[], last: string | null, oldest_scan_at_ms: number | null, in_use?: import('./in-use.js').Users }} Results
  */
 
 const PAGE_SIZE = 100;
@@ -43,6 +43,8 @@ export function ImageSearch({ text }) {
     ['Digest', ({ repository, digest, in_recycle_bin: isDeleted }) => isDeleted ? html`<code>${short(digest)}</code>`
       : html`<a href="#/image/${repository}@${digest}"><code>${short(digest)}</code></a>`],
   ];
+  const users = page.data?.in_use;
+  if (users) columns.push(['Used in', row => list(users[`${row.repository}@${row.digest}`] ?? ['–'])]);
   if (cve) {
     columns.push(['Status', row => html`${row.status === 'affected' ? html`<span class="badge bad">affected</span>` : STATUSES[row.status ?? ''] ?? row.status}
       ${row.findings.map(finding => html`<div class="quiet">${finding.package} ${finding.version}, ${finding.fixed_in ? `fixed in ${finding.fixed_in}` : 'no fix'}</div>`)}`]);
