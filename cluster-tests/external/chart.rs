@@ -389,17 +389,20 @@ fn delta_mode_is_written_to_config() {
 
 #[test]
 fn chart_readme_matches_values() {
-    let generated = run_checked(go_command("helm-docs").current_dir(helm_dir()).args([
-        "--dry-run",
-        "--log-level=error",
-        "--sort-values-order=file",
-    ]));
-    let committed = std::fs::read_to_string(helm_dir().join("roadstead/README.md")).unwrap();
-    assert_eq!(
-        generated.trim(),
-        committed.trim(),
-        "run: helm-docs --chart-search-root helm --sort-values-order=file"
-    );
+    for chart in ["roadstead", "roadstead-agent"] {
+        let chart = helm_dir().join(chart);
+        let generated = run_checked(go_command("helm-docs").current_dir(&chart).args([
+            "--dry-run",
+            "--log-level=error",
+            "--sort-values-order=file",
+        ]));
+        let committed = std::fs::read_to_string(chart.join("README.md")).unwrap();
+        assert_eq!(
+            generated.trim(),
+            committed.trim(),
+            "run: helm-docs --chart-search-root helm --sort-values-order=file"
+        );
+    }
 }
 
 /// Starts a region on machine `i` with the chart's configuration, changing only its paths.

@@ -1,0 +1,85 @@
+{{- if .Values.report.enabled }}
+{{- $report := .Values.report }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  # The reporter's CI identity names this account.
+  name: roadstead-reporter
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "agent.labels" . | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "agent.globalName" . }}-reporter
+  labels: {{- include "agent.labels" . | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [pods, replicationcontrollers], verbs: [list]}
+  - {apiGroups: [apps], resources: [daemonsets, deployments, replicasets, statefulsets], verbs: [list]}
+  - {apiGroups: [batch], resources: [cronjobs, jobs], verbs: [list]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ include "agent.globalName" . }}-reporter
+  labels: {{- include "agent.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ include "agent.globalName" . }}-reporter}
+subjects:
+  - {kind: ServiceAccount, name: roadstead-reporter, namespace: {{ .Release.Namespace | quote }}}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: roadstead-report
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "agent.labels" . | nindent 4 }}
+spec:
+  schedule: {{ $report.schedule | quote }}
+  concurrencyPolicy: Forbid
+  successfulJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      # A Pod that hangs or never starts must not block the next reports.
+      activeDeadlineSeconds: 900
+      backoffLimit: 2
+      template:
+        metadata:
+          labels: {{- include "agent.labels" . | nindent 12 }}
+        spec:
+          serviceAccountName: roadstead-reporter
+          restartPolicy: Never
+          imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+          nodeSelector: {kubernetes.io/os: linux}
+          securityContext: {runAsNonRoot: true, runAsUser: 65532}
+          containers:
+            - {{ include "agent.container" . | indent 14 | trim }}
+              args:
+                - in-use
+                - report
+                - {{ .Values.clusterName | quote }}
+                - {{ print "--overdue-after=" $report.overdueAfter | quote }}
+                {{- with $report.warmRegions }}
+                - {{ print "--warm=" (join "," .) | quote }}
+                {{- end }}
+                {{- include "agent.connection" . | nindent 16 }}
+              {{- if $report.tokenSecret }}
+              env:
+                - {name: ROADSTEAD_TOKEN, valueFrom: {secretKeyRef: {name: {{ $report.tokenSecret | quote }}, key: token}}}
+              {{- else }}
+                - --oidc-token-file=/etc/roadstead/login/token
+              {{- end }}
+              resources: {{ toJson $report.resources }}
+              volumeMounts:
+                - {name: login, mountPath: /etc/roadstead/login, readOnly: true}
+                {{- if .Values.caConfigMap }}
+                - {name: ca, mountPath: /etc/roadstead/ca, readOnly: true}
+                {{- end }}
+          volumes:
+            - name: login
+              projected:
+                sources:
+                  - serviceAccountToken: {path: token, audience: {{ first .Values.hosts | lower | quote }}, expirationSeconds: 900}
+            {{- with .Values.caConfigMap }}
+            - {name: ca, configMap: {name: {{ quote . }}}}
+            {{- end }}
+{{- end }}

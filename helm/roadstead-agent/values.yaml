@@ -1,0 +1,50 @@
+image:
+  # -- Repository of the Roadstead image. Required. Nodes must be able to pull it without the credential provider.
+  repository: ""
+  # -- Image tag. Defaults to the chart's `appVersion`.
+  tag: ""
+  # -- Image digest (`sha256:…`). Overrides the tag.
+  digest: ""
+# -- Pull secrets for the Roadstead image, as `[{name: …}]`.
+imagePullSecrets: []
+
+# -- Name of this cluster's report. Required, and different for every cluster.
+clusterName: ""
+# -- The registry's hosts, as image references write them. Required. The first is the audience of service account tokens.
+hosts: []
+# -- URLs of the regions in failover order, nearest first. Required.
+servers: []
+# -- ConfigMap whose `ca.crt` signs the regions' certificates, if the CA is private.
+caConfigMap: ""
+# -- Allow kubelets to request service account tokens for the registry.
+tokenAudienceRbac: true
+
+report:
+  # -- Report the images in use.
+  enabled: true
+  # -- Schedule of the reports. An image is protected from the first report that lists it.
+  schedule: "*/5 * * * *"
+  # -- Age at which the registry raises an alert about the last report.
+  overdueAfter: 1h
+  # -- Regions that store replicas of all reported images.
+  warmRegions: []
+  # -- Secret whose `token` is the secret of a robot account. By default, the reporter logs in with its service account.
+  tokenSecret: ""
+  # -- Resources of the reporter.
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
+
+nodes:
+  # -- Run a DaemonSet that writes to the directories below. It needs the `privileged` Pod Security level for its host paths.
+  enabled: false
+  # -- The kubelet's `--image-credential-provider-bin-dir`. If empty, the provider is not installed.
+  binDir: ""
+  # -- containerd's `config_path`. If empty, no `hosts.toml` is written.
+  hostsDir: /etc/containerd/certs.d
+  # -- Other registries, such as `docker.io`, whose pulls go to the pull-through cache first.
+  mirrors: []
+  # -- Nodes to install on.
+  nodeSelector: {kubernetes.io/os: linux}
+  # -- Tolerations of the DaemonSet.
+  tolerations: [{operator: Exists}]
+  # -- Resources of the installer.
+  resources: {requests: {cpu: 1m, memory: 32Mi}}
