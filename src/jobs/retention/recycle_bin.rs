@@ -99,7 +99,8 @@ impl RecycleBinExpiry {
             days::remaining_ms_with(image.record.at_ms, days, now_ms, day_ms) == 0
         };
         let expired: Vec<&Binned> = images.iter().filter(is_expired).collect();
-        purge_entries(&self.metadata, repository, &expired, days).await
+        // With 0, the purge would count as a user's and include reported images.
+        purge_entries(&self.metadata, repository, &expired, days.max(1)).await
     }
 
     async fn prune_histories(&self, failures: &mut Failures) -> io::Result<()> {

@@ -142,6 +142,40 @@ impl Apply<'_> {
         Ok(artifacts)
     }
 
+    /// Returns the reported manifests of a repository. A deleted platform that runs by digest also
+    /// needs its deleted indexes, which may carry its signature.
+    fn reported_roots(&self, repository: &str) -> io::Result<Vec<(Digest, Clusters)>> {
+        let (mut roots, mut deleted) = (Vec::new(), BTreeMap::new());
+        for (key, value) in self.tx.scan(&keys::in_use_of(repository))? {
+            let image = keys::take_image(&key[1..]).ok_or_else(|| invalid("invalid report key"))?;
+            let clusters = parse_clusters(&value);
+            let digest = match image.reference {
+                Reference::Tag(tag) => self.last_target(repository, tag.as_str())?,
+                Reference::Digest(digest) => {
+                    if self.tx.has(&keys::binned(repository, &digest))? {
+                        deleted.insert(digest.clone(), clusters.clone());
+                    }
+                    Some(digest)
+                }
+            };
+            roots.extend(digest.map(|digest| (digest, clusters)));
+        }
+        if !deleted.is_empty() {
+            for (key, _) in self.tx.scan(&keys::binned_of(repository))? {
+                let (_, index) = keys::take_repository_manifest(&key)
+                    .ok_or_else(|| invalid("invalid recycle bin key"))?;
+                for child in self.children(&index)? {
+                    roots.extend(
+                        deleted
+                            .get(&child)
+                            .map(|users| (index.clone(), users.clone())),
+                    );
+                }
+            }
+        }
+        Ok(roots)
+    }
+
     /// Returns those `manifests` that belong to a reported image, with the reports. It also finds
     /// the parts of images in the recycle bin, which have no records of their parents, so its cost
     /// grows with the number of reported images in the repository.
@@ -151,13 +185,8 @@ impl Apply<'_> {
         manifests: &[Digest],
     ) -> io::Result<BTreeMap<Digest, Clusters>> {
         let mut parts: BTreeMap<Digest, Clusters> = BTreeMap::new();
-        for (key, value) in self.tx.scan(&keys::in_use_of(repository))? {
-            let image = keys::take_image(&key[1..]).ok_or_else(|| invalid("invalid report key"))?;
-            let mut pending = match image.reference {
-                Reference::Digest(digest) => vec![digest],
-                Reference::Tag(tag) => Vec::from_iter(self.last_target(repository, tag.as_str())?),
-            };
-            let clusters = parse_clusters(&value);
+        for (image, clusters) in self.reported_roots(repository)? {
+            let mut pending = vec![image];
             while let Some(digest) = pending.pop() {
                 let known = parts.entry(digest.clone()).or_default();
                 if !clusters.is_subset(known) {

@@ -112,7 +112,7 @@ fn a_platform_that_runs_by_digest_protects_its_index() {
 
 #[test]
 fn a_deleted_image_stays_in_the_bin_until_a_user_purges_it() {
-    for reference in ["a:v1".to_owned(), by_digest(110)] {
+    for reference in ["a:v1".to_owned(), by_digest(110), by_digest(100)] {
         let mut replica = Replica::new();
         replica.propose_ok(put(push("a", 100, &[], &[1])));
         replica.propose_ok(put(index("a", 110, &["v1"], &[100])));
