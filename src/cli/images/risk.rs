@@ -47,7 +47,7 @@ fn render_in_use(loss: &RegionLoss, is_listed: bool) -> String {
             Vec::from_iter((*clusters).clone()).join(",")
         });
     format!(
-        "{warning}; to replicate them, report with `--warm REGION`\n\n{}",
+        "{warning}; to replicate them, report with `--warm REGION`, if their `regions` policy allows another region\n\n{}",
         table.render()
     )
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
-use crate::model::oci::{Digest, ImageName, RepositoryName};
+use crate::model::oci::ImageName;
 use crate::model::topology::RegionName;
 use crate::registry::error::Error;
 use crate::registry::placement::queue::SizedBlob;
@@ -22,33 +22,9 @@ const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// After a pass, the node pauses this many times as long as it spent reading the state.
 const PAUSE_FACTOR: u32 = 20;
 const MAX_CONCURRENT_FETCHES: usize = 4;
-/// The maximum number of manifests and blobs that are read for one image.
-const MAX_IMAGE_PARTS: usize = 100_000;
 
 /// The reports that name a region as warm, each with the revision of its last addition.
 type WarmReports = BTreeMap<String, u64>;
-
-/// Returns the blobs of an image and of its signatures that have no replica in `region`.
-fn cold_blobs(
-    view: &View,
-    repository: &RepositoryName,
-    digest: &Digest,
-    region: &RegionName,
-) -> io::Result<Vec<SizedBlob>> {
-    let mut remaining = MAX_IMAGE_PARTS;
-    let mut image = view
-        .image(repository, digest, &mut remaining)?
-        .unwrap_or_default();
-    for manifest in image.manifests.keys() {
-        for dependent in view.dependents(repository, manifest)? {
-            if !image.manifests.contains_key(&dependent) {
-                let attached = view.image(repository, &dependent, &mut remaining)?;
-                image.blobs.extend(attached.unwrap_or_default().blobs);
-            }
-        }
-    }
-    view.blobs_without_replica_in(&image, region)
-}
 
 /// Returns the cold blobs of one page of reported images, and the cursor for the next page.
 fn cold_page(
@@ -63,7 +39,8 @@ fn cold_page(
             && view.regions(&image.repository)?.has(region)
             && let Some(digest) = view.resolve_image(&image)?
         {
-            blobs.extend(cold_blobs(view, &image.repository, &digest, region)?);
+            let parts = view.image_with_signatures(&image.repository, &digest)?;
+            blobs.extend(view.blobs_without_replica_in(&parts, region)?);
         }
         last = Some(image);
     }

@@ -9,11 +9,14 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::guard::Deletion;
 use crate::state::machine::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
+use crate::state::query::images::Image;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;
 /// The maximum number of tags, and of related manifests, that are read for one image.
 const MAX_RELATED: usize = 2000;
+/// The maximum number of manifests and blobs that are read for one image.
+const MAX_IMAGE_PARTS: usize = 100_000;
 
 /// Returns whether a report is late. The first report of a name is late until it is complete.
 pub(crate) fn is_overdue(record: &pb::InUseRecord, now_ms: u64) -> bool {
@@ -129,6 +132,46 @@ impl View {
                 .has_manifest(&image.repository, digest)?
                 .then(|| digest.clone())),
         }
+    }
+
+    /// Returns an image with the blobs of the artifacts that are attached to it or to an index
+    /// above it. A pull policy may need them.
+    pub(crate) fn image_with_signatures(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<Image> {
+        let mut remaining = MAX_IMAGE_PARTS;
+        let mut image = self
+            .image(repository, digest, &mut remaining)?
+            .unwrap_or_default();
+        let indexes = self.indexes_listing(repository, digest, MAX_RELATED)?;
+        for subject in image.manifests.keys().chain(&indexes) {
+            let children = self.manifest_record(subject)?.unwrap_or_default().children;
+            for dependent in self.dependents(repository, subject)? {
+                if !children.contains(&dependent.to_string()) {
+                    let attached = self.image(repository, &dependent, &mut remaining)?;
+                    image.blobs.extend(attached.unwrap_or_default().blobs);
+                }
+            }
+        }
+        Ok(image)
+    }
+
+    /// Returns the blobs that a pull of the manifest may read.
+    pub(crate) fn blobs_for_pull(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<Vec<Digest>> {
+        let image = if self.policy(&repository.into())?.checks_pulls() {
+            self.image_with_signatures(repository, digest)?
+        } else {
+            let mut remaining = MAX_IMAGE_PARTS;
+            self.image(repository, digest, &mut remaining)?
+                .unwrap_or_default()
+        };
+        Ok(image.blobs.into_keys().collect())
     }
 
     /// Returns the digest of a tag, or the last one that it had if it is deleted.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
-use crate::api::admin::call::image::MAX_IMAGE_PARTS;
 use crate::api::types::UnpullableInUse;
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
@@ -38,15 +37,11 @@ pub(crate) fn unpullable_in_use(
         // The serving nodes that store each blob. The images of one page share many layers.
         let mut sources: HashMap<Digest, Vec<NodeId>> = HashMap::new();
         for (image, clusters) in page {
-            let (Some(digest), mut remaining) = (view.resolve_image(&image)?, MAX_IMAGE_PARTS)
-            else {
+            let Some(digest) = view.resolve_image(&image)? else {
                 continue;
             };
-            let blobs = view
-                .image(&image.repository, &digest, &mut remaining)?
-                .unwrap_or_default()
-                .blobs;
-            for blob in blobs.keys() {
+            let blobs = view.blobs_for_pull(&image.repository, &digest)?;
+            for blob in &blobs {
                 if !sources.contains_key(blob) {
                     let holders = view.blob(blob)?.into_iter().flat_map(|blob| blob.holders);
                     let holders = holders
@@ -57,7 +52,7 @@ pub(crate) fn unpullable_in_use(
             }
             for lost in &nodes {
                 if blobs
-                    .keys()
+                    .iter()
                     .any(|blob| sources[blob].iter().all(|node| *node == lost.id))
                 {
                     let region = found.entry(lost.region.to_string()).or_default();

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, MAX_IMAGE_PARTS, QueryParams, Route, milliseconds,
-    parse_optional, parse_query,
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, milliseconds, node_statuses,
+    parse_optional, parse_query, serving,
 };
 use crate::api::types::{Report, ReportedProblem, Reports};
 use crate::model::access::Rights;
@@ -20,6 +20,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::registry::Action;
 use crate::state::View;
 use crate::state::machine::in_use::Clusters;
+use crate::state::query::Serving;
 use crate::state::query::in_use::is_overdue;
 
 const HINT: &str = "list the reports with `roadstead in-use list`";
@@ -88,6 +89,9 @@ async fn list(
     let reports = visible
         .map(|(name, record)| describe(&caller, name, record))
         .collect();
+    let nodes = api.metadata.view().nodes()?;
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
+    let serving = serving(&nodes, &node_statuses(&api, &ids).await?);
     let walked = api.walk(move |view| {
         let (mut checked, mut after) = (Vec::new(), after);
         // The cursor must name an image that the caller may see, so read until there is one.
@@ -102,7 +106,7 @@ async fn list(
                         .rights(&principal, &image.repository, now_ms)?
                         .has(Rights::PULL)
                 {
-                    checked.push(check(view, &records, image, clusters)?);
+                    checked.push(check(view, &serving, &records, image, clusters)?);
                 }
             }
         }
@@ -151,6 +155,7 @@ fn describe(caller: &Caller, name: &str, record: &pb::InUseRecord) -> Report {
 
 fn check(
     view: &View,
+    serving: &Serving,
     records: &[(String, pb::InUseRecord)],
     image: ImageName,
     clusters: Clusters,
@@ -169,7 +174,7 @@ fn check(
                 .map(String::as_str)
                 .collect();
             if is_cached || view.is_complete(repository, digest)? {
-                cold_regions(view, &image, digest, warm)?
+                outage(view, serving, &image, digest)?.or(cold_regions(view, &image, digest, warm)?)
             } else {
                 Some((
                     "incomplete",
@@ -214,6 +219,26 @@ fn absence(view: &View, image: &ImageName) -> io::Result<Problem> {
     })
 }
 
+/// Reports a blob whose holders are all out of service.
+fn outage(
+    view: &View,
+    serving: &Serving,
+    image: &ImageName,
+    digest: &Digest,
+) -> io::Result<Option<Problem>> {
+    for blob in view.blobs_for_pull(&image.repository, digest)? {
+        if let Some(record) = view.blob(&blob)?
+            && !record.holders.iter().any(|holder| serving.has(holder.node))
+        {
+            let detail = format!(
+                "no region that responds stores all its blobs; see roadstead image where {image}"
+            );
+            return Ok(Some(("unavailable", detail)));
+        }
+    }
+    Ok(None)
+}
+
 /// Reports the `warm` regions that lack replicas of the image.
 fn cold_regions(
     view: &View,
@@ -224,12 +249,10 @@ fn cold_regions(
     if warm.is_empty() {
         return Ok(None);
     }
-    let mut remaining = MAX_IMAGE_PARTS;
-    if let Some(parts) = view.image(&image.repository, digest, &mut remaining)? {
-        for (region, copies) in view.copies_of(&parts)? {
-            if copies.counted == parts.blobs.len() as u64 {
-                warm.remove(region.as_str());
-            }
+    let parts = view.image_with_signatures(&image.repository, digest)?;
+    for (region, copies) in view.copies_of(&parts)? {
+        if copies.counted == parts.blobs.len() as u64 {
+            warm.remove(region.as_str());
         }
     }
     let allowed = view.regions(&image.repository)?;

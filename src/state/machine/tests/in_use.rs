@@ -6,6 +6,7 @@ use pb::command::Body;
 use proptest::prelude::{Strategy, any};
 use proptest::sample::{select, subsequence};
 
+use crate::model::fault::Fault;
 use crate::model::oci::{ImageName, signature_tag};
 use crate::state::machine::in_use::MAX_CHANGES_PER_ENTRY;
 use crate::state::machine::tests::replica::*;
@@ -127,6 +128,27 @@ fn a_deleted_image_stays_in_the_bin_until_a_user_purges_it() {
         assert_eq!(replica.purge(7), [100, 101, 102, 110].map(digest).into());
         assert_eq!(replica.purge(0), BTreeSet::new());
     }
+}
+
+#[test]
+fn a_platform_needs_the_signature_of_its_index_but_not_its_siblings() {
+    let mut replica = Replica::new();
+    replica.propose_ok(put(push("a", 100, &[], &[1])));
+    replica.propose_ok(put(push("a", 102, &[], &[3])));
+    replica.propose_ok(put(index("a", 110, &[], &[100, 102])));
+    replica.propose_ok(put(push("a", 101, &[&signature_tag(&digest(110))], &[2])));
+    let image = replica
+        .view()
+        .image_with_signatures(&name("a"), &digest(100));
+    let blobs = BTreeSet::from_iter(image.unwrap().blobs.into_keys());
+    assert_eq!(blobs, [1, 2].map(digest).into());
+}
+
+#[test]
+fn purging_a_reported_image_is_detected() {
+    Fault::PurgesReportedImages.assert_caught_by(
+        "state::machine::tests::in_use::a_deleted_image_stays_in_the_bin_until_a_user_purges_it",
+    );
 }
 
 /// Generates updates of reports, many of which name the wrong revision.
