@@ -205,7 +205,7 @@ fn render_change(change: &ReportChange) -> String {
         ..
     } = change;
     format!(
-        "{name}: {references} reference(s) protected ({added} added, {removed} removed); {ignored} of other registries ignored\n"
+        "{name}: {references} reference(s) protected ({added} added, {removed} removed); {ignored} ignored (other registries, or no permission)\n"
     )
 }
 
@@ -230,6 +230,7 @@ fn render_table(reports: &[Report]) -> String {
 
 fn render_reports(all: &Reports) -> String {
     let mut text = match all.reports.as_slice() {
+        [] if !all.problems.is_empty() => String::new(),
         [] => {
             "no reports that you may view; to send one: roadstead in-use report NAME\n".to_owned()
         }

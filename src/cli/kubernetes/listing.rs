@@ -123,6 +123,11 @@ impl Listing {
                 }
                 listing.add(&object, "");
             }
+        } else if ["[", "apiVersion:", "---"]
+            .iter()
+            .any(|start| text.trim_start().starts_with(start))
+        {
+            return Err("it is YAML or a JSON array".to_owned());
         } else {
             for (line, number) in text.split('\n').zip(1..) {
                 listing
@@ -268,6 +273,7 @@ mod tests {
         let pod = r#"{"spec": {"containers": [{"image": "a"}]}}"#;
         for (text, reason) in [
             (String::new(), "no images"),
+            ("apiVersion: v1\nitems: []\n".to_owned(), "YAML"),
             (r#"{"kind": "List", "items": []}"#.to_owned(), "no images"),
             (format!(r#"{{"items": [{pod}"#), "not a complete"),
             (
@@ -283,7 +289,6 @@ mod tests {
                 "one page",
             ),
             ("a\nNAME READY STATUS".to_owned(), "line 2"),
-            ("apiVersion: v1\nitems:".to_owned(), "line 1"),
         ] {
             let error = Listing::parse(&text).unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");

@@ -50,7 +50,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             if format == Format::Table && !contents.response.manifests.is_empty() {
                 output::print(&render(&contents))?;
             }
-            warn_if_in_use(&contents, "a purged image cannot be restored for them");
+            warn_if_in_use(&contents, "a purge cannot be undone");
             let contents = contents.response;
             let question = "Delete these images permanently?";
             if !contents.manifests.is_empty() && !output::confirm(question, yes)? {

@@ -110,12 +110,15 @@ impl Resolver<'_> {
                     );
                 }
                 let (is_known, is_allowed) = facts[&repository];
+                // A reporter that may use a cache learns what the cache lacks.
+                let is_cache =
+                    is_allowed && !is_protected && owner(&upstreams, &repository).is_some();
                 let image = ImageName {
                     repository,
                     reference: reference.clone(),
                 };
                 let counts = if is_certain {
-                    is_known || is_own && position == 0
+                    is_known || is_cache || is_own && position == 0
                 } else {
                     self.previous.contains(&image) || view.resolve_image(&image)?.is_some()
                 };
@@ -196,10 +199,11 @@ mod tests {
             ("hub.example/nginx:v1", "hub/library/nginx:v1"),
             ("registry.example/hub/nginx:v1", "hub/library/nginx:v1"),
             ("redis:v1", "library/redis:v1"),
+            ("postgres", "hub/library/postgres:latest"),
         ] {
             assert_eq!(resolve(&[reference], &[]).0, [expected], "{reference}");
         }
-        let (images, resolved) = resolve(&["quay.io/other/app", "postgres", "Not Valid"], &[]);
+        let (images, resolved) = resolve(&["quay.io/other/app", "quay.io/nginx", "Not Valid"], &[]);
         assert_eq!((images.len(), resolved.ignored), (0, 3));
         let absent = format!("team/app@{}", digest(101));
         assert_eq!(resolve(&[], &[&by_digest, &absent]).0, [by_digest.as_str()]);

@@ -168,9 +168,9 @@ async fn replace(
     if 2 * after < before && !report.allow_shrink {
         return Err(ApiError::conflict(
             format!(
-                "the report would shrink from {before} to {after} references, so the listing may be partial"
+                "the report would shrink from {before} to {after} references: the listing may be partial, or the reporter may have lost a permission"
             ),
-            "nothing was changed; list all namespaces and kinds, or add `--allow-shrink`",
+            "nothing was changed; list all namespaces and kinds and check the grants, or add `--allow-shrink`",
         ));
     }
     let effects = warnings(&api, &report, &resolved)?;
