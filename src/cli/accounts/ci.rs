@@ -60,6 +60,10 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             new,
         } => {
             let jwks = input::read_optional_file(jwks.as_deref())?;
+            if jwks.as_ref().is_some_and(|text| text.trim().is_empty()) {
+                let next_step = "write the issuer's JSON Web Key Set to it, or omit `--jwks`";
+                return Err(Failure::refused("the `--jwks` file is empty", next_step));
+            }
             let ci = Ci {
                 issuer,
                 audience,

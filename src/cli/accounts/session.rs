@@ -137,7 +137,10 @@ impl Session {
         };
         let query = if grant.consent { "?consent=true" } else { "" };
         let path = format!("{path}/grants{query}");
-        let message = format!("Granted {} to {} in all regions.", grant.grant, grant.name);
+        let message = format!(
+            "Granted {} to {} in all regions. It replaces any earlier grant for that pattern.",
+            grant.grant, grant.name
+        );
         self.put::<Changed>(&path, &body, &message).await
     }
 
