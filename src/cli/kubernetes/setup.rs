@@ -9,6 +9,7 @@ use crate::cli::output;
 use crate::cli::output::{Failure, Format, quoted};
 use crate::model::access::AccountName;
 use crate::model::oci::RepositoryName;
+use crate::model::validation::check_report_name;
 
 pub const PROVIDER_API: &str = "credentialprovider.kubelet.k8s.io/v1";
 /// The name of the provider in the kubelet's configuration, which is also that of its executable.
@@ -111,6 +112,13 @@ subjects:
 }
 
 pub fn run(args: &Args, format: Format) -> Result<(), Failure> {
+    let refuse = |message: String| {
+        Failure::refused(message, "see `roadstead credential-provider setup --help`")
+    };
+    check_report_name(args.name.as_str()).map_err(refuse)?;
+    if !args.issuer.contains("://") {
+        return Err(refuse(format!("the issuer {:?} is not a URL", args.issuer)));
+    }
     let (identities, rbac, kubelet) = (args.identities(), args.rbac(), args.kubelet());
     let parts = json!({"identities": identities, "rbac": rbac, "kubelet": kubelet});
     let text = match args.only {
