@@ -16,11 +16,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
+use crate::model::access::Principal;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
+use crate::state::query::Holder;
 use crate::util::budget::Budget;
 use crate::util::volume::Stalled;
 
@@ -35,21 +37,76 @@ pub(crate) const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) struct LinkLookup {
     /// The size of each blob, in request order, or `None` if no responding node links it.
     pub sizes: Vec<Option<u64>>,
-    /// The peers that did not respond about every blob in time.
+    /// The peers that did not respond about every blob in time. Complete only if a size is missing.
     pub unresponsive: Vec<NodeId>,
 }
 
+/// The peers that a lookup asks.
+#[derive(Clone, Copy)]
+pub(crate) enum Asked {
+    /// All of them, because a miss fails the request.
+    All,
+    /// Those that can promise the blob now, because a miss only makes the client upload it.
+    Promising,
+}
+
 impl Links {
+    /// Returns the reachable peers that may store the repository's blobs, and those of `holders`.
+    fn promising_peers(
+        &self,
+        repository: &RepositoryName,
+        holders: &[Holder],
+    ) -> io::Result<Vec<NodeId>> {
+        let (peers, eligible) = (&self.node.peers, self.node.eligible_nodes(repository)?);
+        let mut nodes = peers.by_distance();
+        nodes.retain(|node| {
+            let has_replica = holders
+                .iter()
+                .any(|holder| holder.node == *node && holder.counted);
+            (eligible.contains_key(node) || has_replica)
+                && (peers.may_be_reachable(*node) || peers.is_returning(*node))
+        });
+        Ok(nodes)
+    }
+
+    /// Has the peers that store a blob link it to `repository`, and returns whether any did. With
+    /// `from`, the caller must have checked that `principal` may pull from it.
+    pub async fn mount_on_peers(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        from: Option<&RepositoryName>,
+        principal: &Principal,
+    ) -> io::Result<bool> {
+        let nodes = self.promising_peers(repository, &[])?;
+        let timeout = self.lookup_timeout(&nodes);
+        let requests = nodes.into_iter().map(|node| {
+            let request = peer::MountRequest {
+                repository: repository.to_string(),
+                digest: digest.to_string(),
+                from: from.map(ToString::to_string).unwrap_or_default(),
+                principal: principal.as_str().to_owned(),
+            };
+            self.node.peers.mount(node, request, timeout)
+        });
+        let responses = futures_util::future::join_all(requests).await;
+        Ok(responses
+            .into_iter()
+            .flatten()
+            .any(|response| response.mounted))
+    }
+
     /// Returns the size of a blob if the repository links it in the replicated state, on this node
     /// or on a peer. If a stalled volume hides the local link and no peer has one, this fails,
     /// unless the repository has an upstream that the caller can ask.
     pub async fn linked_size(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         digest: &Digest,
+        asked: Asked,
     ) -> Result<Option<u64>, Error> {
         let (digests, mut stall) = (std::slice::from_ref(digest), None);
-        let mut linked = self.look_up(repository, digests, &mut stall).await?;
+        let mut linked = self.look_up(repository, digests, asked, &mut stall).await?;
         match (linked.sizes.pop().flatten(), stall) {
             (None, Some(error)) if self.node.view().upstream_of(repository)?.is_none() => {
                 Err(error.into())
@@ -61,12 +118,12 @@ impl Links {
     /// Like [`Self::linked_size`] for several blobs, with one request per peer. A stall that hides
     /// a link always fails the lookup.
     pub async fn linked_sizes(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         digests: &[Digest],
     ) -> Result<LinkLookup, Error> {
         let mut stall = None;
-        let linked = Box::pin(self.look_up(repository, digests, &mut stall)).await?;
+        let linked = Box::pin(self.look_up(repository, digests, Asked::All, &mut stall)).await?;
         match stall {
             Some(error) if linked.sizes.contains(&None) => Err(error.into()),
             _ => Ok(linked),
@@ -75,12 +132,13 @@ impl Links {
 
     /// Looks up `digests`. If a stalled volume hides a local link, sets `stall` and asks the peers.
     async fn look_up(
-        &self,
+        self: &Arc<Self>,
         repository: &RepositoryName,
         digests: &[Digest],
+        asked: Asked,
         stall: &mut Option<io::Error>,
     ) -> Result<LinkLookup, Error> {
-        let (mut sizes, mut unresponsive) = (Vec::new(), Vec::new());
+        let (mut sizes, mut unresponsive, mut is_refreshed) = (Vec::new(), Vec::new(), false);
         for digest in digests {
             let view = self.node.view();
             if view.is_blob_linked(repository, digest)? {
@@ -88,7 +146,9 @@ impl Links {
                 continue;
             }
             // A recent delete may have ended a local link. This is free while the state is fresh.
-            self.node.metadata.refresh().await;
+            if !std::mem::replace(&mut is_refreshed, true) {
+                self.node.metadata.refresh().await;
+            }
             match self.renew(repository, digest).await {
                 Err(error) if Stalled::is(&error) => {
                     *stall = Some(error);
@@ -110,17 +170,23 @@ impl Links {
             });
         }
         let digest_strings: Vec<String> = unresolved.iter().map(|(_, name)| name.clone()).collect();
+        let peers = match asked {
+            Asked::All => self.node.peers.by_distance(),
+            Asked::Promising => self.promising_peers(repository, &[])?,
+        };
         let deadline = Instant::now()
-            + self.lookup_timeout()
+            + self.lookup_timeout(&peers)
             + TIMEOUT_PER_BLOB * u32::try_from(digest_strings.len()).unwrap_or(u32::MAX);
-        let peers = self.node.peers.by_distance();
-        let responses = peers
-            .iter()
-            .map(|node| self.peer_stats(*node, repository, &digest_strings, deadline));
-        let responses = futures_util::future::join_all(responses).await;
-        for (node, stats) in peers.iter().zip(responses) {
+        let query = |node| {
+            let (links, repository) = (self.clone(), repository.clone());
+            links.query(node, repository, digest_strings.clone(), deadline)
+        };
+        let mut responses: FuturesUnordered<_> = peers.into_iter().map(query).collect();
+        while sizes.contains(&None)
+            && let Some((node, stats)) = responses.next().await
+        {
             if stats.len() < digest_strings.len() {
-                unresponsive.push(*node);
+                unresponsive.push(node);
             }
             for ((position, _), stat) in unresolved.iter().zip(stats) {
                 if self.is_confirmed_by(repository, &digests[*position], &stat)? {
@@ -152,21 +218,14 @@ impl Links {
                 Err(error) => return Err(error.into()),
             }
         }
-        let digest_strings = [digest.to_string()];
-        let deadline = Instant::now() + self.lookup_timeout();
-        let peers = self.node.peers.by_distance().into_iter();
-        // Every request runs to completion, so that all holders renew their links: the first one to
-        // respond may fail before the push arrives.
+        let peers = self.promising_peers(repository, &self.node.holders(digest)?)?;
+        let deadline = Instant::now() + self.lookup_timeout(&peers);
         let query = |node| {
-            let (links, repository) = (self.clone(), repository.clone());
-            let digest_strings = digest_strings.clone();
-            let request = async move {
-                let stats = links.peer_stats(node, &repository, &digest_strings, deadline);
-                (node, stats.await)
-            };
-            self.node.tasks.run_to_completion(request)
+            let digests = vec![digest.to_string()];
+            self.clone()
+                .query(node, repository.clone(), digests, deadline)
         };
-        let mut responses: FuturesUnordered<_> = peers.map(query).collect();
+        let mut responses: FuturesUnordered<_> = peers.into_iter().map(query).collect();
         let mut without_file = Vec::new();
         while let Some((node, stats)) = responses.next().await {
             if stats.iter().any(|stat| !stat.has_file) {
@@ -244,6 +303,21 @@ impl Links {
         Ok(stat.linked && stat.has_file && is_current)
     }
 
+    /// Starts a request that runs to completion, so that all holders renew their links: the first
+    /// one to respond may fail before the push arrives.
+    fn query(
+        self: Arc<Self>,
+        node: NodeId,
+        repository: RepositoryName,
+        digests: Vec<String>,
+        deadline: Instant,
+    ) -> impl Future<Output = (NodeId, Vec<peer::StatResponse>)> {
+        let tasks = self.node.tasks.clone();
+        let request = tasks
+            .spawn(async move { self.peer_stats(node, &repository, &digests, deadline).await });
+        async move { (node, request.await.unwrap_or_default()) }
+    }
+
     /// Returns a peer's responses for `digests`, in order. The list is shorter if the peer fails or
     /// times out.
     async fn peer_stats(
@@ -272,11 +346,12 @@ impl Links {
         stats
     }
 
-    /// Returns the timeout for asking peers about a blob.
-    pub fn lookup_timeout(&self) -> Duration {
-        let peers = &self.node.peers;
-        let nodes = peers.by_distance().into_iter();
-        let slowest = nodes.filter_map(|node| peers.round_trip(node)).max();
+    /// Returns the timeout for asking `nodes` about a blob.
+    fn lookup_timeout(&self, nodes: &[NodeId]) -> Duration {
+        let slowest = nodes
+            .iter()
+            .filter_map(|node| self.node.peers.round_trip(*node))
+            .max();
         MIN_LOOKUP_TIMEOUT.max(slowest.unwrap_or_default() * 2)
     }
 

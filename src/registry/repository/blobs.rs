@@ -12,10 +12,10 @@ use std::time::Duration;
 use crate::blobs::ByteStream;
 use crate::model::access::{Action, Rights};
 use crate::model::oci::{Algorithm, Digest};
-use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
+use crate::registry::links::lookup::Asked;
 use crate::registry::pull::fetch::Scope;
 use crate::registry::push::late_blobs::is_over_quota;
 use crate::registry::range::{RangeSpec, resolve};
@@ -97,7 +97,10 @@ impl Repository {
             origin.check_may_fetch(&self.principal)?;
             return Ok(Some(size));
         }
-        match (links.linked_size(&self.name, digest).await?, origin) {
+        match (
+            links.linked_size(&self.name, digest, Asked::All).await?,
+            origin,
+        ) {
             (None, Some(origin)) => {
                 origin.check_may_fetch(&self.principal)?;
                 let size = origin.blob_size(digest).await?;
@@ -123,10 +126,13 @@ impl Repository {
         }
         // A blob that only the upstream has cannot be promised, so a push does not depend on the
         // upstream.
-        let size = self.size(digest, None).await?.ok_or(Error::BlobUnknown)?;
+        let (links, source) = (self.registry.links(), Source::Local);
+        let size = links
+            .linked_size(&self.name, digest, Asked::Promising)
+            .await?;
+        let size = size.ok_or(Error::BlobUnknown)?;
         // If this was the last replica, the promise fails and the client uploads the blob.
         self.registry.inventory().has_lost_object(digest).await;
-        let (links, source) = (self.registry.links(), Source::Local);
         let is_promised = links.promise(&self.name, digest, budget).await?;
         let stat = is_promised.then_some(BlobStat { size, source });
         stat.ok_or(Error::BlobUnknown)
@@ -152,7 +158,10 @@ impl Repository {
         let Some(url) = node.blobs.presigned_url(digest).await? else {
             return Ok(None);
         };
-        let is_linked = links.linked_size(&self.name, digest).await?.is_some();
+        let is_linked = links
+            .linked_size(&self.name, digest, Asked::All)
+            .await?
+            .is_some();
         Ok(is_linked.then(|| url.into()))
     }
 
@@ -230,7 +239,11 @@ impl Repository {
     /// Unlinks a blob from the repository, and returns the log index of the deletion.
     pub async fn delete_blob(&self, digest: &Digest, budget: Budget) -> Result<u64, Error> {
         let (node, links) = (self.registry.node(), self.registry.links());
-        if links.linked_size(&self.name, digest).await?.is_none() {
+        if links
+            .linked_size(&self.name, digest, Asked::All)
+            .await?
+            .is_none()
+        {
             return Err(Error::BlobUnknown);
         }
         let delete = pb::DeleteBlob {
@@ -259,21 +272,10 @@ impl Repository {
         if from.is_none() && self.principal.scopes.is_some() {
             return Ok(false);
         }
-        let (peers, links) = (&self.registry.node().peers, self.registry.links());
-        let requests = peers.by_distance().into_iter().map(|node| {
-            let request = peer::MountRequest {
-                repository: self.name.to_string(),
-                digest: digest.to_string(),
-                from: from.map(|from| from.name.to_string()).unwrap_or_default(),
-                principal: self.principal.as_str().to_owned(),
-            };
-            peers.mount(node, request, links.lookup_timeout())
-        });
-        let responses = futures_util::future::join_all(requests).await;
-        Ok(responses
-            .into_iter()
-            .flatten()
-            .any(|response| response.mounted))
+        let (links, from) = (self.registry.links(), from.map(|from| &from.name));
+        Ok(links
+            .mount_on_peers(&self.name, digest, from, &self.principal)
+            .await?)
     }
 
     /// Like [`Self::mount_blob`], on this node only. Requires that this node has the file and may
