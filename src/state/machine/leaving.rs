@@ -20,6 +20,7 @@ use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::node_info::REMOTE_GRACE_MS;
 use crate::state::machine::placements::PlacementTable;
 use crate::state::machine::{placements, version};
 
@@ -61,6 +62,12 @@ impl Apply<'_> {
                 "cannot drain the last active data region; add another data region first",
             )));
         }
+        if drain.grace_ms == REMOTE_GRACE_MS
+            && let Err(refusal) =
+                self.check_remote(&NodeInfo::of(NodeId(drain.node), record.clone())?, &nodes)?
+        {
+            return Ok(Err(refusal));
+        }
         if !record.draining {
             record.draining = true;
             record.drained_at_ms = self.log_time_ms()?;
@@ -68,6 +75,31 @@ impl Apply<'_> {
         record.grace_ms = drain.grace_ms;
         self.tx.put_message(keys::node(NodeId(drain.node)), &record);
         Ok(Ok(DONE))
+    }
+
+    /// Refuses to make `node` remote unless it is a learner that nothing depends on.
+    fn check_remote(&self, node: &NodeInfo, nodes: &[NodeInfo]) -> io::Result<Result<(), Refusal>> {
+        let has_standby = nodes
+            .iter()
+            .any(|other| other.region == node.region && other.id != node.id);
+        let others = placements::data_regions(nodes, Some(node.id), true);
+        let reason = if node.removing > 0 {
+            "it is being removed".to_owned()
+        } else if node.role != Role::Learner || node.target_role() != Role::Learner {
+            "it is not a learner; run `roadstead region demote` first".to_owned()
+        } else if has_standby {
+            "it has a standby, which could not take over; remove the standby first".to_owned()
+        } else if let Some((prefix, ack, regions)) = self.first_unsatisfiable_policy(&others)? {
+            format!(
+                "the policy of {prefix} (ack={ack} and regions={regions}) needs its replicas; add a region to the policy, or lower `ack`"
+            )
+        } else {
+            return Ok(Ok(()));
+        };
+        Ok(Err(membership_refusal(format!(
+            "cannot make region {} remote: {reason}",
+            node.region
+        ))))
     }
 
     /// Cancels a drain, unless the removal has started.
@@ -317,6 +349,14 @@ impl Apply<'_> {
                 .shown_as(
                     "cannot change the role of a region that is being removed",
                 )));
+        }
+        if requested.votes()
+            && nodes
+                .iter()
+                .any(|node| node.id.0 == set.node && node.is_remote())
+        {
+            let message = "a remote region cannot vote; run `roadstead region remote --off` first";
+            return Ok(Err(membership_refusal(message.to_owned())));
         }
         let voters: BTreeSet<NodeId> = nodes
             .iter()

@@ -32,7 +32,7 @@ fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a
     let is_needed = |node: &NodeInfo| {
         version < version::VERSION_WITH_QUORUM_MAINTENANCE || node.role.votes() && lacks_quorum
     };
-    others().find(|node| node.gone && is_needed(node) || node.draining || node.removing > 0)
+    others().find(|node| node.gone && is_needed(node) || node.is_leaving() || node.removing > 0)
 }
 
 impl Apply<'_> {

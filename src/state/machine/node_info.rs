@@ -9,6 +9,10 @@ use crate::db::decode::{decode, invalid};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
 
+/// The grace period of a *remote* learner, whose drain never ends: it accepts pushes and caches
+/// blobs, but its copies do not count as replicas.
+pub(crate) const REMOTE_GRACE_MS: u64 = u64::MAX;
+
 /// A cluster member, decoded from its node record.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
@@ -24,7 +28,7 @@ pub struct NodeInfo {
     pub listed: bool,
     /// Whether the leader has declared the node unreachable.
     pub gone: bool,
-    /// Whether the node is being prepared for removal, so that its replicas no longer count.
+    /// Whether the node's replicas no longer count, because it is remote or being prepared for removal.
     pub draining: bool,
     /// The log time at which the drain started.
     pub drained_at_ms: u64,
@@ -115,6 +119,15 @@ impl NodeInfo {
     /// Returns whether the node stores blobs in its target role.
     pub fn keeps_blobs(&self) -> bool {
         self.target_role().stores_blobs()
+    }
+
+    pub(crate) fn is_remote(&self) -> bool {
+        self.draining && self.grace_ms == REMOTE_GRACE_MS
+    }
+
+    /// Returns whether the node is draining to prepare its removal.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.draining && !self.is_remote()
     }
 
     /// Returns whether the node's replicas count: it stores blobs, has completed its inventory, and

@@ -88,7 +88,7 @@ pub fn data_regions(
 pub fn required_ack_regions(nodes: &[NodeInfo], ack: u32, within: &Regions, version: u32) -> usize {
     let mut regions = data_regions(nodes, None, version::is_at_least_v5(version));
     if version::is_at_least_v8(version) {
-        let draining = nodes.iter().filter(|node| node.draining);
+        let draining = nodes.iter().filter(|node| node.is_leaving());
         let draining = draining.filter(|node| node.removing == 0 && node.boot > 0);
         let draining = draining.filter(|node| node.keeps_blobs());
         regions.extend(draining.map(|node| node.region.clone()));

@@ -251,7 +251,8 @@ impl Apply<'_> {
     }
 
     /// Releases replicas that the policies no longer allow in the proposer's region. A replica is
-    /// released only if live holders elsewhere, at least one, satisfy the policies (G5).
+    /// released only if live holders elsewhere, at least one, satisfy the policies (G5). A remote
+    /// node can release any replica, which becomes a cached copy.
     pub fn release(&mut self, release_replicas: &pb::Release) -> Decision {
         let (rules, nodes) = (self.copy_rules()?, self.nodes()?);
         let Some(proposer) = nodes.iter().find(|node| node.id == self.proposer) else {
@@ -272,6 +273,12 @@ impl Apply<'_> {
                 || !live.is_empty() && rules.repair_candidates(&requirements, &live).is_none();
             if is_replicated_elsewhere && !rules.allows(&requirements, &proposer.region) {
                 self.drop_holder(&digest, proposer.store)?;
+            } else if is_replicated_elsewhere
+                && proposer.is_remote()
+                && holders.contains(&proposer.store)
+            {
+                self.drop_holder(&digest, proposer.store)?;
+                self.set_holder(&digest, proposer.store, false)?;
             }
         }
         Ok(Ok(DONE))

@@ -14,6 +14,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::webhook::subscribes_to_pullable;
+use crate::state::machine::node_info::REMOTE_GRACE_MS;
 
 /// The implied version of clusters whose record has none.
 const IMPLIED_CLUSTER_VERSION: u32 = 4;
@@ -77,6 +78,8 @@ pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 pub(crate) const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
 /// Adds reports of the images that Kubernetes clusters use.
 pub(crate) const VERSION_WITH_IN_USE_REPORTS: u32 = 14;
+/// Adds remote learners, for which writes do not wait and whose copies are not replicas.
+pub(crate) const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
 
@@ -189,6 +192,7 @@ pub fn of_command(body: &Body) -> u32 {
         _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
         Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
+        Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,
         Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,

@@ -27,6 +27,19 @@ impl View {
         record.map(|record| NodeInfo::of(id, record)).transpose()
     }
 
+    /// Returns the number of replicas that a remote node has yet to hand over, or `None` if the node
+    /// is not remote.
+    pub(crate) fn remote_replicas(&self, id: NodeId) -> io::Result<Option<u64>> {
+        if !self.node(id)?.is_some_and(|node| node.is_remote()) {
+            return Ok(None);
+        }
+        let held = self
+            .placements()?
+            .into_iter()
+            .filter(|placement| placement.holders.contains(&id));
+        Ok(Some(held.map(|placement| placement.blobs).sum()))
+    }
+
     /// Returns the node that serves the disk or bucket `store`. A store ID is the ID of the first
     /// node that used it, and another node may have taken over since.
     pub(super) fn store_owner(&self, store: NodeId) -> io::Result<NodeId> {
