@@ -44,6 +44,8 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// A response that takes longer than this could hardly be applied before the lease expires.
 const RENEW_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Replaces the timeouts of a confirmation on a remote learner, which may be seconds away.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time that a node needs to notice a broken link and to connect through a relay.
 const RELAY_SETUP_TIME: Duration = Duration::from_secs(5);
 
@@ -161,6 +163,23 @@ impl ReadPath {
         !has_succeeded || self.has_outlasted_failover()
     }
 
+    /// Returns whether this node is a remote learner without replicas. It requests no lease, so no
+    /// write waits for it.
+    fn is_remote(&self) -> bool {
+        matches!(
+            self.node.view().remote_replicas(self.node.id()),
+            Ok(Some(0))
+        )
+    }
+
+    /// Returns whether this node holds a lease, or is remote and was confirmed moments ago.
+    pub fn is_current(&self) -> bool {
+        let (now, lease) = (self.node.clock.now(), self.lease());
+        let (is_fresh, confirmed_at) = (lease.is_fresh(now), lease.confirmed_at());
+        drop(lease);
+        is_fresh || now < confirmed_at + REMOTE_TIMEOUT && !self.is_stale() && self.is_remote()
+    }
+
     /// Returns whether the voters that this node reaches could elect a leader, or soon may.
     fn may_reach_majority(&self) -> bool {
         let (metrics, peers) = (self.node.raft_metrics(), &self.node.peers);
@@ -231,7 +250,9 @@ impl ReadPath {
                      another region"
                 )));
             }
-            let timeout = budget.remaining().min(CONFIRM_TIMEOUT);
+            let timeout = budget
+                .remaining()
+                .min(CONFIRM_TIMEOUT.max(self.read_timeout()));
             if self.node.leader().is_some() && self.confirm_once(kind, timeout).await {
                 return Ok(());
             }
@@ -279,7 +300,12 @@ impl ReadPath {
         let leader = self.node.other_leader();
         let round_trip = leader.and_then(|leader| self.node.peers.round_trip(leader));
         let estimate = round_trip.unwrap_or(Duration::from_millis(100)) * 4;
-        (estimate + Duration::from_millis(200)).min(Duration::from_secs(1))
+        let limit = if self.is_remote() {
+            REMOTE_TIMEOUT
+        } else {
+            Duration::from_secs(1)
+        };
+        (estimate + Duration::from_millis(200)).min(limit)
     }
 
     /// Asks the leader for a read index, once. Returns `true` if this node has then applied every
@@ -312,7 +338,12 @@ impl ReadPath {
         loop {
             let (started, started_at) = (Instant::now(), self.node.clock.now());
             leader.mark_unchanged();
-            if self.renew_once(started + RENEW_TIMEOUT).await {
+            let is_confirmed = if self.is_remote() {
+                self.confirm_once("remote", REMOTE_TIMEOUT).await
+            } else {
+                self.renew_once(started + RENEW_TIMEOUT).await
+            };
+            if is_confirmed {
                 self.confirmations().record_success();
             } else {
                 let now = self.node.clock.now();

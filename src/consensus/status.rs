@@ -115,6 +115,12 @@ impl Metadata {
         lease.is_fresh(self.inner.node.clock.now())
     }
 
+    /// Like [`Self::is_fresh`], but also `true` on a remote learner that is in contact with the leader.
+    /// This suffices for deleting files there, because none of them is a replica.
+    pub(crate) fn is_current(&self) -> bool {
+        self.inner.reads.is_current()
+    }
+
     /// Returns the time since this node was last known to have every acknowledged write, or `None`
     /// while it holds a read lease.
     pub fn staleness(&self) -> Option<Duration> {

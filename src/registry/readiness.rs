@@ -63,7 +63,7 @@ impl Registry {
             Err("this node has not registered its startup with the cluster yet")
         } else if !self.storage().accepts_pushes() {
             Err("this region's bucket is failing")
-        } else if matches!(self.node().drain_record(), Ok(Some(_))) {
+        } else if matches!(self.node().drain_record(), Ok(Some(own)) if own.is_leaving()) {
             Err(DRAINING)
         } else {
             Ok(())

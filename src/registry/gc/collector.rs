@@ -174,7 +174,7 @@ impl GarbageCollector {
                 "the node is checking its blob inventory after starting or installing a snapshot";
             return Ok(Some(reason.to_owned()));
         }
-        if !self.node.metadata.is_fresh() {
+        if !self.node.metadata.is_current() {
             let reason =
                 "the node's metadata is stale: it is catching up or cannot reach the leader";
             return Ok(Some(reason.to_owned()));

@@ -129,7 +129,7 @@ impl Presence {
         let mut observed = self.observed.lock().expect("no panic while held");
         let log_ms = self.metadata.view().log_time_ms()?;
         // Checked after the read: a node that is fresh now has applied everything up to that time.
-        let is_fresh = self.metadata.is_fresh();
+        let is_fresh = self.metadata.is_current();
         observed.observe(log_ms, is_fresh, Clock::System.now());
         Ok(observed.missed_since(created_ms))
     }

@@ -14,17 +14,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
+use crate::registry::local::replicas::HeldCursor;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{LinkedBlob, Transfer};
 use crate::registry::uploads::service::Uploads;
 
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
+/// After a scan of its replicas, a remote learner pauses this many times as long.
+const RELEASE_PAUSE_FACTOR: u32 = 5;
 const STAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Counts the state on this node that clients rely on and that is not replicated.
@@ -50,12 +56,44 @@ pub(crate) struct Drain {
 impl Drain {
     /// Periodically hands over local links while this node is draining or is a standby.
     pub async fn run(self: Arc<Self>) {
+        let mut release_at = Instant::now();
         loop {
             tokio::time::sleep(HANDOVER_INTERVAL).await;
             if let Err(error) = self.hand_over_links().await {
                 tracing::info!(%error, "failed to hand over unreferenced blobs to another region; will retry");
             }
+            if Instant::now() >= release_at {
+                let started_at = Instant::now();
+                if let Err(error) = self.release_replicas().await {
+                    tracing::info!(%error, "failed to turn replicas into cached copies; will retry");
+                }
+                release_at = Instant::now() + started_at.elapsed() * RELEASE_PAUSE_FACTOR;
+            }
         }
+    }
+
+    /// On a remote learner, turns the replicas that other regions have taken over into cached copies.
+    async fn release_replicas(&self) -> Result<(), Error> {
+        let node = &self.node;
+        if node.view().remote_replicas(node.id())?.unwrap_or(0) == 0 {
+            return Ok(());
+        }
+        let mut cursor = HeldCursor::default();
+        while let Some(page) = node.next_held_page(&mut cursor)? {
+            let (view, mut digests) = (node.view(), Vec::new());
+            for (digest, _) in page.iter().filter(|(_, is_replica)| *is_replica) {
+                if let Some(blob) = view.blob(digest)?
+                    && !view.is_under_replicated(&blob)?
+                {
+                    digests.push(digest.to_string());
+                }
+            }
+            if !digests.is_empty() {
+                node.submit(Body::Release(pb::Release { digests })).await?;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 
     async fn hand_over_links(&self) -> Result<(), Error> {

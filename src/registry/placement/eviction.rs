@@ -153,7 +153,7 @@ impl Evictor {
             return Ok(None);
         }
         let is_pinned = self.node.view().log_time_ms()? <= self.gc.pinned_until_ms();
-        if is_pinned || !self.node.is_inventory_registered()? || !self.node.metadata.is_fresh() {
+        if is_pinned || !self.node.is_inventory_registered()? || !self.node.metadata.is_current() {
             return Ok(None);
         }
         let mut candidates = self.candidates().await?;
@@ -228,7 +228,7 @@ impl Evictor {
             return Ok(false);
         };
         let facts = EvictionInputs {
-            is_fresh: self.node.metadata.is_fresh(),
+            is_fresh: self.node.metadata.is_current(),
             own_id: self.node.id(),
             blob: &blob,
             pinned_until_ms: self.node.blobs.pins().pinned_until_ms(&copy.digest),

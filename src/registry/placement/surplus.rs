@@ -192,7 +192,7 @@ impl Evictor {
             .any(|holder| holder.node == own_id && holder.counted);
         let pinned_until = self.node.blobs.pins().pinned_until_ms(digest);
         let is_needed = is_replica
-            || !self.node.metadata.is_fresh()
+            || !self.node.metadata.is_current()
             || rules.allows(&blob.wanted, self.node.region())
             || pinned_until.is_some_and(|until| until >= view.log_time_ms().unwrap_or(0))
             || !self.is_replicated_elsewhere(&blob, &rules, &view.nodes()?)

@@ -148,7 +148,9 @@ impl Prefetcher {
         let node = &self.fetcher.node;
         for blob in self.remote_blobs(repository, manifest)? {
             let permit = permits.clone().acquire_owned().await;
-            if !node.accepts_blobs_of(repository)? || !node.peers.can_store(node.id()) {
+            let is_leaving = node.drain_record()?.is_some_and(|own| own.is_leaving());
+            if is_leaving || !node.stores_blobs_of(repository)? || !node.peers.can_store(node.id())
+            {
                 break;
             }
             let is_stored = node.blobs.stat(&blob.0).await?.is_some();

@@ -49,7 +49,7 @@ impl Scrubber {
                 (round_duration * DUTY_CYCLE_DIVISOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
             tokio::time::sleep(delay).await;
             // A stale state could make a blob look lost, or repaired, when it is not.
-            if !self.node.is_inventory_current() || !self.node.metadata.is_fresh() {
+            if !self.node.is_inventory_current() || !self.node.metadata.is_current() {
                 continue;
             }
             let started_at = Instant::now();

@@ -270,7 +270,7 @@ impl Scrubber {
     /// Records a finding for a missing file if the metadata lists this node as holding a replica.
     /// Does nothing unless this node has a valid read lease and its file inventory is current.
     async fn record_if_missing(&self, digest: &Digest) -> io::Result<()> {
-        let is_fresh = self.node.is_inventory_current() && self.node.metadata.is_fresh();
+        let is_fresh = self.node.is_inventory_current() && self.node.metadata.is_current();
         if !is_fresh || !self.node.holds_replica(digest)? {
             return Ok(());
         }

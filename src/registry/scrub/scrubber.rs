@@ -162,7 +162,7 @@ impl Scrubber {
     /// Returns whether a fresh state shows that a blob is stored here again, has a replica on a
     /// live peer, or is unreferenced.
     async fn is_repaired_or_unneeded(&self, digest: &Digest) -> io::Result<bool> {
-        if !self.node.metadata.is_fresh() {
+        if !self.node.metadata.is_current() {
             return Ok(false);
         }
         if self.node.blobs.stat(digest).await?.is_some() {
