@@ -277,6 +277,8 @@ login  GET    /regions/{name}/removal                /regions/nowhere/removal
 all    DELETE /regions/{name}                        /regions/nowhere
 all    POST   /regions/{name}/drain                  /regions/nowhere/drain
 all    POST   /regions/{name}/resume                 /regions/nowhere/resume
+all    PUT    /regions/{name}/remote                 /regions/nowhere/remote
+all    DELETE /regions/{name}/remote                 /regions/nowhere/remote
 all    PUT    /regions/{name}/role                   /regions/nowhere/role
 all    DELETE /regions/{name}/nodes/{node}           /regions/nowhere/nodes/0000000000000001
 all    POST   /regions/{name}/reclaim                /regions/nowhere/reclaim

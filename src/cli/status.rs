@@ -4,6 +4,7 @@
 //! scrubs, which check the integrity of stored blobs.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -151,17 +152,27 @@ async fn fetch_status(client: &Client, deadline: Instant) -> Result<StatusReport
     client.get("/api/v1/status").await
 }
 
+/// Describes the role of a region. `remote` has the replicas that each remote learner still holds.
+pub fn role(region: &Region, remote: &BTreeMap<String, u64>) -> String {
+    match remote.get(&region.name) {
+        None => region.role.to_string(),
+        Some(0) => format!("{} (remote)", region.role),
+        Some(_) => format!("{} (becoming remote)", region.role),
+    }
+}
+
 fn render_report(
     StatusReport {
         status,
         metadata_logs,
+        remote_regions,
     }: &StatusReport,
 ) -> String {
     let is_reachable = |region: &Region| region.state != State::Unreachable;
     let round_trip = |region: &Region| region.round_trip_ms.map(|ms| format!("{ms:.1} ms"));
     let table = output::Columns::of(&status.regions)
         .column("REGION", |region| &region.name)
-        .column("ROLE", |region| &region.role)
+        .column("ROLE", |region| role(region, remote_regions))
         .column("STATE", state)
         .optional("LAG", |region| is_reachable(region).then_some(region.lag))
         .optional("ROUND TRIP", round_trip)
@@ -378,6 +389,7 @@ mod tests {
         render_report(&StatusReport {
             status: status.clone(),
             metadata_logs: Vec::new(),
+            remote_regions: BTreeMap::new(),
         })
     }
 

@@ -83,6 +83,7 @@ fn all_routes() -> Vec<Route> {
         jobs::routes(),
         policies::routes(),
         regions::changes::routes(),
+        regions::remote::routes(),
         regions::join_tokens::routes(),
         regions::store::routes(),
         regions::reclaim::routes(),

@@ -367,6 +367,9 @@ pub(crate) struct StatusReport {
     /// The Raft log of each node that reports it.
     #[serde(default)]
     pub metadata_logs: Vec<MetadataLog>,
+    /// The remote learners, each with the number of replicas that it has yet to hand over.
+    #[serde(default)]
+    pub remote_regions: std::collections::BTreeMap<String, u64>,
 }
 
 /// The size of a node's Raft log, and the age of its metadata snapshot.

@@ -117,6 +117,20 @@ pub enum Command {
         /// Region name
         region: RegionName,
     },
+    /// Make a learner remote, so that its distance slows no other region
+    ///
+    /// Moves the region's replicas to other regions. It then only caches blobs, writes no longer wait for it,
+    /// and it confirms each manifest read with the leader.
+    #[command(after_help = "Examples:\n  \
+        roadstead region remote r4\n  \
+        roadstead region remote r4 --off")]
+    Remote {
+        /// Region name
+        region: RegionName,
+        /// Make the region an ordinary learner again
+        #[arg(long)]
+        off: bool,
+    },
     /// Demote a region from voter to learner (non-voting)
     Demote {
         /// Region name
@@ -179,6 +193,23 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         }
         Command::Prefer(args) => prefer::run(args, &client, format).await,
         Command::Place(args) => location::run(args, &client, format).await,
+        Command::Remote { region, off } => {
+            let (method, state) = if off {
+                (Method::DELETE, "an ordinary learner")
+            } else {
+                (Method::PUT, "remote")
+            };
+            let changed: RegionChanged = client
+                .call(method, &format!("/api/v1/regions/{region}/remote"))
+                .await?;
+            let next_step = "check progress with `roadstead status`";
+            show_change(
+                &changed,
+                &format!("{region} is becoming {state}\n"),
+                next_step,
+                format,
+            )
+        }
         Command::Promote { region } => set_role(&client, &region, Role::Voter, format).await,
         Command::Demote { region } => set_role(&client, &region, Role::Learner, format).await,
     }

@@ -3,6 +3,7 @@
 //! Draining a region recreates its replicas in other regions, and stops it from accepting pushes
 //! after a grace period. `sole_copies` counts the blobs that have no replica in another region.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::types::{Drain, Node, RegionList, RegionMember, State, StoreOperation, StoreState};
@@ -11,6 +12,7 @@ use crate::cli::output::{Failure, Format};
 use crate::cli::region::move_blobs;
 use crate::cli::{output, status};
 use crate::model::topology::RegionName;
+use crate::model::topology::Role;
 use crate::util::clock::wall_ms;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +47,12 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
         });
         output::table(
             &header,
-            regions.regions.iter().map(row).chain(pending).collect(),
+            regions
+                .regions
+                .iter()
+                .map(|member| row(member, &regions.remote_regions))
+                .chain(pending)
+                .collect(),
         )
     })
 }
@@ -53,16 +60,23 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 pub async fn show(client: &Client, region: &RegionName, format: Format) -> Result<(), Failure> {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
     let member: RegionMember = client.get(&format!("/api/v1/regions/{region}")).await?;
-    format.show(&member, render_details)
+    let mut remote = BTreeMap::new();
+    if member.region.role == Role::Learner && format == Format::Table {
+        remote = client
+            .get::<RegionList>("/api/v1/regions")
+            .await?
+            .remote_regions;
+    }
+    format.show(&member, |member| render_details(member, &remote))
 }
 
-fn row(member: &RegionMember) -> Vec<String> {
+fn row(member: &RegionMember, remote: &BTreeMap<String, u64>) -> Vec<String> {
     let region = &member.region;
     let is_reachable = region.state != State::Unreachable;
     let role = if member.leads {
         format!("{} (leader)", region.role)
     } else {
-        region.role.to_string()
+        status::role(region, remote)
     };
     vec![
         region.name.clone(),
@@ -133,7 +147,7 @@ fn store_operation(operation: &StoreOperation) -> String {
     }
 }
 
-fn render_details(member: &RegionMember) -> String {
+fn render_details(member: &RegionMember, remote: &BTreeMap<String, u64>) -> String {
     let region = &member.region;
     let version = Some(&region.version).filter(|version| !version.is_empty());
     let round_trip = region.round_trip_ms.map(|ms| format!("{ms:.1} ms"));
@@ -141,7 +155,7 @@ fn render_details(member: &RegionMember) -> String {
     let size = output::bytes(region.bytes_held);
     let mut rows = vec![
         ("region", region.name.clone()),
-        ("role", region.role.to_string()),
+        ("role", status::role(region, remote)),
         ("state", status::state(region)),
         ("leader", if member.leads { "yes" } else { "no" }.to_owned()),
         ("version", output::or_dash(version)),
@@ -215,19 +229,19 @@ mod tests {
             operations_in_progress(&member),
             "draining: 2 blob(s) (1.0 KiB), 0 unreferenced blob(s) and ? upload(s) left, accepting pushes for another 30 s"
         );
-        assert!(render_details(&member).contains("sole replicas   1\n"));
+        assert!(render_details(&member, &BTreeMap::new()).contains("sole replicas   1\n"));
         member.removing = true;
-        assert_eq!(row(&member)[7], "being removed");
+        assert_eq!(row(&member, &BTreeMap::new())[7], "being removed");
     }
 
     #[test]
     fn marks_a_node_with_a_stalled_disk() {
         let mut member = member();
-        assert!(render_details(&member).ends_with("voter, up\n"));
+        assert!(render_details(&member, &BTreeMap::new()).ends_with("voter, up\n"));
         member.region.nodes[0].stalled_volumes = vec![StalledVolume {
             kind: VolumeKind::Metadata,
             directory: None,
         }];
-        assert!(render_details(&member).ends_with("voter, up, disk stalled\n"));
+        assert!(render_details(&member, &BTreeMap::new()).ends_with("voter, up, disk stalled\n"));
     }
 }

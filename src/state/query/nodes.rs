@@ -1,6 +1,7 @@
 //! Reads the cluster's members and its *data regions*: those that store blobs and are not
 //! *draining* (being prepared for removal).
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::io;
 
@@ -38,6 +39,16 @@ impl View {
             .into_iter()
             .filter(|placement| placement.holders.contains(&id));
         Ok(Some(held.map(|placement| placement.blobs).sum()))
+    }
+
+    /// Returns [`Self::remote_replicas`] for each remote region.
+    pub(crate) fn remote_regions(&self) -> io::Result<BTreeMap<String, u64>> {
+        let mut regions = BTreeMap::new();
+        for node in self.nodes()? {
+            let replicas = self.remote_replicas(node.id)?;
+            regions.extend(replicas.map(|replicas| (node.region.to_string(), replicas)));
+        }
+        Ok(regions)
     }
 
     /// Returns the node that serves the disk or bucket `store`. A store ID is the ID of the first

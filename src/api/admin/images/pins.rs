@@ -166,7 +166,7 @@ fn select_node(
         .filter(|node| !node.draining && node.removing == 0)
         .peekable();
     if not_leaving.peek().is_none() {
-        return Err("is draining or being removed, and accepts no new replicas");
+        return Err("is remote, draining or being removed, and accepts no new replicas");
     }
     let mut reachable = not_leaving.filter(|node| is_reachable(node.id)).peekable();
     if reachable.peek().is_none() {

@@ -210,10 +210,10 @@ fn warnings(api: &Api, report: &NewReport, resolved: &Resolved) -> Result<Vec<St
     for region in &report.warm_regions {
         if !nodes
             .iter()
-            .any(|node| node.keeps_blobs() && node.region.as_str() == region)
+            .any(|node| node.keeps_blobs() && !node.draining && node.region.as_str() == region)
         {
             warnings.push(format!(
-                "region {region} cannot be kept warm: it does not exist or does not store blobs"
+                "region {region} cannot be kept warm: it does not exist or accepts no replicas"
             ));
         }
     }

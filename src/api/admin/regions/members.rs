@@ -59,6 +59,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
     Ok(Json(RegionList {
         regions,
         registry_urls,
+        remote_regions: api.metadata.view().remote_regions()?,
         pending_joins: inputs.pending_joins,
     }))
 }
@@ -110,7 +111,7 @@ async fn member(
         .iter()
         .filter(|node| node.region.as_str() == region.name);
     let active = region_nodes.min_by_key(|node| node.target_role() == Role::Standby);
-    let drain = match active.filter(|active| active.draining) {
+    let drain = match active.filter(|active| active.is_leaving()) {
         Some(active) => Some(drain_progress(api, active).await?),
         None => None,
     };

@@ -8,6 +8,7 @@ pub mod members;
 mod node;
 pub mod preferred_leader;
 pub(crate) mod reclaim;
+pub(crate) mod remote;
 mod removal;
 pub mod store;
 mod tolerance;

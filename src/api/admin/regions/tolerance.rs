@@ -26,9 +26,15 @@ pub fn tolerance(nodes: &[NodeInfo], name: &str, role: Option<Role>) -> Toleranc
         others + u64::from(role.is_some_and(predicate))
     };
     let (from, to) = (before(Role::votes), after(Role::votes));
+    let remote = || {
+        nodes
+            .iter()
+            .filter(|node| node.is_remote() && node.removing == 0)
+    };
+    let remains = |node: &&NodeInfo| !is_changed(node) || role.is_some_and(Role::stores_blobs);
     let data_regions = FromTo {
-        before: before(Role::stores_blobs),
-        after: after(Role::stores_blobs),
+        before: before(Role::stores_blobs) - remote().count() as u64,
+        after: after(Role::stores_blobs) - remote().filter(remains).count() as u64,
     };
     Tolerance {
         voters: from_to(from, to, |voters| voters),

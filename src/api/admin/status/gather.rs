@@ -28,6 +28,7 @@ pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusRe
     Ok(StatusReport {
         status: inputs.evaluate(),
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
+        remote_regions: api.metadata.view().remote_regions()?,
     })
 }
 

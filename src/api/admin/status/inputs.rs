@@ -137,6 +137,7 @@ impl StatusInputs {
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
         warnings.extend(broken_links.iter().map(links::warning));
         warnings.extend(findings.warnings);
+        warnings.extend(self.learner_warnings());
         warnings.extend(
             logs::of_nodes(&self.nodes, &self.statuses)
                 .iter()
@@ -420,7 +421,7 @@ impl StatusInputs {
         let active = self.statuses.get(&infos[0].id);
         let state = match healthiest.map_or(State::Unreachable, |node| node.state) {
             // A drain marks only the active node, but applies to its standbys too.
-            State::Up if infos[0].draining => State::Draining,
+            State::Up if infos[0].is_leaving() => State::Draining,
             state => state,
         };
         let disk = status.filter(|status| status.disk_total > 0);
@@ -512,7 +513,7 @@ impl StatusInputs {
             State::Unreachable
         } else if !has_assumed_role {
             State::Joining
-        } else if info.draining {
+        } else if info.is_leaving() {
             State::Draining
         } else {
             State::Up

@@ -9,6 +9,7 @@ mod gather;
 mod guarantees;
 mod inputs;
 mod jobs;
+mod learners;
 mod links;
 mod logs;
 mod object_storage;

@@ -1,0 +1,99 @@
+//! Routes that make a learner *remote*, and undo that. Writes do not wait for a remote learner, and
+//! it caches blobs without counting as a replica.
+
+use axum::Json;
+use axum::extract::{Path, State};
+
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
+use crate::api::admin::regions::node::member_node;
+use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::types::RegionChanged;
+use crate::model::policy::Prefix;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::View;
+use crate::state::machine::node_info::REMOTE_GRACE_MS;
+use crate::util::budget::Budget;
+
+const PATH: &str = "/api/v1/regions/{name}/remote";
+const ACTION: &str = "region-remote";
+
+pub fn routes() -> Vec<Route> {
+    let route = |route: Route, summary| {
+        route
+            .summary(summary)
+            .response::<RegionChanged>()
+            .path_param("name", "Region name", "r1")
+            .errors(&[404, 409])
+    };
+    vec![
+        route(
+            Route::put(PATH, set, Access::GlobalAdmin(ACTION)),
+            "Make a learner remote",
+        ),
+        route(
+            Route::delete(PATH, unset, Access::GlobalAdmin(ACTION)),
+            "Make a remote learner store replicas again",
+        ),
+    ]
+}
+
+async fn set(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> ApiResult<RegionChanged> {
+    let (node, before) = (
+        member_node(&api, &name)?,
+        api.metadata.view().data_regions()?,
+    );
+    let drain = Command::Drain(pb::Drain {
+        node: node.id.0,
+        grace_ms: REMOTE_GRACE_MS,
+    });
+    caller.commit(ACTION, &name, "on", drain).await?;
+    changed(&api, name, before)
+}
+
+async fn unset(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> ApiResult<RegionChanged> {
+    let before = api
+        .metadata
+        .confirm(Budget::default(), View::data_regions)
+        .await?;
+    let node = member_node(&api, &name)?;
+    if node.is_leaving() {
+        let hint = "to cancel the drain, run `roadstead region resume`";
+        return Err(ApiError::conflict(
+            format!("region {name} is draining, not remote"),
+            hint,
+        ));
+    }
+    let resume = Command::Resume(pb::Resume { node: node.id.0 });
+    caller.commit(ACTION, &name, "off", resume).await?;
+    changed(&api, name, before)
+}
+
+/// Describes the effect of the change. `before` is the previous number of regions with replicas.
+fn changed(api: &Api, region: String, before: usize) -> ApiResult<RegionChanged> {
+    let (view, role) = (
+        api.metadata.view(),
+        member_node(api, &region)?.target_role(),
+    );
+    let (mut tolerance, after) = (
+        tolerance(&view.nodes()?, &region, Some(role)),
+        view.data_regions()?,
+    );
+    (tolerance.data_regions.before, tolerance.data_regions.after) = (before as u64, after as u64);
+    let policy = view.policy(&Prefix::All)?;
+    if after < before && after < policy.copies.value.max(policy.ack.value) as usize {
+        tolerance.warnings.push(format!(
+            "only {after} region(s) store replicas now, so a push needs {} and each blob has at most {after}",
+            view.needed_under(&Prefix::All)?
+        ));
+    }
+    Ok(Json(RegionChanged { region, tolerance }))
+}
