@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
 
 /// The name of a region: a lowercase DNS label, so that it is valid in host names and headers.
@@ -12,6 +13,12 @@ use crate::model::proto::state::v1 as pb;
 pub struct RegionName(Arc<str>);
 
 impl RegionName {
+    /// Ranks this region as a place for the replicas of `repository`, lowest first. The order differs
+    /// between repositories, which spreads them evenly.
+    pub(crate) fn rank_for(&self, repository: &str) -> Digest {
+        Digest::of(Algorithm::Sha256, format!("{repository} {self}").as_bytes())
+    }
+
     pub fn as_str(&self) -> &str {
         &self.0
     }

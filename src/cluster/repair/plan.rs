@@ -5,9 +5,8 @@
 //! a cached copy, which does not count. A node is *gone* once the leader has declared it
 //! unreachable, and *draining* while it is being emptied for removal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{CopyRules, ReplicaRequirements};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::Holder;
@@ -26,6 +25,20 @@ pub struct DataNode {
     pub is_reachable: bool,
     /// Whether the node has responded within the last minute.
     pub is_in_contact: bool,
+    /// Whether the node stores far more than its share of the replicas.
+    pub is_overloaded: bool,
+}
+
+/// A node may exceed twice the average by this much, so that a small registry does not scatter.
+const MAX_EXCESS_BYTES: u64 = 16 << 30;
+
+/// Returns the nodes that store far more than the average of `bytes`.
+pub fn overloaded(bytes: &BTreeMap<NodeId, u64>) -> Vec<NodeId> {
+    let average = bytes.values().sum::<u64>() / bytes.len().max(1) as u64;
+    let excessive = bytes
+        .iter()
+        .filter(|(_, bytes)| **bytes > 2 * average + MAX_EXCESS_BYTES);
+    excessive.map(|(node, _)| *node).collect()
 }
 
 /// The replicas that a blob lacks.
@@ -111,11 +124,11 @@ pub fn shortage(counted: &[NodeId], goal: Goal, data_nodes: &[DataNode]) -> Shor
 
 /// Returns the nodes that should create a replica.
 ///
-/// Nodes with a cached copy come first, because they need no transfer. The others are ordered by a
-/// hash of the blob and region, which spreads replicas evenly. If no holder is reachable, only
-/// nodes with a cached copy qualify.
+/// Nodes with a cached copy come first, because they need no transfer. The others have one order
+/// for each `repository`, so that its builds find their delta bases, but overloaded nodes come last.
+/// If no holder is reachable, only nodes with a cached copy qualify.
 pub fn targets(
-    digest: &Digest,
+    repository: &str,
     holders: &[Holder],
     goal: Goal,
     data_nodes: &[DataNode],
@@ -124,16 +137,18 @@ pub fn targets(
     let counted: Vec<NodeId> = counted.map(|holder| holder.node).collect();
     let has_source = !holder_regions(&counted, data_nodes, |node| node.is_reachable).is_empty();
     let has_cached_copy = |node: NodeId| holders.iter().any(|holder| holder.node == node);
-    let rank = |node: &DataNode| {
-        let rank = format!("{digest} {}", node.region);
-        Digest::of(Algorithm::Sha256, rank.as_bytes())
-    };
     let pick_best = |candidates: &BTreeSet<RegionName>| {
         data_nodes
             .iter()
             .filter(|node| node.accepts_replicas && candidates.contains(&node.region))
             .filter(|node| has_source || has_cached_copy(node.id))
-            .min_by_key(|node| (!has_cached_copy(node.id), rank(node)))
+            .min_by_key(|node| {
+                (
+                    !has_cached_copy(node.id),
+                    node.is_overloaded,
+                    node.region.rank_for(repository),
+                )
+            })
     };
     let selected = select_targets(&counted, goal, data_nodes, pick_best);
     selected.into_iter().map(|node| node.id).collect()
@@ -164,9 +179,13 @@ mod tests {
             counted: counted.contains(id),
         };
         let holders: Vec<Holder> = counted.iter().chain(cached).map(holder).collect();
-        let digest = Digest::of(Algorithm::Sha256, &n.to_be_bytes());
         let wanted = &ReplicaRequirements::default();
-        let selected = super::targets(&digest, &holders, Goal { wanted, rules }, cluster);
+        let selected = super::targets(
+            &format!("app{n}"),
+            &holders,
+            Goal { wanted, rules },
+            cluster,
+        );
         selected.into_iter().map(|node| node.0).collect()
     }
 
@@ -189,8 +208,25 @@ mod tests {
             accepts_replicas: true,
             is_reachable: true,
             is_in_contact: true,
+            is_overloaded: false,
         };
         (1..=count).map(healthy).collect()
+    }
+
+    #[test]
+    fn a_repository_leaves_an_overloaded_region() {
+        let mut cluster = data_nodes(6);
+        let usual = targets(1, &[1, 2], 3, &cluster)[0];
+        let bytes = |held: u64| {
+            BTreeMap::from_iter(
+                (1..=6).map(|id| (NodeId(id), if id == usual { held } else { 1 << 30 })),
+            )
+        };
+        assert_eq!(overloaded(&bytes(20 << 30)), []);
+        assert_eq!(overloaded(&bytes(40 << 30)), [NodeId(usual)]);
+        cluster[usual as usize - 1].is_overloaded = true;
+        assert_ne!(targets(1, &[1, 2], 3, &cluster), [usual]);
+        assert_eq!(targets(1, &[1, 2], 6, &cluster).len(), 4);
     }
 
     #[test]

@@ -163,11 +163,24 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the current health of every node that stores blobs.
-    fn data_nodes(&self) -> io::Result<Vec<DataNode>> {
+    fn data_nodes(&self, placements: &[Placement]) -> io::Result<Vec<DataNode>> {
         let this_node = self.metadata.identity().node();
         let led_for = self.leader_since.elapsed();
-        let nodes = self.metadata.view().nodes()?.into_iter();
-        let storing = nodes.filter(|node| node.keeps_blobs());
+        let nodes = self.metadata.view().nodes()?;
+        let bytes_on = |node: &NodeInfo| {
+            let held = placements
+                .iter()
+                .filter(|placement| placement.holders.contains(&node.id));
+            (node.id, held.map(|placement| placement.bytes).sum())
+        };
+        let overloaded = plan::overloaded(
+            &nodes
+                .iter()
+                .filter(|node| node.is_live())
+                .map(bytes_on)
+                .collect(),
+        );
+        let storing = nodes.into_iter().filter(|node| node.keeps_blobs());
         let data_node = |node: NodeInfo| {
             let is_reachable = node.id == this_node || self.peers.is_reachable(node.id);
             let silent_for = self.peers.silent_for(node.id).min(led_for);
@@ -178,6 +191,7 @@ impl<'a> Planner<'a> {
                 accepts_replicas: node.is_live() && is_reachable && self.peers.can_store(node.id),
                 is_reachable,
                 is_in_contact: node.id == this_node || silent_for < self.contact_timeout,
+                is_overloaded: overloaded.contains(&node.id),
                 region: node.region,
             }
         };
@@ -193,15 +207,15 @@ impl<'a> Planner<'a> {
     /// Runs one round. Returns the remaining work, or `None` if there is nothing to transfer.
     pub async fn run_round(&mut self) -> io::Result<Option<RepairProgress>> {
         let now = Instant::now();
-        let data_nodes = self.data_nodes()?;
+        let view = self.metadata.view();
+        let placements = view.placements()?;
+        let data_nodes = self.data_nodes(&placements)?;
         if data_nodes != self.data_nodes {
             self.data_nodes = data_nodes;
             self.idle_walks = 0;
             self.next_walk_at = None;
         }
-        let view = self.metadata.view();
-        let backlog =
-            Backlog::from_placements(&view.placements()?, &view.copy_rules()?, &self.data_nodes);
+        let backlog = Backlog::from_placements(&placements, &view.copy_rules()?, &self.data_nodes);
         let is_pending = backlog.min_replicas < usize::MAX;
         self.pending_since = is_pending.then(|| self.pending_since.unwrap_or(now));
         self.complete_assignments(now).await?;
@@ -300,7 +314,8 @@ impl<'a> Planner<'a> {
             let view = self.metadata.view();
             let page = blocking(move || view.blobs(after.as_ref(), PAGE_SIZE)).await?;
             for (digest, blob) in &page {
-                let targets = || self.targets(digest, blob, &rules, now);
+                // The repository affects only which nodes are chosen.
+                let targets = || self.targets(digest, "", blob, &rules, now);
                 if blob.refs > 0 && !targets().is_empty() {
                     let counted = blob.holders.iter().filter(|holder| holder.counted).count();
                     self.candidates.add(counted, digest.clone());
@@ -330,20 +345,21 @@ impl<'a> Planner<'a> {
     fn targets(
         &self,
         digest: &Digest,
+        repository: &str,
         blob: &Blob,
         rules: &CopyRules,
         now: Instant,
     ) -> Vec<NodeId> {
         let wanted = &blob.wanted;
         let goal = Goal { wanted, rules };
-        let mut targets = plan::targets(digest, &blob.holders, goal, &self.data_nodes);
+        let mut targets = plan::targets(repository, &blob.holders, goal, &self.data_nodes);
         let avoided = self.assignments.avoided(digest, now);
         if !avoided.is_empty() {
             let mut data_nodes = self.data_nodes.clone();
             for data_node in &mut data_nodes {
                 data_node.accepts_replicas &= !avoided.contains(&data_node.id);
             }
-            let alternatives = plan::targets(digest, &blob.holders, goal, &data_nodes);
+            let alternatives = plan::targets(repository, &blob.holders, goal, &data_nodes);
             // A node that missed its deadline is retried only if no other node can replace it.
             if alternatives.len() == targets.len() {
                 targets = alternatives;
@@ -372,12 +388,22 @@ impl<'a> Planner<'a> {
         let digests = self.candidates.take(MAX_CANDIDATES_PER_ROUND, max_replicas);
         let rules = self.metadata.view().copy_rules()?;
         let mut requests: HashMap<NodeId, Vec<(Digest, u64)>> = HashMap::new();
-        for (digest, blob) in self.load_blobs(digests).await? {
+        let (blobs, view) = (self.load_blobs(digests).await?, self.metadata.view());
+        let with_repository = move |(digest, blob)| {
+            let repository = view
+                .repositories_with(&digest, 1)?
+                .pop()
+                .unwrap_or_default();
+            Ok((digest, blob, repository))
+        };
+        let blobs: Vec<_> =
+            blocking(move || blobs.into_iter().map(with_repository).collect()).await?;
+        for (digest, blob, repository) in blobs {
             let Some(blob) = blob.filter(|blob| blob.refs > 0) else {
                 continue;
             };
             let mut needs_requeue = false;
-            for node in self.targets(&digest, &blob, &rules, now) {
+            for node in self.targets(&digest, &repository, &blob, &rules, now) {
                 if !self.has_capacity(node) {
                     needs_requeue = true;
                     continue;
@@ -452,6 +478,7 @@ mod tests {
             accepts_replicas: id != 3,
             is_reachable: id != 3,
             is_in_contact: id != 3,
+            is_overloaded: false,
         };
         let data_nodes: Vec<DataNode> = (1..=4).map(data_node).collect();
         let row = |ids: &[u64], blobs| Placement {

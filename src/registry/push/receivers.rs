@@ -7,6 +7,9 @@ use crate::model::oci::RepositoryName;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
 
+/// Round trips that differ by this, plus a quarter, count as equal.
+const SAME_DISTANCE: Duration = Duration::from_millis(5);
+
 impl Replicator {
     /// Returns whether a node, which may be this one, may be reachable and has working storage.
     pub(super) fn can_receive(&self, node: NodeId) -> bool {
@@ -16,8 +19,10 @@ impl Replicator {
 
     /// Returns the `eligible` peers that can receive a replica, best first: responsive peers before
     /// others, direct links before relayed ones, fast links before slow ones, and then the nearest.
+    /// Those that are about equally near have the order in which repair chooses them for `repository`.
     pub(super) fn receivers<'a>(
         &self,
+        repository: &RepositoryName,
         eligible: &'a BTreeMap<NodeId, RegionName>,
     ) -> Vec<(NodeId, &'a RegionName)> {
         let peers = &self.node.peers;
@@ -25,12 +30,20 @@ impl Replicator {
             .filter(|node| self.can_receive(*node))
             .filter_map(|node| Some((node, eligible.get(&node)?)))
             .collect();
-        receivers.sort_by_cached_key(|&(node, _)| {
+        let round_trip = |node| peers.min_round_trip(node).unwrap_or(Duration::MAX);
+        let nearest = receivers
+            .first()
+            .map_or(Duration::ZERO, |(node, _)| round_trip(*node));
+        let limit = nearest.saturating_add(nearest / 4 + SAME_DISTANCE);
+        receivers.sort_by_cached_key(|&(node, region)| {
+            let rank = (round_trip(node) <= limit).then(|| region.rank_for(repository.as_str()));
             let slowness = self.transfers.pacer(node).slowness();
             (
                 !peers.is_responsive(node),
                 peers.relays(node).len(),
                 slowness,
+                rank.is_none(),
+                rank,
             )
         });
         receivers

@@ -85,7 +85,7 @@ impl Replicator {
     fn untried_receivers(&self, upload: &StreamedUpload) -> Vec<(NodeId, RegionName)> {
         let eligible = self.node.eligible_nodes(&upload.repository);
         let eligible = eligible.unwrap_or_default();
-        let receivers = self.receivers(&eligible).into_iter();
+        let receivers = self.receivers(&upload.repository, &eligible).into_iter();
         let tried = upload.tried.lock().expect("no panic while held");
         let untried = receivers.filter(|(_, region)| !tried.contains(*region));
         untried

@@ -70,7 +70,7 @@ impl<'a> Shortfall<'a> {
             on_time += usize::from(is_alive && transfer.waited() < LATE_AFTER);
             excluded.extend(transfer.to.and_then(|to| eligible.get(&to)));
         }
-        let mut receivers = replicator.receivers(eligible);
+        let mut receivers = replicator.receivers(self.repository, eligible);
         // A blob that was mounted, skipped or uploaded elsewhere crosses only one link to get here.
         let own_id = replicator.node.id();
         // The blobs of a copied image may be stored only in regions that its destination excludes.
