@@ -35,6 +35,7 @@ const MAX_BATCH_LEN: usize = 2000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Short, because the record of a cached copy is only a hint.
 const HINT_TIMEOUT: Duration = Duration::from_secs(5);
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_PREFETCHES: usize = 4;
 const MAX_PREFETCH_ATTEMPTS: u32 = 5;
 const PREFETCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
@@ -73,13 +74,29 @@ impl Repairer {
             };
             let repairer = self.clone();
             self.node.tasks.spawn_until_stop(async move {
-                if let Err(error) = repairer.replicate_here(&digest, size).await {
+                if repairer.wait_until_referenced(&digest).await
+                    && let Err(error) = repairer.replicate_here(&digest, size).await
+                {
                     tracing::info!(%digest, %error, "failed to replicate a blob to this node");
                 }
                 repairer.repairs.remove(&digest);
                 drop(permits);
             });
         }
+    }
+
+    /// Waits for the manifest of a blob, which the leader's request can overtake. The policy and the
+    /// delta bases depend on it. Returns `false` on a timeout, after which the leader asks again.
+    async fn wait_until_referenced(&self, digest: &Digest) -> bool {
+        let mut applied = self.node.metadata.applied();
+        let referenced = async {
+            while !self.node.is_referenced(digest).unwrap_or(true)
+                && applied.changed().await.is_ok()
+            {}
+        };
+        tokio::time::timeout(MANIFEST_TIMEOUT, referenced)
+            .await
+            .is_ok()
     }
 
     /// Fetches a blob if this node lacks it and may store it, and queues its registration.
