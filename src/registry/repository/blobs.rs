@@ -48,7 +48,9 @@ impl Repository {
     pub async fn put_blob(&self, digest: &Digest, body: ByteStream) -> Result<u64, Error> {
         self.check_accepts_pushes()?;
         let uploads = &self.registry.inner.uploads;
-        uploads.put_blob(&self.name, digest, body).await
+        uploads
+            .put_blob(&self.name, &self.principal, digest, body)
+            .await
     }
 
     /// Adds a local file as a blob without copying it. Returns `false` if the file system cannot
@@ -130,7 +132,14 @@ impl Repository {
         let size = links
             .linked_size(&self.name, digest, Asked::Promising)
             .await?;
-        let size = size.ok_or(Error::BlobUnknown)?;
+        let Some(size) = size else {
+            self.registry
+                .inner
+                .uploads
+                .known
+                .expect_upload(&self.name, digest)?;
+            return Err(Error::BlobUnknown);
+        };
         // If this was the last replica, the promise fails and the client uploads the blob.
         self.registry.inventory().has_lost_object(digest).await;
         let is_promised = links.promise(&self.name, digest, budget).await?;

@@ -1,6 +1,7 @@
 //! Blob uploads from clients: resumable sessions, and forwarding to the node that owns a session.
 
 pub(super) mod forward;
+mod known;
 pub(super) mod service;
 #[cfg(test)]
 mod service_tests;

@@ -29,6 +29,7 @@ use crate::registry::local::blobs::{LocalBlobs, verify_upload};
 use crate::registry::local::node::LocalNode;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::types::UploadId;
+use crate::registry::uploads::known::KnownLayers;
 use crate::registry::uploads::session::{Completed, OpenUpload, Session, SessionLookup, State};
 use crate::registry::uploads::table::Sessions;
 use crate::util::budget::Budget;
@@ -60,6 +61,7 @@ pub(crate) struct Uploads {
     pub(super) links: Arc<Links>,
     pub(super) replicator: Arc<Replicator>,
     pub sessions: Sessions,
+    pub known: KnownLayers,
 }
 
 impl Uploads {
@@ -76,6 +78,7 @@ impl Uploads {
             links: links.clone(),
             replicator: replicator.clone(),
             sessions,
+            known: KnownLayers::new(node, links),
         })
     }
 
@@ -103,12 +106,16 @@ impl Uploads {
     pub async fn put_blob(
         self: &Arc<Self>,
         name: &RepositoryName,
+        principal: &Principal,
         digest: &Digest,
         mut body: ByteStream,
     ) -> Result<u64, Error> {
         let staging = self.node.blobs.staging();
         let mut open = OpenUpload::new(name, staging.create(digest.algorithm()).await?);
-        self.replicator.start_streaming(&mut open.transfers)?;
+        open.known = self.known.candidates(name, principal, Some(digest)).await?;
+        if open.known.is_empty() {
+            self.replicator.start_streaming(&mut open.transfers)?;
+        }
         while let Some(bytes) = body.try_next().await.map_err(Error::ClientGone)? {
             open.append(bytes).await?;
         }
@@ -186,6 +193,15 @@ impl Uploads {
         mut state: OwnedMutexGuard<State>,
         step: Step,
     ) -> Result<u64, Error> {
+        if let (State::Open(open), Step::Append(..) | Step::Finish(..)) = (&mut *state, &step)
+            && open.upload.is_empty()
+        {
+            let named = match &step {
+                Step::Finish(_, _, digest) => Some(digest),
+                _ => None,
+            };
+            open.known = self.known.candidates(name, principal, named).await?;
+        }
         match (&mut *state, step) {
             (State::Ended, step) => match self.sessions.get(name, principal, &session.id)? {
                 SessionLookup::Completed(done) => repeat_response(done, step).await,
@@ -325,7 +341,7 @@ impl Uploads {
             };
             match bytes {
                 Some(Ok(bytes)) => {
-                    if !is_streaming {
+                    if !is_streaming && !open.remains_known(&bytes) {
                         self.replicator.start_streaming(&mut open.transfers)?;
                         is_streaming = true;
                     }
@@ -359,8 +375,16 @@ impl Uploads {
     ) -> Result<u64, Error> {
         let size = open.upload.flush().await?;
         let OpenUpload {
-            upload, transfers, ..
+            upload,
+            mut transfers,
+            known,
+            ..
         } = *open;
+        let was_deferred = !known.is_empty();
+        let known = known.into_iter().find(|layer| layer.digest == *digest);
+        if was_deferred && known.is_none() {
+            self.replicator.start_streaming(&mut transfers)?;
+        }
         let name = &transfers.repository;
         // Otherwise the link could predate a delete that the client has seen, and be invalid.
         self.node.metadata.refresh().await;
@@ -377,11 +401,21 @@ impl Uploads {
         if !self.node.accepts_blobs_of(name)? {
             let replicate = async move {
                 let staged = verify_upload(upload, &digest).await?;
-                let budget = Budget::default();
-                let replicated = uploads
-                    .replicator
-                    .finish_elsewhere(transfers, &digest, size, budget);
-                replicated.await?;
+                let is_linked = match &known {
+                    Some(layer) => {
+                        uploads
+                            .known
+                            .link_on_peers(&transfers.repository, layer)
+                            .await
+                    }
+                    None => false,
+                };
+                if !is_linked {
+                    let (replicator, budget) = (&uploads.replicator, Budget::default());
+                    replicator
+                        .finish_elsewhere(transfers, &digest, size, budget)
+                        .await?;
+                }
                 // Running transfers can still read the deleted file to its end.
                 staged.discard();
                 Ok(size)
@@ -392,6 +426,10 @@ impl Uploads {
         self.replicator.finish_streaming(transfers, &digest, size)?;
         let store = async move {
             let size = uploads.store_and_link(&name, upload, &digest).await?;
+            if let Some(layer) = &known {
+                // After a failure, the push of the manifest sends the blob where it is missing.
+                uploads.known.link_on_peers(&name, layer).await;
+            }
             uploads
                 .replicator
                 .transfers

@@ -13,6 +13,7 @@ use crate::blobs::Upload;
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::registry::error::Error;
 use crate::registry::push::outgoing::UploadTransfers;
+use crate::registry::uploads::known::KnownLayer;
 
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -71,6 +72,8 @@ pub(crate) enum State {
 pub(crate) struct OpenUpload {
     pub upload: Upload,
     pub transfers: UploadTransfers,
+    /// The known layers that match the data so far. The transfers start once there are none.
+    pub known: Vec<KnownLayer>,
     /// The start of a failed request without a declared offset. Unless the client queries the
     /// offset, its retry resends that request, so the file is truncated to this length.
     pub interrupted_at: Option<u64>,
@@ -84,9 +87,17 @@ impl OpenUpload {
         Box::new(OpenUpload {
             upload,
             transfers,
+            known: Vec::new(),
             interrupted_at: None,
             interrupted_chunk: None,
         })
+    }
+
+    /// Returns whether the upload may still be a known layer if `bytes` follow.
+    pub fn remains_known(&mut self, bytes: &[u8]) -> bool {
+        let offset = self.upload.len();
+        self.known.retain(|layer| layer.matches(offset, bytes));
+        !self.known.is_empty()
     }
 
     /// Appends data, and waits if the transfers are too far behind.
