@@ -3,6 +3,8 @@
 //! Invariant: a base belongs to the repository through which the blob is pushed or pulled, so the
 //! duration of a transfer reveals nothing about the content of other repositories.
 
+use std::cmp::Reverse;
+use std::collections::{HashSet, VecDeque};
 use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
@@ -13,16 +15,23 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::model::oci::{Digest, RepositoryName};
+use crate::model::proto::state::v1::BlobRef;
 use crate::model::topology::NodeId;
 use crate::registry::delta::codec::{SKETCH_INPUT_BYTES, Sketch};
 use crate::registry::delta::service::{Conditions, Deltas, MIN_BLOB_BYTES};
 use crate::state::View;
 
 pub const MAX_CANDIDATES: usize = 24;
-/// The number of a repository's newest manifests whose blobs are considered.
+/// The number of a repository's newest manifests whose blobs are considered. Those with only small
+/// blobs, such as signatures, do not count.
 const RECENT_MANIFESTS: usize = 32;
+const MAX_EXAMINED_MANIFESTS: usize = 1024;
 /// Limits the lookups for manifests with many blobs.
 const MAX_EXAMINED_BLOBS: usize = 1024;
+/// Two builds of a layer usually differ by less than its size divided by this.
+const SIZE_TOLERANCE_DIVISOR: u64 = 16;
+/// The number of bases among which one transfer can switch.
+const MAX_BASES: usize = 8;
 /// A sketch has at most 1.3 KiB.
 const MAX_CACHED_SKETCHES: usize = 2048;
 /// Limits each stage of the search if it must not slow a client, and otherwise.
@@ -40,82 +49,141 @@ pub(crate) struct Base {
     pub size: u64,
 }
 
-/// Returns the repository's recent blobs of at least `min_size` that all `nodes` hold, newest first.
+/// Returns the blobs of at least `min_size` in the `manifests`, which are ordered newest first.
+///
+/// If one of them lists `target`, its likely predecessors come first: the blobs at the same position,
+/// in the images that share the most layers with it, and then those of about the same size. Images
+/// of different platforms share no layers and differ in size.
+fn rank<'a>(
+    manifests: &'a [Vec<BlobRef>],
+    target: Option<&str>,
+    min_size: u64,
+) -> Vec<&'a BlobRef> {
+    let own = manifests.iter().find_map(|blobs| {
+        let position = blobs
+            .iter()
+            .position(|blob| Some(blob.digest.as_str()) == target)?;
+        let digests: HashSet<&String> = blobs.iter().map(|blob| &blob.digest).collect();
+        Some((position, blobs[position].size, digests))
+    });
+    let mut ranked = Vec::new();
+    for blobs in manifests {
+        let is_shared = |blob: &&BlobRef| {
+            own.as_ref()
+                .is_some_and(|(.., digests)| digests.contains(&blob.digest))
+        };
+        let shared = blobs.iter().filter(is_shared).count();
+        for (position, blob) in blobs.iter().enumerate() {
+            let distance = own.as_ref().map(|(own_position, size, _)| {
+                let has_other_size = blob.size.abs_diff(*size) > size / SIZE_TOLERANCE_DIVISOR;
+                (position != *own_position, Reverse(shared), has_other_size)
+            });
+            if blob.size >= min_size && Some(blob.digest.as_str()) != target {
+                ranked.push((distance, blob));
+            }
+        }
+    }
+    ranked.sort_by_key(|(distance, _)| *distance);
+    ranked.into_iter().map(|(_, blob)| blob).collect()
+}
+
+/// Returns the repository's recent blobs of at least `min_size` that all `nodes` hold, best first.
 fn shared_blobs(
     view: &View,
     repository: &RepositoryName,
+    target: Option<&str>,
     nodes: [NodeId; 2],
     min_size: u64,
 ) -> io::Result<Vec<Digest>> {
-    let (mut found, mut examined) = (Vec::new(), 0);
-    for manifest in view.recent_manifests(repository, RECENT_MANIFESTS)? {
-        let record = view.manifest_record(&manifest)?.unwrap_or_default();
-        for blob in record.blobs.iter().filter(|blob| blob.size >= min_size) {
-            if found.len() == MAX_CANDIDATES || examined == MAX_EXAMINED_BLOBS {
-                return Ok(found);
-            }
-            examined += 1;
-            let digest: Digest = blob.digest.parse().map_err(io::Error::other)?;
-            // A sparse manifest can list a blob that its repository may not read.
-            if found.contains(&digest) || !view.is_blob_linked(repository, &digest)? {
-                continue;
-            }
-            let holders = view.blob(&digest)?.map(|blob| blob.holders);
-            let holders = holders.unwrap_or_default();
-            let is_holder = |node: &NodeId| holders.iter().any(|holder| holder.node == *node);
-            if nodes.iter().all(is_holder) {
-                found.push(digest);
-            }
+    let (mut manifests, mut found) = (Vec::new(), Vec::new());
+    for manifest in view.recent_manifests(repository, MAX_EXAMINED_MANIFESTS)? {
+        let mut blobs = view.manifest_record(&manifest)?.unwrap_or_default().blobs;
+        blobs.truncate(MAX_EXAMINED_BLOBS);
+        if blobs.iter().any(|blob| blob.size >= min_size) {
+            manifests.push(blobs);
+        }
+        if manifests.len() == RECENT_MANIFESTS {
+            break;
+        }
+    }
+    for blob in rank(&manifests, target, min_size)
+        .into_iter()
+        .take(MAX_EXAMINED_BLOBS)
+    {
+        let digest: Digest = blob.digest.parse().map_err(io::Error::other)?;
+        // A sparse manifest can list a blob that its repository may not read.
+        if found.contains(&digest) || !view.is_blob_linked(repository, &digest)? {
+            continue;
+        }
+        let holders = view.blob(&digest)?.map(|blob| blob.holders);
+        let holders = holders.unwrap_or_default();
+        let is_holder = |node: &NodeId| holders.iter().any(|holder| holder.node == *node);
+        if nodes.iter().all(is_holder) {
+            found.push(digest);
+        }
+        if found.len() == MAX_CANDIDATES {
+            break;
         }
     }
     Ok(found)
 }
 
-/// Returns the position of the newest candidate that is about as similar as the best one. The first
-/// bytes of successive builds are nearly equal, and the rest of the newest one is the most similar.
-fn best(overlaps: &[usize]) -> Option<usize> {
-    let max = overlaps.iter().max().filter(|max| **max > 0)?;
-    overlaps.iter().position(|overlap| overlap * 4 >= max * 3)
+/// Returns the positions of the candidates that resemble the blob, best first. Those that are about
+/// as similar as the best one keep their order, because successive builds start with nearly equal bytes.
+fn best(overlaps: &[usize]) -> Vec<usize> {
+    let max = overlaps.iter().copied().max().unwrap_or(0);
+    let mut similar =
+        Vec::from_iter((0..overlaps.len()).filter(|position| overlaps[*position] > 0));
+    similar.sort_by_key(|position| overlaps[*position] * 4 < max * 3);
+    similar.truncate(MAX_BASES);
+    similar
 }
 
 impl Deltas {
-    /// Returns the possible bases for a transfer between this node and `peer`, newest first. There
+    /// Returns the possible bases for a transfer between this node and `peer`, best first. There
     /// are none if the search fails or takes too long.
     pub async fn candidates(
         &self,
         repository: &RepositoryName,
+        target: Option<&Digest>,
         peer: NodeId,
         conditions: Conditions,
     ) -> Vec<Digest> {
         let (view, repository) = (self.node.view(), repository.clone());
         // A much smaller base cannot save enough.
         let min_size = (conditions.min_size / 2).max(MIN_BLOB_BYTES);
-        let nodes = [self.node.id(), peer];
-        let find = self.run(move || shared_blobs(&view, &repository, nodes, min_size));
+        let (nodes, target) = ([self.node.id(), peer], target.map(Digest::to_string));
+        let find =
+            self.run(move || shared_blobs(&view, &repository, target.as_deref(), nodes, min_size));
         match timeout(search_timeout(conditions.min_rate), find).await {
             Ok(Ok(Ok(found))) => found,
             _ => Vec::new(),
         }
     }
 
-    /// Returns the best base for a blob that starts with `head`, if any candidate resembles it.
+    /// Returns the candidates that resemble a blob that starts with `head`, best first.
     /// Ignores the candidates that cannot be read in time.
     pub(super) async fn choose(
         &self,
         head: Bytes,
         candidates: &[Digest],
         min_rate: Option<NonZero<u64>>,
-    ) -> Option<Base> {
+    ) -> Option<VecDeque<Base>> {
         let sketch = |digest| timeout(search_timeout(min_rate), self.sketch(digest));
         let sketches = join_all(candidates.iter().map(sketch).collect::<Vec<_>>()).await;
-        let mut sketches: Vec<_> = sketches.into_iter().flatten().flatten().collect();
+        let sketches: Vec<_> = sketches.into_iter().flatten().flatten().collect();
         if sketches.is_empty() {
             return None;
         }
         let own = self.run(move || Sketch::new(&head)).await.ok()?;
         let overlap = |(_, sketch): &(Base, Arc<Sketch>)| own.overlap(sketch);
         let overlaps: Vec<_> = sketches.iter().map(overlap).collect();
-        Some(sketches.swap_remove(best(&overlaps)?).0)
+        Some(
+            best(&overlaps)
+                .into_iter()
+                .map(|position| sketches[position].0.clone())
+                .collect(),
+        )
     }
 
     /// Returns `None` if the blob cannot be read here.
@@ -148,9 +216,30 @@ mod tests {
 
     #[test]
     fn newest_of_the_most_similar_candidates_is_chosen() {
-        assert_eq!(best(&[2, 200, 240, 0]), Some(1));
-        assert_eq!(best(&[100, 240]), Some(1));
-        assert_eq!(best(&[0, 0]), None);
-        assert_eq!(best(&[]), None);
+        assert_eq!(best(&[2, 200, 240, 0]), [1, 2, 0]);
+        assert_eq!(best(&[100, 240]), [1, 0]);
+        assert!(best(&[0, 0]).is_empty() && best(&[]).is_empty());
+    }
+
+    #[test]
+    fn previous_build_of_the_same_platform_comes_first() {
+        let image = |blobs: &[(&str, u64)]| {
+            Vec::from_iter(blobs.iter().map(|(digest, size)| BlobRef {
+                digest: (*digest).to_owned(),
+                size: *size,
+            }))
+        };
+        let first =
+            |manifests: &[Vec<BlobRef>], target| rank(manifests, target, 10)[0].digest.clone();
+        let layered = [
+            image(&[("arm-os", 500), ("arm-2", 900)]),
+            image(&[("x86-os", 500), ("x86-2", 900)]),
+            image(&[("x86-os", 500), ("x86-1", 700)]),
+        ];
+        assert_eq!(first(&layered, Some("x86-2")), "x86-1");
+        assert_eq!(first(&layered, None), "arm-os");
+        let single =
+            [[("x86-2", 960)], [("arm-1", 790)], [("x86-1", 965)]].map(|blobs| image(&blobs));
+        assert_eq!(first(&single, Some("x86-2")), "x86-1");
     }
 }

@@ -1,5 +1,6 @@
 //! Encodes the stream of one outgoing blob, segment by segment, until that stops paying off.
 
+use std::collections::VecDeque;
 use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::blobs::ByteStream;
 use crate::model::oci::Digest;
@@ -26,6 +27,10 @@ const MIN_SAVING_DIVISOR: usize = 10;
 /// plus the size of the base divided by `FUTILE_SHARE_DIVISOR`.
 const MIN_FUTILE_BYTES: u64 = 4 << 20;
 const FUTILE_SHARE_DIVISOR: u64 = 8;
+/// A frame is *poor* if it exceeds its segment's length divided by this. Other bases are then tried.
+const POOR_FRAME_DIVISOR: usize = 32;
+/// How often one transfer tries another base.
+const MAX_TRIALS: usize = 12;
 /// Limits the memory that both nodes use for the frames of one transfer.
 const MAX_FRAMES_IN_FLIGHT: usize = 6;
 
@@ -33,6 +38,8 @@ const MAX_FRAMES_IN_FLIGHT: usize = 6;
 pub(crate) struct Piece {
     pub bytes: Bytes,
     pub frame: Option<Bytes>,
+    /// The blob that the frame refers to.
+    pub base: Option<Digest>,
     /// Held until the frame has been decoded.
     pub permit: Option<OwnedSemaphorePermit>,
 }
@@ -42,6 +49,7 @@ impl Piece {
         Piece {
             bytes,
             frame: None,
+            base: None,
             permit: None,
         }
     }
@@ -131,10 +139,13 @@ impl Tally {
     }
 }
 
-/// Encodes one blob against one base.
+/// Encodes one blob, and replaces its base if another one does much better.
 pub(crate) struct Encoder {
     deltas: Arc<Deltas>,
     base: Base,
+    /// The other bases, in the order in which they are tried.
+    pub(super) alternatives: VecDeque<Base>,
+    trials: usize,
     min_rate: Option<NonZero<u64>>,
     /// Absent during a step, and after a step has failed.
     index: Option<BaseIndex>,
@@ -155,17 +166,64 @@ impl Deltas {
     ) -> Option<Encoder> {
         let permit = self.encoders.clone().try_acquire_owned();
         let permit = permit.ok().filter(|_| self.is_enabled())?;
-        let base = self.choose(head, candidates, min_rate).await?;
+        let mut alternatives = self.choose(head, candidates, min_rate).await?;
+        let base = alternatives.pop_front()?;
         Some(Encoder {
             deltas: self.clone(),
             index: Some(BaseIndex::new(base.size)),
             frames: Arc::new(Semaphore::new(MAX_FRAMES_IN_FLIGHT)),
             base,
+            alternatives,
+            trials: 0,
             min_rate,
             syntax: Syntax::default(),
             tally: Tally::default(),
             _permit: permit,
         })
+    }
+}
+
+impl Deltas {
+    /// Indexes as much of `base` as a segment at `offset` needs.
+    async fn extend(
+        &self,
+        base: &Digest,
+        mut index: BaseIndex,
+        offset: u64,
+    ) -> io::Result<BaseIndex> {
+        while let Some(range) = index.missing(offset) {
+            let bytes = self.read(base, range).await?;
+            let add = move || {
+                index.add(&bytes);
+                index
+            };
+            index = self.run(add).await?;
+        }
+        Ok(index)
+    }
+
+    /// Encodes the `segment` at `offset`. Returns no frame unless it saves enough.
+    async fn frame(
+        &self,
+        base: &Digest,
+        index: BaseIndex,
+        offset: u64,
+        segment: &Arc<Segment>,
+    ) -> io::Result<(BaseIndex, Option<Bytes>)> {
+        let (index, shared) = (self.extend(base, index, offset).await?, segment.clone());
+        let (extents, index) = self.run(move || (index.similar(&shared), index)).await?;
+        if extents.is_empty() {
+            return Ok((index, None));
+        }
+        let (contents, shared) = (self.read_extents(base, &extents).await?, segment.clone());
+        let frame = self
+            .run(move || shared.encode(&extents, &contents))
+            .await??;
+        let len = segment.blob_len();
+        Ok((
+            index,
+            (frame.len() < len - len / MIN_SAVING_DIVISOR).then_some(frame),
+        ))
     }
 }
 
@@ -184,10 +242,16 @@ impl Encoder {
             }
             let started_at = Instant::now();
             let permit = self.frames.clone().acquire_owned().await.ok();
-            let piece = timeout(STEP_TIMEOUT, self.step(input)).await??;
+            let encoded = timeout(STEP_TIMEOUT, self.step(input)).await??;
             self.tally.busy += started_at.elapsed();
-            if let Some(mut piece) = piece {
-                piece.permit = permit.filter(|_| piece.frame.is_some());
+            if let Some((segment, frame)) = encoded {
+                let frame = self.try_other_bases(&segment, frame, started_at).await;
+                let piece = Piece {
+                    bytes: input.buffer.split_to(segment.blob_len()).freeze(),
+                    base: frame.is_some().then(|| self.base.digest.clone()),
+                    permit: permit.filter(|_| frame.is_some()),
+                    frame,
+                };
                 self.tally.add(&piece);
                 return Ok(Some(piece));
             }
@@ -195,41 +259,69 @@ impl Encoder {
         Ok(None)
     }
 
-    /// Returns `None` if `input` lacks a complete segment. Changes `input` only if it succeeds.
-    async fn step(&mut self, input: &mut Input) -> io::Result<Option<Piece>> {
-        let (deltas, base) = (&self.deltas, &self.base.digest);
-        let mut index = self.index.take().ok_or(io::ErrorKind::Interrupted)?;
-        while let Some(range) = index.missing(self.tally.offset) {
-            let bytes = deltas.read(base, range).await?;
-            let add = move || {
-                index.add(&bytes);
-                index
-            };
-            index = deltas.run(add).await?;
-        }
-        let (bytes, is_last) = (input.buffer.to_vec(), input.rest.is_none());
-        let mut syntax = self.syntax;
-        let cut = move || {
-            let segment = Segment::cut(&bytes, &mut syntax, is_last);
-            let found = segment.map(|segment| (index.similar(&segment), segment));
-            (found, index, syntax)
-        };
-        let (found, index, syntax) = deltas.run(cut).await?;
-        (self.index, self.syntax) = (Some(index), syntax);
-        let Some((extents, segment)) = found else {
+    /// Returns the next segment and its frame, or `None` if `input` lacks a complete segment.
+    async fn step(
+        &mut self,
+        input: &mut Input,
+    ) -> io::Result<Option<(Arc<Segment>, Option<Bytes>)>> {
+        let (bytes, is_last, mut syntax) =
+            (input.buffer.to_vec(), input.rest.is_none(), self.syntax);
+        let cut = move || (Segment::cut(&bytes, &mut syntax, is_last), syntax);
+        let segment;
+        (segment, self.syntax) = self.deltas.run(cut).await?;
+        let Some(segment) = segment.map(Arc::new) else {
             return Ok(None);
         };
-        let (len, mut frame) = (segment.blob_len(), None);
-        if !extents.is_empty() {
-            let contents = deltas.read_extents(base, &extents).await?;
-            let encode = move || segment.encode(&extents, &contents);
-            frame = Some(deltas.run(encode).await??);
+        let index = self.index.take().ok_or(io::ErrorKind::Interrupted)?;
+        let (index, frame) = self
+            .deltas
+            .frame(&self.base.digest, index, self.tally.offset, &segment)
+            .await?;
+        self.index = Some(index);
+        Ok(Some((segment, frame)))
+    }
+
+    /// Returns `frame`, or a much shorter one against a base that then replaces the current one. While a
+    /// client waits, this takes no longer than sending `frame` would.
+    async fn try_other_bases(
+        &mut self,
+        segment: &Arc<Segment>,
+        mut frame: Option<Bytes>,
+        step_start: Instant,
+    ) -> Option<Bytes> {
+        let wire_len =
+            |frame: &Option<Bytes>| frame.as_ref().map_or(segment.blob_len(), Bytes::len);
+        let mut deadline = step_start + STEP_TIMEOUT / 2;
+        if let Some(rate) = self.min_rate {
+            let sending = Duration::from_secs_f64(wire_len(&frame) as f64 / rate.get() as f64);
+            deadline = deadline.min(Instant::now() + sending);
         }
-        Ok(Some(Piece {
-            bytes: input.buffer.split_to(len).freeze(),
-            frame: frame.filter(|frame| frame.len() < len - len / MIN_SAVING_DIVISOR),
-            permit: None,
-        }))
+        for _ in 0..self.alternatives.len().min(MAX_TRIALS - self.trials) {
+            let is_poor = wire_len(&frame) > segment.blob_len() / POOR_FRAME_DIVISOR;
+            let has_time = Instant::now() + START_TIME < deadline;
+            if !is_poor || !has_time {
+                break;
+            }
+            let Some(mut other) = self.alternatives.pop_front() else {
+                break;
+            };
+            self.trials += 1;
+            let trial = self.deltas.frame(
+                &other.digest,
+                BaseIndex::new(other.size),
+                self.tally.offset,
+                segment,
+            );
+            // A base that fails or takes too long is not tried again.
+            if let Ok(Ok((index, shorter))) = timeout_at(deadline, trial).await {
+                if wire_len(&shorter) * 4 < wire_len(&frame) * 3 {
+                    std::mem::swap(&mut self.base, &mut other);
+                    (self.index, frame) = (Some(index), shorter);
+                }
+                self.alternatives.push_back(other);
+            }
+        }
+        frame
     }
 }
 

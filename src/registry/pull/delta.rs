@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 
+use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
 use crate::registry::delta::outcome::Outcome;
 use crate::registry::delta::records::{Record, read_records};
@@ -167,11 +168,10 @@ impl DeltaFetch {
         ) else {
             return Ok(());
         };
-        let mut bases = fetcher
+        let bases = fetcher
             .deltas
-            .candidates(repository, from, conditions)
+            .candidates(repository, Some(digest), from, conditions)
             .await;
-        bases.retain(|base| base != digest);
         if bases.is_empty() {
             return Ok(());
         }
@@ -195,11 +195,14 @@ impl DeltaFetch {
             received.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         };
         let bytes = download.accept(from, region, Box::pin(bytes.inspect_ok(count)));
-        let mut offset = 0;
+        let (mut offset, mut base) = (0, Some(&outcome.base));
         let written = read_records(bytes).map_ok(|record| {
             let range = offset..offset + record.len;
             offset = range.end;
-            self.write(record, range, outcome)
+            if record.len == 0 {
+                base = bases.iter().find(|base| base.to_string() == record.frame);
+            }
+            self.write(record, range, base, outcome)
         });
         let mut written = pin!(written.try_buffered(MAX_CONCURRENT_FRAMES));
         while delta_start.load(Ordering::Relaxed) < fetch.size
@@ -211,20 +214,26 @@ impl DeltaFetch {
     }
 
     /// Decodes and writes the frame of `record`, if it has one. Returns the end of its `range`.
-    async fn write(&self, record: Record, range: Range<u64>, outcome: &Outcome) -> io::Result<u64> {
+    async fn write(
+        &self,
+        record: Record,
+        range: Range<u64>,
+        base: Option<&Digest>,
+        outcome: &Outcome,
+    ) -> io::Result<u64> {
         let Download { fetcher, fetch, .. } = &*self.download;
         let mismatch = || io::Error::other("a delta frame does not fit the blob");
-        if range.end > fetch.size {
-            return Err(mismatch());
-        }
+        let base = base
+            .filter(|_| range.end <= fetch.size)
+            .ok_or_else(mismatch)?;
         let frame_len = record.frame.len();
-        if frame_len == 0 {
+        if frame_len == 0 || record.len == 0 {
             return Ok(range.end);
         }
         if fetch.is_background() {
             fetcher.throttle(self.from, frame_len as u64).await;
         }
-        let bytes = fetcher.deltas.decode(&outcome.base, record.frame).await?;
+        let bytes = fetcher.deltas.decode(base, record.frame).await?;
         if bytes.len() as u64 != record.len {
             return Err(mismatch());
         }

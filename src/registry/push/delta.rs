@@ -63,7 +63,10 @@ impl Replicator {
         let mut encoder = None;
         if let Some(head) = input.head() {
             // The size of an upload is unknown, so `min_size` applies only to its base.
-            let candidates = self.deltas.candidates(repository, to, conditions).await;
+            let candidates = self
+                .deltas
+                .candidates(repository, None, to, conditions)
+                .await;
             encoder = self
                 .deltas
                 .encoder(head, &candidates, conditions.min_rate)

@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
 use crate::blobs::ByteStream;
+use crate::model::oci::Digest;
 use crate::registry::delta::encoder::Piece;
 use crate::registry::engine::pacer::{Flow, Ticket};
 use crate::registry::push::transfer::Transfer;
@@ -31,8 +32,8 @@ pub(super) fn plain(bytes: ByteStream) -> Pieces {
 pub(super) struct Part {
     pub offset: u64,
     pub chunks: Vec<Bytes>,
-    /// The delta to send in place of `chunks`.
-    pub frame: Option<Bytes>,
+    /// The delta to send in place of `chunks`, and its base.
+    pub frame: Option<(Bytes, Digest)>,
     /// Limits the frames in flight.
     pub permit: Option<OwnedSemaphorePermit>,
     /// Covers `chunks`, or else the start of `frame`.
@@ -78,7 +79,7 @@ impl Splitter {
             offset,
             ticket: self.flow.reserve(piece.wire_len()).await?,
             chunks: vec![piece.bytes],
-            frame: piece.frame,
+            frame: piece.frame.zip(piece.base),
             permit: piece.permit,
         })
     }

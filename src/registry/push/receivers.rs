@@ -70,7 +70,10 @@ impl Replicator {
                 && peers.relays(node).len() <= peers.relays(first).len()
                 && rate(node) >= rate(first) / 2
             {
-                let bases = self.deltas.candidates(repository, node, conditions).await;
+                let bases = self
+                    .deltas
+                    .candidates(repository, None, node, conditions)
+                    .await;
                 if bases.len() > most_bases {
                     (best, most_bases) = (node, bases.len());
                 }

@@ -84,13 +84,13 @@ impl Replicator {
         flow: &Flow,
     ) -> Result<(), String> {
         let (mut offset, chunks, _permit) = (part.offset, part.chunks, part.permit);
-        let Some((frame, delta)) = part.frame.zip(delta) else {
+        let Some(((frame, base), delta)) = part.frame.zip(delta) else {
             return self
                 .send_range(to, id, offset, &chunks, part.ticket, flow)
                 .await;
         };
         let len: usize = chunks.iter().map(Bytes::len).sum();
-        let (saved, base) = (len - frame.len(), Some(&delta.base));
+        let (saved, base) = (len - frame.len(), Some(&base));
         let range = CopyRange {
             base,
             ..copy_range(id, offset, flow)

@@ -78,6 +78,8 @@ pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 pub(crate) const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
 /// Adds reports of the images that Kubernetes clusters use.
 pub(crate) const VERSION_WITH_IN_USE_REPORTS: u32 = 14;
+/// The response with the frames of a delta can change its base.
+pub(crate) const VERSION_WITH_BASE_CHANGES: u32 = 14;
 /// Adds remote learners, for which writes do not wait and whose copies are not replicas.
 pub(crate) const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
