@@ -95,6 +95,13 @@ impl Deltas {
         self.node.delta_mode != DeltaMode::Off
     }
 
+    /// Counts a transfer that is plain for `reason`, or because deltas are off.
+    pub fn record_plain(&self, reason: &'static str) {
+        self.node
+            .metrics
+            .record_plain(if self.is_enabled() { reason } else { "off" });
+    }
+
     /// Returns the conditions for a transfer that no client waits for.
     pub fn in_background(&self) -> Option<Conditions> {
         self.is_enabled().then_some(Conditions::ANY)

@@ -47,8 +47,6 @@ impl DeltaFetch {
     /// returned, the parallel fetch then requests only the bytes that the delta skips.
     pub fn claim(download: &Arc<Download>, holders: &[NodeId]) -> Option<DeltaFetch> {
         let (&from, others) = holders.split_first()?;
-        // Only the releases that report their health serve deltas.
-        download.fetcher.node.peers.health(from)?;
         let delta = DeltaFetch {
             download: download.clone(),
             from,
@@ -56,16 +54,22 @@ impl DeltaFetch {
             received: Arc::default(),
             outcome: OnceLock::new(),
         };
-        let has_suspect = download.fetcher.fetches.has_suspect(&download.digest);
+        let fetcher = &download.fetcher;
+        // Only the releases that report their health serve deltas.
+        let is_possible = fetcher.node.peers.health(from).is_some()
+            && !fetcher.fetches.has_suspect(&download.digest);
         let conditions = delta.conditions(&download.fetch.wanted.borrow());
-        conditions.filter(|_| !has_suspect)?;
+        if let Some(reason) = conditions.err().or((!is_possible).then_some("unsuitable")) {
+            fetcher.deltas.record_plain(reason);
+            return None;
+        }
         download.delta_start.store(0, Ordering::Relaxed);
         Some(delta)
     }
 
-    /// Returns the conditions for the delta, if the fetch meets them. `wanted` are the ranges that
+    /// Returns the conditions for the delta, or the reason for a plain fetch. `wanted` are the ranges that
     /// clients are reading.
-    fn conditions(&self, wanted: &[Weak<Range<u64>>]) -> Option<Conditions> {
+    fn conditions(&self, wanted: &[Weak<Range<u64>>]) -> Result<Conditions, &'static str> {
         let Download {
             fetcher,
             fetch,
@@ -74,7 +78,7 @@ impl DeltaFetch {
         } = &*self.download;
         let mut wanted = wanted.iter().filter_map(Weak::upgrade);
         if fetch.base_repository().is_none() || wanted.any(|range| *range != (0..fetch.size)) {
-            return None;
+            return Err("unsuitable");
         }
         // A client follows a prefetch at once.
         let conditions = if *kind == "repair" && fetch.is_background() {
@@ -85,7 +89,10 @@ impl DeltaFetch {
             let links: Vec<_> = links.take(MAX_CONCURRENT_HOLDERS).collect();
             fetcher.deltas.for_client(&links, self.round_trip())
         };
-        conditions.filter(|conditions| fetch.size >= conditions.min_size)
+        let conditions = conditions.ok_or("fast_link")?;
+        (fetch.size >= conditions.min_size)
+            .then_some(conditions)
+            .ok_or("small")
     }
 
     fn round_trip(&self) -> Duration {
@@ -102,7 +109,7 @@ impl DeltaFetch {
             ..
         } = &*self.download;
         let mut wanted = fetch.wanted.subscribe();
-        let is_unsuitable = |wanted: &Vec<_>| self.conditions(wanted).is_none();
+        let is_unsuitable = |wanted: &Vec<_>| self.conditions(wanted).is_err();
         let result = tokio::select! {
             result = self.receive() => result,
             () = async { drop(wanted.wait_for(is_unsuitable).await) } => Ok(()),
@@ -134,7 +141,7 @@ impl DeltaFetch {
         let is_responsive = |node: &NodeId| fetcher.node.peers.is_responsive(*node);
         loop {
             let conditions = self.conditions(&fetch.wanted.borrow());
-            let (period, rate) = match conditions.and_then(|conditions| conditions.min_rate) {
+            let (period, rate) = match conditions.ok().and_then(|conditions| conditions.min_rate) {
                 // Progress comes in whole segments, so one period can fall short of the average.
                 Some(rate) => (PROGRESS_PERIOD + self.round_trip() * 4, rate.get() / 2),
                 None if fetch.is_background() || !self.others.iter().any(is_responsive) => {
@@ -161,7 +168,7 @@ impl DeltaFetch {
             ..
         } = download;
         let (node, conditions) = (&fetcher.node, self.conditions(&fetch.wanted.borrow()));
-        let (Some(conditions), Some(repository), Some((region, _))) = (
+        let (Ok(conditions), Some(repository), Some((region, _))) = (
             conditions,
             fetch.base_repository(),
             node.peers.address(from),
@@ -173,6 +180,7 @@ impl DeltaFetch {
             .candidates(repository, Some(digest), from, conditions)
             .await;
         if bases.is_empty() {
+            fetcher.deltas.record_plain("no_base");
             return Ok(());
         }
         let (min_rate, is_repair) = (conditions.min_rate, *kind == "repair");
@@ -180,6 +188,7 @@ impl DeltaFetch {
             .peers
             .read_frames(from, digest, &bases, min_rate, is_repair);
         let Some((base, bytes)) = response.await.map_err(io::Error::other)? else {
+            fetcher.deltas.record_plain("no_match");
             return Ok(());
         };
         let outcome = Outcome::new(

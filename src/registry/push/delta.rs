@@ -52,6 +52,7 @@ impl Replicator {
         let link = [self.transfers.pacer(to)];
         let conditions = self.deltas.for_client(&link, Duration::ZERO);
         let Some((conditions, (region, _))) = conditions.zip(self.node.peers.address(to)) else {
+            self.deltas.record_plain("fast_link");
             return (plain(bytes), None);
         };
         // The client must not be throttled for bytes that wait for the rest of their segment, or that
@@ -60,19 +61,25 @@ impl Replicator {
         let exclude = move |chunk: &Bytes| reading.adjust_backlog(-(chunk.len() as i64));
         let include = move |piece: &Piece| sending.adjust_backlog(piece.wire_len() as i64);
         let input = Input::open(Box::pin(bytes.inspect_ok(exclude))).await;
-        let mut encoder = None;
+        let (mut encoder, mut reason) = (None, "small");
         if let Some(head) = input.head() {
             // The size of an upload is unknown, so `min_size` applies only to its base.
             let candidates = self
                 .deltas
                 .candidates(repository, None, to, conditions)
                 .await;
+            reason = if candidates.is_empty() {
+                "no_base"
+            } else {
+                "no_match"
+            };
             encoder = self
                 .deltas
                 .encoder(head, &candidates, conditions.min_rate)
                 .await;
         }
         let Some(encoder) = encoder else {
+            self.deltas.record_plain(reason);
             return (
                 Box::pin(plain(input.into_stream()).inspect_ok(include)),
                 None,

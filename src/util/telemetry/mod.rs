@@ -55,6 +55,12 @@ pub struct DeltaResult {
     pub result: &'static str,
 }
 
+/// The label of `plain_transfers`.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub(crate) struct PlainReason {
+    reason: &'static str,
+}
+
 /// The label of `leader_questions`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct LeaderQueryKind {
@@ -241,9 +247,10 @@ impl RegionCounters {
     }
 }
 
-/// Defines [`Metrics`] from lines of the form `name: Type = "help" [by constructor];`.
+/// Defines [`Metrics`] from lines of the form `name: Type = "help" [by constructor];`. Those after
+/// `@private` are not part of the public Rust API.
 macro_rules! metrics {
-    ($($name:ident: $kind:ty = $what:literal $(by $new:expr)?;)*) => {
+    ($($name:ident: $kind:ty = $what:literal $(by $new:expr)?;)* @private $($private:ident: $private_kind:ty = $help:literal;)*) => {
         /// The metrics of one node. Cheap to clone; clones share their values.
         #[derive(Clone, Debug)]
         pub struct Metrics {
@@ -255,6 +262,7 @@ macro_rules! metrics {
             pub(crate) store: StoreMetrics,
             pub(crate) log: log::LogMetrics,
             $(pub $name: $kind,)*
+            $(pub(crate) $private: $private_kind,)*
         }
 
         impl Metrics {
@@ -263,6 +271,10 @@ macro_rules! metrics {
                 $(
                     let $name: $kind = metrics!(@new $($new)?);
                     registry.register(stringify!($name), $what, $name.clone());
+                )*
+                $(
+                    let $private = <$private_kind>::default();
+                    registry.register(stringify!($private), $help, $private.clone());
                 )*
                 let metrics = Metrics {
                     scanners: ScannerMetrics::register(&mut registry),
@@ -273,6 +285,7 @@ macro_rules! metrics {
                     savings: RegionCounters::default(),
                     jobs: JobRecords::default(),
                     $($name,)*
+                    $($private,)*
                 };
                 metrics.init_series();
                 metrics
@@ -351,8 +364,6 @@ metrics! {
     transfer_failed: Family<JobName, Gauge> = "Whether the last completed run of the import or export failed (1) or not (0)";
     transfer_last_success_timestamp_seconds: Family<JobName, Gauge> = "Unix time at which the last successful run of the import or export ended, or 0 if there is none";
 
-    in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
-
     backup_last_success_timestamp_seconds: Gauge = "Unix time at which the last successful backup with blobs was taken, or 0 if there is none";
     backup_last_metadata_timestamp_seconds: Gauge = "Unix time at which the last successful backup with or without blobs was taken, or 0 if there is none";
 
@@ -360,6 +371,10 @@ metrics! {
     // A family without labels, so that a node without client TLS exports no series.
     registry_certificate_expires_timestamp_seconds: Family<Vec<(String, String)>, Gauge> = "Unix time at which the certificate that this node presents to clients expires";
     drill_last_passed_timestamp_seconds: Gauge = "Unix time of the last successful drill, or 0 if there is none";
+
+    @private
+    in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
+    plain_transfers: Family<PlainReason, Counter> = "Number of blob transfers for which no delta was tried, by reason";
 }
 
 /// Returns a histogram whose buckets span a local read up to a push that waits for an election.
@@ -402,6 +417,16 @@ impl Metrics {
         }
         for result in ["started", "over_budget"].map(owned) {
             drop(self.blob_prefetches.get_or_create(&FetchResult { result }));
+        }
+        for reason in [
+            "off",
+            "fast_link",
+            "small",
+            "no_base",
+            "no_match",
+            "unsuitable",
+        ] {
+            drop(self.plain_transfers.get_or_create(&PlainReason { reason }));
         }
         for result in ["ok", "no_gain", "failed"] {
             drop(self.delta_transfers.get_or_create(&DeltaResult { result }));
@@ -459,6 +484,13 @@ impl Metrics {
     /// Returns the counter of bytes that deltas have saved in such transfers.
     pub(crate) fn saved_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
         self.savings.track(&self.region_saved_bytes, from, to, kind)
+    }
+
+    /// Counts a blob transfer for which no delta was tried.
+    pub(crate) fn record_plain(&self, reason: &'static str) {
+        self.plain_transfers
+            .get_or_create(&PlainReason { reason })
+            .inc();
     }
 
     /// Counts a blob transfer for which a delta was tried.
