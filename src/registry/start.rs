@@ -243,6 +243,7 @@ async fn remove_expired(inner: Shared<Inner>) {
         if let Err(error) = swept.and_then(|()| inner.uploads.sessions.sweep()) {
             tracing::warn!(%error, "failed to clean up expired uploads");
         }
+        inner.fetcher.sweep().await;
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Download {
     /// The offset from which a delta is expected to deliver the blob, or else the blob's size.
     pub delta_start: AtomicU64,
     pub fetch: Arc<Fetch>,
-    pub assembly: Assembly,
+    pub assembly: Arc<Assembly>,
     pub source: watch::Sender<Option<Source>>,
     /// The `kind` label of the traffic metrics.
     pub kind: &'static str,

@@ -6,6 +6,7 @@
 //! Holders, the nodes that are recorded as storing the blob, are tried before the upstream. So that
 //! the upstream sends a blob only once, one node claims that download and the others read from it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,7 +22,8 @@ use crate::registry::error::Error;
 use crate::registry::pull::delta::DeltaFetch;
 use crate::registry::pull::download::Download;
 use crate::registry::pull::fetcher::{
-    BlobFetcher, Fetch, FetchStatus, MAX_UPSTREAM_ATTEMPTS, RETRY_INTERVAL, not_cached,
+    BlobFetcher, Fetch, FetchStatus, HELD_BACK_BYTES, MAX_UPSTREAM_ATTEMPTS, RETRY_INTERVAL,
+    not_cached,
 };
 use crate::registry::pull::parallel::read_in_parallel;
 use crate::registry::types::Source;
@@ -109,8 +111,16 @@ impl BlobFetcher {
             return Ok(None);
         }
         let staging = self.node.blobs.staging();
-        staging.make_space_for(size).await?;
-        let assembly = staging.assemble(digest.algorithm()).await?;
+        let (assembly, senders) = match self.partials.take(digest, size) {
+            Some(partial) => (partial.assembly, partial.senders),
+            None => {
+                staging.make_space_for(size).await?;
+                (
+                    Arc::new(staging.assemble(digest.algorithm()).await?),
+                    BTreeSet::new(),
+                )
+            }
+        };
         let (source, source_rx) = watch::channel(None);
         let (status, status_rx) = watch::channel(FetchStatus::Running);
         let fetch = Arc::new(Fetch {
@@ -138,12 +148,21 @@ impl BlobFetcher {
                 Purpose::Read | Purpose::Prefetch => "fetch",
                 Purpose::Repair => "repair",
             },
-            senders: Mutex::default(),
+            senders: Mutex::new(senders),
             failover_log: Once::new(),
         });
         let (fetcher, digest, running) = (self.clone(), digest.clone(), fetch.clone());
         self.node.tasks.spawn(async move {
-            let result = fetcher.transfer(download).await;
+            let result = fetcher.transfer(download.clone()).await;
+            let is_disk_failing =
+                matches!(result, Err(Error::DiskFull)) || fetcher.node.blobs.volume().is_stalled();
+            // The readers of a small blob learn of a failure only when its file is deleted.
+            if result.is_err() && !is_disk_failing && size > HELD_BACK_BYTES {
+                fetcher
+                    .partials
+                    .keep(&digest, size, &download.assembly, download.senders());
+            }
+            drop(download);
             fetcher.fetches.remove(&digest);
             // A waiting client restarts a failed fetch several times per second.
             let outcome = match &result {

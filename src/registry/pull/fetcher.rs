@@ -27,6 +27,7 @@ use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::queue::RepairQueue;
+use crate::registry::pull::partial::Partials;
 use crate::registry::types::Source;
 use crate::registry::upstream::claims::Claims;
 use crate::registry::upstream::origin::Origin;
@@ -63,6 +64,7 @@ pub(crate) struct BlobFetcher {
     pub(super) repairs: Arc<RepairQueue>,
     pub(super) deltas: Arc<Deltas>,
     pub(super) fetches: Fetches,
+    pub(super) partials: Partials,
     pub(super) pacers: Pacers,
     /// The bandwidth limit that all background fetches share.
     repair_rate: RateLimit,
@@ -86,9 +88,18 @@ impl BlobFetcher {
             repairs: repairs.clone(),
             deltas: deltas.clone(),
             fetches: Fetches::default(),
+            partials: Partials::default(),
             pacers: Pacers::new(INITIAL_WINDOW_BYTES),
             repair_rate,
         })
+    }
+
+    /// Deletes the data of interrupted fetches that has expired, or that occupies scarce disk space.
+    pub async fn sweep(&self) {
+        if !self.partials.is_empty() && !self.node.blobs.volume().is_stalled() {
+            let (_, free_bytes) = self.node.blobs.measure_disk().await.unwrap_or_default();
+            self.partials.sweep(free_bytes);
+        }
     }
 
     /// Returns the running fetch of `digest`, if any.

@@ -10,6 +10,7 @@ mod download;
 pub(super) mod fetch;
 pub(super) mod fetcher;
 mod parallel;
+mod partial;
 mod pass_through;
 pub(super) mod prefetch;
 mod read;

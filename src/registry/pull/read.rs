@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 
 use crate::blobs::{ByteStream, Progress};
 use crate::model::oci::Digest;
@@ -276,6 +276,7 @@ impl Reader {
     async fn next_chunk(&self, offset: u64) -> io::Result<bytes::Bytes> {
         let fetch = &self.fetch;
         let (mut progress, mut written) = (fetch.growing.progress(), fetch.written.clone());
+        let mut status = fetch.status.clone();
         loop {
             let arrived = written.borrow_and_update().next_missing(offset);
             let state = *progress.borrow_and_update();
@@ -294,9 +295,10 @@ impl Reader {
             tokio::select! {
                 changed = progress.changed() => if changed.is_err() { break },
                 Ok(()) = written.changed() => {}
+                // The file of an interrupted fetch is kept, so its progress reports no failure.
+                true = status.wait_for(|status| *status == FetchStatus::Failed).map(|failed| failed.is_ok()) => break,
             }
         }
-        let mut status = fetch.status.clone();
         let ended = status
             .wait_for(|status| *status != FetchStatus::Running)
             .await;
