@@ -12,9 +12,10 @@ use tokio::time::Instant;
 
 use crate::blobs::{Assembly, Upload};
 use crate::registry::error::Error;
+use crate::registry::push::transfer::MAX_OUTAGE;
 
 /// A transfer that receives no data for this long is dropped.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = MAX_OUTAGE;
 const MAX_INCOMING: usize = 256;
 /// How long a request to finish a replica waits for the next data request.
 const DATA_TIMEOUT: Duration = Duration::from_secs(10);

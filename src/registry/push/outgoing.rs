@@ -136,8 +136,8 @@ async fn wait_until_within_lead(transfers: &mut [TransferWatch], max_wait: Durat
             let has_started =
                 |transfer: &Transfer| transfer.flow.is_some() || transfer.is_finished();
             let _ = watch.wait_for(has_started).await;
-            let flow = watch.borrow().flow.clone();
-            if let Some(flow) = flow {
+            let transfer = watch.borrow().clone();
+            if let Some(flow) = transfer.flow.filter(|_| !transfer.is_interrupted) {
                 flow.wait_until_within_lead().await;
             }
         }

@@ -31,6 +31,7 @@ use crate::registry::push::incoming::IncomingReplicas;
 use crate::registry::push::outgoing::{
     StreamedUpload, Transfers, UploadTransfers, is_finished, wait_for_first,
 };
+use crate::registry::push::transfer::TransferWatch;
 use crate::registry::push::transfer::{LinkedBlob, Transfer};
 use crate::util::budget::Budget;
 
@@ -153,8 +154,10 @@ impl Replicator {
         let mut waiting = None;
         while !upload.has_receipt() {
             // A transfer that ends between the two checks may have delivered the receipt.
+            let has_stopped =
+                |watch: &TransferWatch| is_finished(watch) || watch.borrow().is_interrupted;
             if budget.is_spent()
-                && upload.transfers.iter().all(is_finished)
+                && upload.transfers.iter().all(has_stopped)
                 && !upload.has_receipt()
             {
                 return Err(Error::Unavailable(format!(

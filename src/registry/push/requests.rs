@@ -1,6 +1,7 @@
 //! Sends the parts of an outgoing transfer, each in its own request.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -16,17 +17,27 @@ use crate::registry::engine::paced_body::PacedBody;
 use crate::registry::engine::pacer::{Flow, Ticket};
 use crate::registry::push::parts::Part;
 use crate::registry::push::replicator::Replicator;
+use crate::registry::push::transfer::MAX_OUTAGE;
 
 fn chunk_stream(chunks: &[Bytes]) -> ByteStream {
     let chunks: Vec<io::Result<Bytes>> = chunks.iter().cloned().map(Ok).collect();
     Box::pin(stream::iter(chunks))
 }
 
-/// Returns whether the receiver has confirmed data after `since`. A connection attempt that failed
-/// in that time was probably queued behind the transfer's own data, and is worth repeating.
-pub(super) fn has_advanced(flow: &Flow, since: Instant) -> bool {
-    let confirmed_at = flow.activity().and_then(|activity| activity.confirmed_at);
-    confirmed_at.is_some_and(|at| at > since)
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns whether to repeat a request that was first sent at `since`, after a pause. A receiver that
+/// has confirmed data keeps it through an outage, and the transfer's own limits end a futile wait.
+pub(super) async fn should_repeat(error: &PeerError, flow: &Flow, since: Instant) -> bool {
+    let has_data = flow
+        .activity()
+        .is_some_and(|activity| activity.confirmed_at.is_some());
+    let is_outage = matches!(error, PeerError::Unreachable(..) | PeerError::Unclear(..));
+    let repeats = has_data && is_outage && since.elapsed() < MAX_OUTAGE;
+    if repeats {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    repeats
 }
 
 /// Returns the target of a request for the bytes at `offset`.
@@ -132,8 +143,7 @@ impl Replicator {
         self.node.peers.send_range(to, range, body, confirm).await
     }
 
-    /// Sends one range. Repeats it once if its connection breaks, and whenever connecting fails while
-    /// other ranges are arriving.
+    /// Sends one range. Repeats it once if its connection breaks, and during an outage.
     async fn send_range(
         &self,
         to: NodeId,
@@ -145,18 +155,18 @@ impl Replicator {
     ) -> Result<(), String> {
         // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
         let (last, mut may_retry) = (ticket.bytes().saturating_sub(1), true);
+        let (peers, started_at) = (&self.node.peers, Instant::now());
         loop {
             let range = copy_range(id, offset, flow);
             let body = self.metered_body(to, chunk_stream(chunks));
             let confirm = |received: u64| ticket.confirm(received.min(last));
-            let (peers, started_at) = (&self.node.peers, Instant::now());
             match peers.send_range(to, range, body, confirm).await {
                 Ok(()) => {
                     ticket.confirm(u64::MAX);
                     return Ok(());
                 }
                 Err(PeerError::Unclear(..)) if may_retry => may_retry = false,
-                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
+                Err(error) if should_repeat(&error, flow, started_at).await => {}
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -165,26 +175,20 @@ impl Replicator {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::registry::engine::pacer::Pacers;
 
     #[tokio::test(start_paused = true)]
-    async fn connection_attempt_is_repeated_only_after_new_confirmation() {
+    async fn request_is_repeated_only_for_a_receiver_with_data_and_a_limited_time() {
         let pacer = Pacers::new(1 << 20).get(NodeId(2));
-        let open = pacer.open(Duration::ZERO, None);
-        let mut other_part = open.0.force(100);
-        let first_attempt = Instant::now();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!has_advanced(&open.0, first_attempt));
-
-        other_part.confirm(50);
-        assert!(has_advanced(&open.0, first_attempt));
-
-        let second_attempt = Instant::now();
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        other_part.confirm(50);
-        assert!(!has_advanced(&open.0, second_attempt), "no new bytes");
+        let (open, since) = (pacer.open(Duration::ZERO, None), Instant::now());
+        let unreachable = PeerError::Unreachable(NodeId(2), String::new());
+        assert!(!should_repeat(&unreachable, &open.0, since).await);
+        open.0.force(100).confirm(50);
+        assert!(should_repeat(&unreachable, &open.0, since).await);
+        let refused = PeerError::Refused(NodeId(2), String::new());
+        assert!(!should_repeat(&refused, &open.0, since).await);
+        tokio::time::sleep(MAX_OUTAGE).await;
+        assert!(!should_repeat(&unreachable, &open.0, since).await);
     }
 }

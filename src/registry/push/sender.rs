@@ -4,7 +4,8 @@
 //! earlier release gets one sequential body instead.
 //!
 //! Invariant: a transfer is abandoned when its receiver stalls or reports a storage failure, but
-//! never for being slow. An upload is then sent to another region from the beginning (A12).
+//! never for being slow. An upload is then sent to another region from the beginning (A12). Without
+//! another region, a transfer waits for the end of an outage and continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::peers::PeerError;
 use crate::registry::engine::pacer::Flow;
 use crate::registry::push::outgoing::StreamedUpload;
 use crate::registry::push::parts::{sequential, split};
 use crate::registry::push::replicator::Replicator;
-use crate::registry::push::requests::has_advanced;
+use crate::registry::push::requests::should_repeat;
+use crate::registry::push::transfer::MAX_OUTAGE;
 use crate::registry::push::transfer::{
     LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
 };
@@ -236,11 +237,11 @@ impl Replicator {
             let finish = self.finish_replica(id, digest, size, repository, index);
             return finish.await.map_err(|error| error.to_string());
         }
+        let (peers, started_at) = (&self.node.peers, Instant::now());
         loop {
-            let (peers, started_at) = (&self.node.peers, Instant::now());
             let finish = peers.finish_copy(to, id, digest, size, repository, index);
             match finish.await {
-                Err(PeerError::Unreachable(..)) if has_advanced(flow, started_at) => {}
+                Err(error) if should_repeat(&error, flow, started_at).await => {}
                 result => return result.map_err(|error| error.to_string()),
             }
         }
@@ -251,32 +252,47 @@ impl Replicator {
         &self,
         to: NodeId,
         upload: Option<&StreamedUpload>,
-        transfer: &watch::Sender<Transfer>,
+        sender: &watch::Sender<Transfer>,
     ) -> &'static str {
         let peers = &self.node.peers;
-        let route = peers.relays(to);
+        let (mut route, mut unreachable_at) = (peers.relays(to), None::<Instant>);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let transfer = transfer.borrow().clone();
+            let transfer = sender.borrow().clone();
             if transfer.is_redundant {
                 return "other regions have stored the blob";
             }
             if !peers.can_store(to) {
                 return "the receiver's storage is failing";
             }
-            let waited = transfer.waited();
-            if waited < LOST_LINK_TIMEOUT {
+            let mut waited = transfer.waited();
+            let is_reachable = to == self.node.id() || peers.is_reachable(to);
+            let is_interrupted = !is_reachable && peers.silent_for(to).min(waited) >= STALL_TIMEOUT;
+            sender.send_if_modified(|transfer| {
+                std::mem::replace(&mut transfer.is_interrupted, is_interrupted) != is_interrupted
+            });
+            if !is_reachable {
+                unreachable_at = Some(Instant::now());
+                let is_responsive = |(node, _): &(NodeId, RegionName)| peers.is_responsive(*node);
+                let has_other = |upload| self.untried_receivers(upload).iter().any(is_responsive);
+                let has_data = transfer
+                    .flow
+                    .as_ref()
+                    .and_then(Flow::activity)
+                    .is_some_and(|activity| activity.confirmed_at.is_some());
+                if waited >= LOST_LINK_TIMEOUT && upload.is_some_and(has_other)
+                    || is_interrupted && (!has_data || waited >= MAX_OUTAGE)
+                {
+                    return "the receiver is unreachable";
+                }
                 continue;
             }
-            let is_reachable = to == self.node.id() || peers.is_reachable(to);
-            if is_reachable && peers.relays(to) != route && !transfer.is_storing() {
-                return "the route to the receiver has changed";
+            // After an outage, the requests are repeated on whichever route works.
+            if let Some(at) = unreachable_at.filter(|at| at.elapsed() < waited) {
+                (route, waited) = (peers.relays(to), at.elapsed());
             }
-            if !is_reachable
-                && (peers.silent_for(to).min(waited) >= STALL_TIMEOUT
-                    || upload.is_some_and(|upload| !self.untried_receivers(upload).is_empty()))
-            {
-                return "the receiver is unreachable";
+            if waited >= LOST_LINK_TIMEOUT && peers.relays(to) != route && !transfer.is_storing() {
+                return "the route to the receiver has changed";
             }
             // Writing to a bucket can take minutes, and has its own deadlines.
             if waited >= STALL_TIMEOUT && !transfer.is_storing() {

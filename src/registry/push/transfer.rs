@@ -20,6 +20,8 @@ use crate::registry::engine::pacer::Flow;
 
 /// A transfer ends if its upload delivers no data for this long.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a transfer that has delivered data waits for its receiver, if no other can replace it.
+pub(super) const MAX_OUTAGE: Duration = Duration::from_secs(120);
 const MAX_CHUNK_BYTES: usize = 256 << 10;
 /// A transfer is advancing if the receiver has confirmed bytes within this time.
 const ADVANCING_WITHIN: Duration = Duration::from_secs(2);
@@ -51,6 +53,8 @@ pub(crate) struct Transfer {
     all_sent_at: Option<Instant>,
     /// Set if the client went idle, in which case trying another receiver would not help.
     pub(super) is_paused: bool,
+    /// Set while the transfer waits for a long outage to end. No client waits for it then.
+    pub(super) is_interrupted: bool,
     /// Set by the push that started the transfer, if it got enough receipts without it.
     pub(super) is_redundant: bool,
     pub(super) finished_at: Option<Instant>,
@@ -70,7 +74,7 @@ impl Transfer {
     pub(super) fn start(&mut self, to: NodeId, flow: Flow) {
         self.to = Some(to);
         self.flow = Some(flow);
-        self.is_encoded = false;
+        (self.is_encoded, self.is_interrupted) = (false, false);
         self.all_sent_at = None;
     }
 
