@@ -1,12 +1,13 @@
 //! Failover between several addresses of one registry. Each address is used until it fails.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::net::remote::Remote;
 
 /// One client (`Remote`) for each address of a registry, used in round-robin order.
 pub(super) struct Addresses {
-    remotes: Vec<Remote>,
+    remotes: Vec<Arc<Remote>>,
     /// The number of failovers so far, which selects the current address.
     generation: AtomicUsize,
 }
@@ -16,13 +17,18 @@ impl Addresses {
     pub fn new(remotes: Vec<Remote>) -> Addresses {
         let generation = AtomicUsize::new(0);
         Addresses {
-            remotes,
+            remotes: remotes.into_iter().map(Arc::new).collect(),
             generation,
         }
     }
 
     /// Returns the client for the current address.
     pub fn current(&self) -> &Remote {
+        self.shared()
+    }
+
+    /// Like [`Self::current`], for a stream that outlives the call.
+    pub fn shared(&self) -> &Arc<Remote> {
         &self.remotes[self.generation() % self.remotes.len()]
     }
 

@@ -33,6 +33,7 @@ mod range;
 mod reference;
 mod referrers;
 mod report;
+mod resume;
 mod run;
 mod selection;
 mod selector;

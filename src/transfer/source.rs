@@ -17,6 +17,7 @@ use crate::transfer::error::TransferError;
 use crate::transfer::files::{Bytestream, Files};
 use crate::transfer::layouts::Layouts;
 use crate::transfer::reference::Aliases;
+use crate::transfer::resume;
 
 /// Maps a subject's digest to the digests of its referrers.
 type Referrers = HashMap<Digest, Vec<Digest>>;
@@ -257,7 +258,7 @@ impl Source {
     ) -> Result<Bytestream, TransferError> {
         let (actual_size, bytes) = match &self.kind {
             Kind::Registry(addresses) => {
-                return Ok(addresses.current().blob(repository, digest, 0).await?);
+                return Ok(resume::download(addresses.shared(), repository, digest).await?);
             }
             Kind::Storage(store) => store.blob(digest).await?,
             Kind::Layouts(layouts) => layouts.blob(repository, digest).await?,
