@@ -34,6 +34,9 @@ const MAX_WINDOW_GAIN: f64 = 8.0;
 /// causes would shrink it to nothing.
 const SMALL_WINDOW_BYTES: u64 = 256 << 10;
 const MAX_QUEUE_DELAY: Duration = Duration::from_secs(1);
+/// How far urgent requests may exceed the window. Up to `TINY_REQUEST_BYTES`, they are not limited.
+const URGENT_OVERDRAFT_BYTES: u64 = 512 << 10;
+const TINY_REQUEST_BYTES: u64 = 64 << 10;
 /// The smallest share of the window that a flow gets.
 const MIN_SHARE_BYTES: u64 = 8 << 10;
 /// The concurrent requests, and so connections, that the flows of a link share.
@@ -117,6 +120,8 @@ struct Link {
     round_trip: Duration,
     /// The shortest delay of a confirmation since the link was last idle.
     min_delay: Option<Duration>,
+    /// The delay of the latest confirmation since then.
+    last_delay: Option<Duration>,
     /// The largest window that a sample has justified since `period_start`.
     best_sample: u64,
     period_start: Option<Instant>,
@@ -179,6 +184,7 @@ impl Link {
             initial_window: window,
             round_trip: Duration::ZERO,
             min_delay: None,
+            last_delay: None,
             best_sample: window,
             period_start: None,
             saturated_at: None,
@@ -199,6 +205,10 @@ impl Link {
     /// Returns the rate that the window corresponds to, in bytes per second.
     fn rate(&self) -> f64 {
         self.window as f64 / self.target_delay().as_secs_f64()
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.flows.values().map(|flow| flow.in_flight).sum()
     }
 
     fn other_flows(&self, id: u64) -> impl Iterator<Item = &FlowState> {
@@ -293,6 +303,7 @@ impl Link {
             confirmed_at: Some(now),
         };
         self.confirmed += bytes;
+        self.last_delay = Some(delay);
         self.delivered_until = self.delivered_until.max(Some(ticket.issued_at));
         self.min_delay = Some(self.min_delay.map_or(delay, |min| min.min(delay)));
         // The delay of a tiny range says nothing about the link's rate.
@@ -335,7 +346,7 @@ impl Pacer {
         self.link.send_modify(|link| {
             if link.flows.is_empty() {
                 link.confirmed = 0;
-                link.min_delay = None;
+                (link.min_delay, link.last_delay) = (None, None);
             }
             link.round_trip = round_trip;
             id = link.next_flow_id;
@@ -434,6 +445,24 @@ impl Flow {
     pub fn bytes_in(&self, time: Duration) -> u64 {
         let link = self.pacer.link.borrow();
         (link.window as f64 * time.div_duration_f64(link.target_delay())) as u64
+    }
+
+    /// Returns whether the link is idle or delivers on time. If the bottleneck is this node's own
+    /// link, no peer's link does.
+    pub fn is_keeping_up(&self) -> bool {
+        let link = self.pacer.link.borrow();
+        link.in_flight() == 0
+            || link
+                .last_delay
+                .is_some_and(|delay| delay <= link.target_delay())
+    }
+
+    /// Returns a ticket for an urgent request, unless the link is far beyond its window.
+    pub fn try_force(&self, len: u64) -> Option<Ticket> {
+        let link = self.pacer.link.borrow();
+        let fits = link.in_flight() + len <= link.window + URGENT_OVERDRAFT_BYTES;
+        drop(link);
+        (fits || len <= TINY_REQUEST_BYTES).then(|| self.force(len))
     }
 
     /// Returns a ticket for `len` bytes regardless of all limits.

@@ -2,7 +2,7 @@
 //!
 //! The nearest holder gets as many ranges as its link's window allows, and further holders get the
 //! overflow. A holder that fails a request gets no further ones. If a request is late while another
-//! holder is on time, its missing bytes are requested again and its holder is avoided for a while.
+//! holder keeps up, its missing bytes are requested again and its holder is avoided for a while.
 //!
 //! Invariant: a late request keeps running until its range is complete, so that two slow holders
 //! cannot take a range from each other forever.
@@ -36,6 +36,8 @@ const HEAD_START_ROUND_TRIP: Duration = Duration::from_millis(10);
 const MIN_PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 /// A request is late if it needs more than this many further periods at its current rate.
 const MAX_REMAINING_PERIODS: u64 = 3;
+/// A request without data for this many periods is repeated even if all links are behind.
+const STUCK_PERIODS: u32 = 10;
 /// How long a holder gets no new ranges after one was taken from it.
 const AVOID_DURATION: Duration = Duration::from_secs(5);
 
@@ -58,6 +60,8 @@ struct Request {
     /// The start of the current progress period, and `received` at that time.
     period_start: (Instant, u64),
     is_late: bool,
+    /// The number of consecutive periods without data.
+    idle_periods: u32,
     /// Whether the range is also offered to other holders.
     is_reassigned: bool,
     abort: AbortHandle,
@@ -71,6 +75,11 @@ impl Request {
             let received = self.received.load(Ordering::Relaxed);
             let remaining = self.range.end - self.range.start - received;
             self.is_late = remaining > (received - before) * MAX_REMAINING_PERIODS;
+            self.idle_periods = if received == before {
+                self.idle_periods + 1
+            } else {
+                0
+            };
             self.period_start = (Instant::now(), received);
         }
     }
@@ -193,13 +202,24 @@ impl ParallelFetch {
             let is_late = |request: &Request| request.node == holder.node && request.is_late;
             self.is_healthy(holder) && !self.requests.values().any(is_late)
         };
-        if !self.holders.iter().any(is_on_time) {
+        let on_time = || self.holders.iter().filter(|holder| is_on_time(holder));
+        if on_time().next().is_none() {
             return;
         }
+        // If the other links are behind too, this node's own link is the bottleneck.
+        let has_capacity = on_time().any(|holder| holder.flow.0.is_keeping_up());
         let now = Instant::now();
         for holder in &mut self.holders {
             for request in self.requests.values_mut() {
-                if request.node == holder.node && request.is_late && !request.is_reassigned {
+                let is_stuck = || {
+                    request.idle_periods >= STUCK_PERIODS
+                        || !download.fetcher.node.peers.is_responsive(request.node)
+                };
+                if request.node == holder.node
+                    && request.is_late
+                    && !request.is_reassigned
+                    && (has_capacity || is_stuck())
+                {
                     request.is_reassigned = true;
                     if holder.avoided_until <= now {
                         download.fetcher.count_fetch("next_holder");
@@ -262,8 +282,8 @@ impl ParallelFetch {
         let mut schedule = self.schedule();
         while self.urgent_requests() < MAX_URGENT_REQUESTS
             && let Some(range) = schedule.next_urgent()
+            && let Some(ticket) = nearest_flow.try_force(range.end - range.start)
         {
-            let ticket = nearest_flow.force(range.end - range.start);
             schedule.claim(self.start(*nearest, range.start, ticket, true), true);
         }
         let peers = &download.fetcher.node.peers;
@@ -320,6 +340,7 @@ impl ParallelFetch {
             received: Arc::default(),
             period_start: (Instant::now(), 0),
             is_late: false,
+            idle_periods: 0,
             is_reassigned: false,
             abort,
         };
@@ -390,6 +411,7 @@ mod tests {
             received: Arc::default(),
             period_start: (Instant::now(), 0),
             is_late,
+            idle_periods: 0,
             is_reassigned: false,
             abort: AbortHandle::new_pair().0,
         }
