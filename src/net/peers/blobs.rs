@@ -148,9 +148,21 @@ impl Peers {
     ) -> Result<(u64, reqwest::Response), PeerError> {
         // The end is not in the header, because an earlier release would then start at offset 0.
         let query = end.map(|end| format!("?end={end}")).unwrap_or_default();
-        let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}{query}"))?;
-        let request = request.header("range", format!("bytes={offset}-"));
-        let response = request.send().await?;
+        let build = || {
+            let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}{query}"));
+            request.map(|request| request.header("range", format!("bytes={offset}-")))
+        };
+        let request = build()?;
+        let dead_pool = self.detect_dead_pool(&request);
+        // The first request continues, because its holder may only be slow.
+        let repeated = async {
+            dead_pool.await;
+            build()?.send().await
+        };
+        let response = tokio::select! {
+            response = request.send() => response?,
+            Ok(response) = Box::pin(repeated) => response,
+        };
         match response.status().as_u16() {
             200 | 206 => {}
             404 => return Err(PeerError::NotThere(from, digest.clone())),
@@ -211,7 +223,12 @@ impl Peers {
             .unwrap_or_default();
         let path = format!("/copies/{id}{frame}?offset={offset}&exists={exists}");
         let request = self.http_request(to, Method::PUT, &path)?;
-        let mut response = send_data(to, request, body).await?;
+        let dead_pool = self.detect_dead_pool(&request);
+        let mut response = tokio::select! {
+            response = send_data(to, request, body) => response?,
+            // A frame is not repeated, so a slow start must not fail it.
+            () = dead_pool, if base.is_none() => return Err(PeerError::Unclear(to, "its idle connections are dead".to_owned())),
+        };
         let broken = |error: reqwest::Error| PeerError::Unclear(to, describe_chain(&error));
         let mut pending = Vec::new();
         while let Some(bytes) = response.chunk().await.map_err(broken)? {

@@ -17,20 +17,42 @@ use crate::net::certs::rejection_reason;
 use crate::net::peers::client::Peers;
 use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::route::HttpClient;
+use crate::net::peers::route::Pool;
 
 /// A GET request fails if the response or its next chunk does not arrive within this time. Other
 /// requests have no such limit, because a receiver may respond only after the last byte.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+const MIN_POOL_SILENCE: Duration = Duration::from_millis(500);
+
 /// An HTTP request to a peer.
 pub struct PeerRequest {
     node: NodeId,
-    client: HttpClient,
+    pool: Pool,
     builder: reqwest::RequestBuilder,
 }
 
 impl Peers {
+    /// Returns a future that discards the pool of `request` and completes, if the pool then receives
+    /// nothing for a few round trips although the peer responds to pings. A NAT that has lost its
+    /// table drops the data of idle connections silently. Use it for requests with a prompt response.
+    pub(super) fn detect_dead_pool(
+        &self,
+        request: &PeerRequest,
+    ) -> impl Future<Output = ()> + use<'_> {
+        let (node, pool, reads) = (request.node, request.pool.clone(), request.pool.reads());
+        async move {
+            tokio::time::sleep(MIN_POOL_SILENCE + self.round_trip(node).unwrap_or_default() * 4)
+                .await;
+            match self.route(node) {
+                Ok(route) if reads > 0 && pool.reads() == reads && self.is_responsive(node) => {
+                    route.discard(&pool)
+                }
+                _ => std::future::pending().await,
+            }
+        }
+    }
+
     /// Starts a request to `path` on a peer, with the identity headers set.
     pub(super) fn http_request(
         &self,
@@ -39,13 +61,13 @@ impl Peers {
         path: &str,
     ) -> Result<PeerRequest, PeerError> {
         let route = self.route(to)?;
-        let client = route.http_client(&self.inner.dialer, self.path(to, &route)?);
+        let pool = route.pool(&self.inner.dialer, self.path(to, &route)?);
         let url = format!("http://node-{to}{path}");
         let headers = envelope::headers(self.identity(), Some(to));
         let builder = self.inner.request_factory.request(method, url);
         Ok(PeerRequest {
             node: to,
-            client,
+            pool,
             builder: builder.headers(headers.into_iter().collect()),
         })
     }
@@ -83,7 +105,7 @@ impl PeerRequest {
             read: (request.method() == Method::GET).then_some(READ_TIMEOUT),
         };
         let request = http::Request::try_from(request).map_err(invalid)?;
-        let response = (limits.apply(self.client.request(request)).await)
+        let response = (limits.apply(self.pool.client.request(request)).await)
             .map_err(|error| transport_error(node, &error, true))?
             .map_err(|error| transport_error(node, &error, !error.is_connect()))?;
         Ok(response.map(|body| limits.apply_to_body(body)).into())

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -37,7 +38,18 @@ pub enum Channel {
 }
 
 /// A pool of HTTP/1.1 connections to one peer.
-pub type HttpClient = hyper_util::client::legacy::Client<RouteConnector, reqwest::Body>;
+#[derive(Clone)]
+pub struct Pool {
+    pub client: hyper_util::client::legacy::Client<RouteConnector, reqwest::Body>,
+    reads: Arc<AtomicU64>,
+}
+
+impl Pool {
+    /// Returns how often the connections have received data.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+}
 
 /// The relays to a peer, and the connections through them. The default route is direct.
 #[derive(Default)]
@@ -45,7 +57,7 @@ pub struct Route {
     pub relays: Vec<NodeId>,
     activity: Arc<Activity>,
     channels: Mutex<HashMap<Channel, tonic::transport::Channel>>,
-    http: Mutex<Option<HttpClient>>,
+    http: Mutex<Option<Pool>>,
 }
 
 /// The state that a route shares with its connections.
@@ -104,16 +116,26 @@ impl Route {
     }
 
     /// Returns the connection pool for blob transfers.
-    pub fn http_client(&self, dialer: &Dialer, path: Path) -> HttpClient {
+    pub fn pool(&self, dialer: &Dialer, path: Path) -> Pool {
         let mut http = self.http.lock().expect("no panic while held");
-        let client = http.get_or_insert_with(|| {
-            hyper_util::client::legacy::Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_idle_timeout(HTTP_IDLE_TIMEOUT)
-                .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
-                .build(self.connector(dialer, path))
+        let pool = http.get_or_insert_with(|| {
+            let connector = self.connector(dialer, path);
+            Pool {
+                reads: connector.reads.clone(),
+                client: hyper_util::client::legacy::Client::builder(TokioExecutor::new())
+                    .pool_timer(TokioTimer::new())
+                    .pool_idle_timeout(HTTP_IDLE_TIMEOUT)
+                    .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
+                    .build(connector),
+            }
         });
-        client.clone()
+        pool.clone()
+    }
+
+    /// Makes later requests use new connections, unless `pool` has been replaced already.
+    pub fn discard(&self, pool: &Pool) {
+        let mut http = self.http.lock().expect("no panic while held");
+        http.take_if(|current| Arc::ptr_eq(&current.reads, &pool.reads));
     }
 
     fn connector(&self, dialer: &Dialer, path: Path) -> RouteConnector {
@@ -121,6 +143,7 @@ impl Route {
             dialer: dialer.clone(),
             path,
             activity: self.activity.clone(),
+            reads: Arc::default(),
         }
     }
 }
@@ -131,6 +154,7 @@ pub struct RouteConnector {
     dialer: Dialer,
     path: Path,
     activity: Arc<Activity>,
+    reads: Arc<AtomicU64>,
 }
 
 impl tower::Service<http::Uri> for RouteConnector {
@@ -147,6 +171,7 @@ impl tower::Service<http::Uri> for RouteConnector {
             dialer,
             path,
             activity,
+            reads,
         } = self.clone();
         Box::pin(async move {
             // Use a child token: polling a token takes its lock, which would be contended.
@@ -156,6 +181,7 @@ impl tower::Service<http::Uri> for RouteConnector {
                 inner: dialed.ok_or_else(closed_error)??,
                 closed: Box::pin(closed.cancelled_owned()),
                 activity,
+                reads,
             }))
         })
     }
@@ -171,6 +197,7 @@ pub struct RouteStream {
     inner: Box<dyn Io>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     activity: Arc<Activity>,
+    reads: Arc<AtomicU64>,
 }
 
 impl RouteStream {
@@ -198,6 +225,7 @@ impl AsyncRead for RouteStream {
         let before = buf.filled().len();
         ready!(self.open(cx)?.poll_read(cx, buf))?;
         if buf.filled().len() > before {
+            self.reads.fetch_add(1, Ordering::Relaxed);
             let received_at = self.activity.last_received_at.lock();
             *received_at.expect("no panic while held") = Some(Instant::now());
         }
