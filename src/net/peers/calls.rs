@@ -24,6 +24,7 @@ use crate::net::peers::client::Peers;
 use crate::net::peers::dial::Path;
 use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
+use crate::net::peers::health::fingerprint;
 use crate::net::peers::route::{Channel, Route};
 
 /// Maximum gRPC message size. An append carries at most 2 MiB or a single entry, and the largest
@@ -155,6 +156,35 @@ impl Peers {
     ) -> Result<pb::HelloResponse, PeerError> {
         self.send_hello(to, self.channel(to, channel)?, timeout)
             .await
+    }
+
+    /// Like [`Self::ping`], but the response has only the node, its boot, its time and its health.
+    /// The health does not cross the link if it equals the last one.
+    pub(super) async fn light_ping(
+        &self,
+        to: NodeId,
+        channel: Channel,
+        timeout: Duration,
+    ) -> Result<pb::HelloResponse, PeerError> {
+        let mut client = ClusterClient::new(self.channel(to, channel)?);
+        let mut request = self.request(Some(to), pb::HelloRequest {});
+        let known = self.link(to, |link| link.health.clone()).flatten();
+        if let Some(value) = known
+            .as_ref()
+            .and_then(|health| fingerprint(health).parse().ok())
+        {
+            request
+                .metadata_mut()
+                .insert(envelope::KNOWN_HEALTH_HEADER, value);
+        }
+        let mut hello = self
+            .await_response(to, timeout, client.hello(request))
+            .await?;
+        // Every release names its profile in a full response.
+        if hello.raft_profile.is_empty() {
+            hello.health = hello.health.or(known);
+        }
+        Ok(hello)
     }
 
     pub(super) async fn send_hello(

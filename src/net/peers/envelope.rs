@@ -38,6 +38,8 @@ const SECRET_HEADER: HeaderName = HeaderName::from_static("roadstead-join-secret
 const REGION_HEADER: HeaderName = HeaderName::from_static("roadstead-join-region");
 /// States that the caller's cluster lists the called address. The value is whether it has a quorum.
 const CLAIM_HEADER: HeaderName = HeaderName::from_static("roadstead-claim");
+/// In a ping, the fingerprint of the health report that the caller already has.
+pub(crate) const KNOWN_HEALTH_HEADER: &str = "roadstead-known-health";
 /// Response header that tells the caller that it was removed from the cluster.
 pub const REMOVED_HEADER: &str = "roadstead-removed";
 

@@ -1,11 +1,20 @@
 //! The shared view of every node's storage and links.
 //!
 //! Each node measures its own health and includes it in every ping response, so a report is about
-//! one ping interval old. Reports of unreachable nodes are ignored.
+//! one ping interval old. A response omits a report that the caller already has.
+//! Reports of unreachable nodes are ignored.
+
+use prost::Message;
+use sha2::{Digest, Sha256};
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
+
+/// Returns a text that identifies the content of a report.
+pub(crate) fn fingerprint(health: &pb::Health) -> String {
+    hex::encode(&Sha256::digest(health.encode_to_vec())[..8])
+}
 
 impl Peers {
     /// Sets the function that reports this node's storage health. It runs for every ping, so it

@@ -1,6 +1,7 @@
 //! Per-peer link state: the peer's address, route, reachability, round-trip time and congestion.
 
 use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 pub use crate::net::peers::identity::AdvertisedAddress;
+use crate::net::peers::route::Channel;
 use crate::net::peers::route::Route;
 use crate::net::peers::route_selection::HoldDown;
 
@@ -52,6 +54,10 @@ pub struct Link {
     pub health: Option<pb::Health>,
     /// Whether the last ping reached a node that is not this peer, or that rejects this node.
     pub(super) is_rejecting: bool,
+    /// The peer's boot number in its last ping response.
+    pub(super) boot: u64,
+    /// When each standby channel last worked. Cleared when its connection may have ended.
+    pub(super) warmed_at: HashMap<Channel, Instant>,
 }
 
 /// The minimum round-trip times of the current and the previous window.
@@ -79,6 +85,8 @@ impl Link {
             clock_offset_ms: None,
             health: None,
             is_rejecting: false,
+            boot: 0,
+            warmed_at: HashMap::new(),
         }
     }
 
@@ -179,6 +187,7 @@ impl Link {
     fn use_route(&mut self, route: Route) {
         self.route = Arc::new(route);
         self.baseline = None;
+        self.warmed_at.clear();
     }
 
     /// Returns the peer's last health report, unless the peer is unreachable.

@@ -39,6 +39,7 @@ pub use client::Peers;
 pub use connect::{Connector, Io};
 pub(crate) use dial::{TUNNEL_PATH, TUNNEL_PROTOCOL};
 pub use error::PeerError;
+pub(crate) use health::fingerprint;
 pub use identity::{ClusterIdentity, Identity};
 pub use isolation::Isolation;
 pub use link_faults::{LinkFault, LinkFaults};

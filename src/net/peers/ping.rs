@@ -32,6 +32,8 @@ use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval on the channels whose pings only keep a connection open.
+const WARM_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Peers {
     /// Creates the client and starts pinging peers. `connector` opens every connection and chooses
@@ -91,7 +93,7 @@ impl Peers {
                     if channel == Channel::Calls {
                         self.log_reachability_changes(&mut was_reachable);
                     }
-                    let idle = self.by_distance().into_iter().filter(|node| in_flight.insert(*node));
+                    let idle = self.by_distance().into_iter().filter(|node| !self.is_warm(*node, channel) && in_flight.insert(*node));
                     pings.extend(idle.map(|node| self.measure(node, channel)));
                 }
                 Some(node) = pings.next() => {
@@ -99,6 +101,13 @@ impl Peers {
                 }
             }
         }
+    }
+
+    fn is_warm(&self, node: NodeId, channel: Channel) -> bool {
+        let warmed_at = self.link(node, |link| link.warmed_at.get(&channel).copied());
+        warmed_at
+            .flatten()
+            .is_some_and(|at| at.elapsed() < WARM_INTERVAL)
     }
 
     /// Logs each peer whose reachability has changed since the last call.
@@ -122,10 +131,19 @@ impl Peers {
     /// Pings `node` and returns its ID. Only pings on [`Channel::Calls`] update the link state.
     async fn measure(&self, node: NodeId, channel: Channel) -> NodeId {
         let sent_at = Instant::now();
-        let response = self.ping(node, channel, connect::CONNECT_TIMEOUT).await;
+        let response = self
+            .light_ping(node, channel, connect::CONNECT_TIMEOUT)
+            .await;
         if channel == Channel::Calls {
             let is_rejecting = matches!(response, Err(PeerError::Refused(..)));
-            self.update_link(node, |link| link.is_rejecting = is_rejecting);
+            let boot = response.as_ref().map_or(0, |hello| hello.boot);
+            self.update_link(node, |link| {
+                link.is_rejecting = is_rejecting;
+                // A failed ping or a restart may have ended the other connections.
+                if std::mem::replace(&mut link.boot, boot) != boot {
+                    link.warmed_at.clear();
+                }
+            });
             match response {
                 Ok(hello) => {
                     let round_trip = sent_at.elapsed();
@@ -137,6 +155,8 @@ impl Peers {
                 }
                 Err(_) => self.probe_candidate(node).await,
             }
+        } else if response.is_ok() {
+            self.update_link(node, |link| link.warmed_at.insert(channel, Instant::now()));
         }
         node
     }

@@ -1,4 +1,4 @@
-//! Keeps a few connections to each storing peer open, so that the first requests of a transfer need
+//! Keeps a few connections to the nearest storing peers open, so that the first requests of a transfer need
 //! no TCP and TLS handshake.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use crate::registry::local::node::LocalNode;
 
 /// Enough for a push to send its first two ranges and request its receipt.
 const WARM_CONNECTIONS: usize = 3;
+const MAX_WARM_PEERS: usize = 8;
 /// Half of the time after which an idle connection is closed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(45);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,8 +26,13 @@ pub(crate) async fn keep_connections_warm(node: Arc<LocalNode>) {
         let peers = &node.peers;
         warmed_at.retain(|peer, at| peers.is_reachable(*peer) && at.elapsed() < REFRESH_INTERVAL);
         let (members, mut requests) = (node.view().nodes().unwrap_or_default(), Vec::new());
+        let nearest = peers.by_distance();
         for peer in members {
             if peer.keeps_blobs()
+                && nearest
+                    .iter()
+                    .take(MAX_WARM_PEERS)
+                    .any(|node| *node == peer.id)
                 && peers.is_reachable(peer.id)
                 && !warmed_at.contains_key(&peer.id)
             {

@@ -14,6 +14,8 @@ use crate::model::proto::peer::v1::cluster_server::Cluster;
 use crate::model::topology::{NodeId, Role};
 use crate::net::certs::{PeerCertificate, Wire};
 use crate::net::peers::envelope::Invitation;
+use crate::net::peers::envelope::KNOWN_HEALTH_HEADER;
+use crate::net::peers::fingerprint;
 use crate::net::peers::{Identity, Peers};
 use crate::util::clock::wall_ms;
 
@@ -47,20 +49,25 @@ impl Cluster for ClusterService {
     /// Responds to a ping with this node's identity, wall clock, health and known address changes
     /// (`moved`). `lineage` changes when the cluster is recovered, and `boot` counts this node's
     /// starts.
-    async fn hello(&self, _request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
-        let cluster = self.identity.cluster();
-        let (cluster_id, lineage) =
-            cluster.map_or_else(Default::default, |c| (c.cluster_id, c.lineage));
-        Ok(Response::new(pb::HelloResponse {
-            cluster_id,
-            lineage,
-            raft_profile: self.raft_profile.clone(),
+    async fn hello(&self, request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
+        let mut hello = pb::HelloResponse {
             node: self.identity.node().0,
             boot: self.identity.boot(),
             moved: self.peers.moves(),
             wall_ms: wall_ms(),
-            health: Some(self.peers.own_health()),
-        }))
+            ..pb::HelloResponse::default()
+        };
+        let (health, known) = (
+            self.peers.own_health(),
+            request.metadata().get(KNOWN_HEALTH_HEADER),
+        );
+        if known.is_none_or(|known| *known != fingerprint(&health)) {
+            let cluster = self.identity.cluster();
+            (hello.cluster_id, hello.lineage) =
+                cluster.map_or_else(Default::default, |c| (c.cluster_id, c.lineage));
+            (hello.raft_profile, hello.health) = (self.raft_profile.clone(), Some(health));
+        }
+        Ok(Response::new(hello))
     }
 
     /// Validates a join request and admits the node. A follower forwards it to the leader, once.
