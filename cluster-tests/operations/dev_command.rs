@@ -52,7 +52,7 @@ async fn dev_rejects_invalid_options_with_reason() {
     };
     let path = dir.path().to_str().expect("utf-8");
     let port = base.to_string();
-    assert_rejected(&["--regions", "8", "--data-dir", path], &["8"]);
+    assert_rejected(&["--regions", "13", "--data-dir", path], &["13"]);
     let busy = std::net::TcpListener::bind(("127.0.0.1", base + 10)).expect("bind");
     assert_rejected(
         &["--regions", "1", "--base-port", &port, "--data-dir", path],

@@ -546,7 +546,7 @@ mod tests {
         );
         let cli = Cli::try_parse_from(["roadstead", "dev", "kill", "r1", "--data-dir", "d"]);
         assert!(cli.is_ok(), "{cli:?}");
-        assert!(Cli::try_parse_from(["roadstead", "dev", "--regions", "8"]).is_err());
+        assert!(Cli::try_parse_from(["roadstead", "dev", "--regions", "13"]).is_err());
         assert!(Cli::try_parse_from(["roadstead", "verify"]).is_err());
     }
 

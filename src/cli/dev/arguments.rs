@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::cli::output;
 
 const DEFAULT_DIR: &str = "./.roadstead-dev";
+pub const MAX_REGIONS: u16 = 12;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -13,13 +14,14 @@ const DEFAULT_DIR: &str = "./.roadstead-dev";
   roadstead dev --fresh --regions 5 --rtt 80ms
   roadstead dev kill r1")]
 pub struct Args {
-    /// Set the number of regions, from 1 to 7 [default: 3]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7), value_name = "COUNT")]
+    /// Set the number of regions, from 1 to 12. Those after the seventh are learners [default: 3]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_REGIONS)), value_name = "COUNT")]
     pub regions: Option<u16>,
     /// Set the registry port of the first region [default: 5000].
     ///
     /// The other regions use the next ports. Each region also uses its registry port plus 10 for peers, plus
-    /// 20 for health checks and metrics, and plus 30 for the `--rtt` proxy.
+    /// 20 for health checks and metrics, and plus 30 for the `--rtt` proxy. The eleventh region starts at
+    /// this port plus 40.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_490), value_name = "PORT")]
     pub base_port: Option<u16>,
     /// The data directory of the cluster, set from the global `--data-dir` option.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use secrecy::SecretString;
 
 use crate::auth::{PASSWORD_FILE, initial_password};
+use crate::cli::dev::arguments::MAX_REGIONS;
 use crate::cli::output::Failure;
 
 /// The initial admin's password, and the file that stores it.
@@ -87,7 +88,7 @@ pub fn remove_regions(dir: &Path) -> Result<(), Failure> {
         std::fs::remove_file(&password)
             .map_err(|error| Failure::file("delete", &password, &error))?;
     }
-    let names = (1..=7)
+    let names = (1..=MAX_REGIONS)
         .map(|i| format!("r{i}"))
         .chain(["sample", "pulled"].map(str::to_owned));
     for name in names {

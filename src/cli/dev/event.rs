@@ -17,7 +17,7 @@ pub struct Admin<'a> {
 #[derive(Serialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
 pub enum Event<'a> {
-    /// Every region is a voter, a leader is elected, and all regions have applied a test write.
+    /// Every region has its role, a leader is elected, and all regions have applied a test write.
     Ready {
         regions: &'a [RegionState],
         #[serde(skip_serializing_if = "Option::is_none")]

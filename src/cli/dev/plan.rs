@@ -9,6 +9,7 @@ use crate::cli::dev::arguments::Args;
 use crate::cli::dev::directory::{
     Admin, DirectoryLock, claim, load_or_create_admin, lock, remove_regions,
 };
+use crate::cli::dev::settings::MAX_VOTERS;
 use crate::cli::dev::settings::{ProxyConfig, Settings};
 use crate::cli::output::{Failure, quoted};
 
@@ -98,7 +99,7 @@ impl Plan {
 impl Region {
     fn new(executable: &Path, dir: &Path, settings: Settings, i: u16, auth: bool) -> Region {
         let name = format!("r{}", i + 1);
-        let port = |offset| settings.base_port + offset + i;
+        let port = |offset| settings.port(offset, i);
         let (registry_port, peer_port, ops_port) = (port(0), port(10), port(20));
         let data_dir = dir.join(&name);
         let mut command = vec![
@@ -114,6 +115,9 @@ impl Region {
         if settings.rtt_ms > 0 {
             let port = settings.advertised_port(i);
             command.push(format!("--peer-advertise=127.0.0.1:{port}"));
+        }
+        if i >= MAX_VOTERS {
+            command.push("--role=learner".to_owned());
         }
         if !auth {
             command.insert(2, "--no-auth".to_owned());

@@ -14,6 +14,7 @@ use crate::api::types::{Accounts, PlaceRequest, Placed, Probe, State, Status};
 use crate::auth::ADMIN;
 use crate::cli::dev::directory::Admin;
 use crate::cli::dev::plan::{Plan, Region};
+use crate::cli::dev::settings::MAX_VOTERS;
 use crate::cli::output::Failure;
 use crate::net::server::admin_socket::socket_path;
 
@@ -130,14 +131,11 @@ pub async fn wait_for_region(clients: &Clients, region: &Region) -> Result<(), F
     })
 }
 
-/// Returns whether there is a leader and all `regions` are up as voters.
+/// Returns whether there is a leader, and all `regions` are up in their roles.
 fn is_fully_formed(status: &Status, regions: usize) -> bool {
-    let up = status
-        .regions
-        .iter()
-        .filter(|r| r.state == State::Up && r.role.votes())
-        .count();
-    status.leader.is_some() && up == regions
+    let up = || status.regions.iter().filter(|r| r.state == State::Up);
+    let voters = up().filter(|r| r.role.votes()).count();
+    status.leader.is_some() && up().count() == regions && voters == regions.min(MAX_VOTERS.into())
 }
 
 /// Returns the entry for `region` in a status response.

@@ -14,6 +14,8 @@ use crate::cli::dev::arguments::Args;
 use crate::cli::output::Failure;
 
 const DEFAULT_REGIONS: u16 = 3;
+/// Further regions are learners.
+pub const MAX_VOTERS: u16 = 7;
 const DEFAULT_BASE_PORT: u16 = 5000;
 /// The highest round-trip time that any Raft profile supports.
 const MAX_RTT_MS: u64 = 200;
@@ -40,17 +42,22 @@ pub struct ProxyConfig {
 }
 
 impl Settings {
+    /// Returns a port of region `i`. From the eleventh region on, the ports are in a second block.
+    pub fn port(self, offset: u16, i: u16) -> u16 {
+        self.base_port + offset + i / 10 * 40 + i % 10
+    }
+
     /// Returns the port at which other regions reach region `i`: its proxy or its peer listener.
     pub fn advertised_port(self, i: u16) -> u16 {
         let offset = if self.rtt_ms > 0 { 30 } else { 10 };
-        self.base_port + offset + i
+        self.port(offset, i)
     }
 
     /// Returns one latency proxy per region, or none if no latency is simulated.
     pub fn proxies(self) -> Vec<ProxyConfig> {
         let proxy = |i| ProxyConfig {
             listen_port: self.advertised_port(i),
-            target_port: self.base_port + 10 + i,
+            target_port: self.port(10, i),
             one_way_delay: Duration::from_millis(self.rtt_ms) / 2,
         };
         let regions = 0..self.regions;
@@ -89,6 +96,12 @@ impl Settings {
                     resolved.rtt_ms
                 ),
                 format!("use `--rtt {MAX_RTT_MS}ms` or less"),
+            ));
+        }
+        if resolved.regions > 10 && resolved.base_port > u16::MAX - 80 {
+            return Err(Failure::refused(
+                "the regions need ports above 65535",
+                "use a lower `--base-port`",
             ));
         }
         match stored {
@@ -151,7 +164,7 @@ impl Settings {
         ];
         for (offset, listener) in listeners.into_iter().chain(proxy) {
             for i in 0..self.regions {
-                let port = self.base_port + offset + i;
+                let port = self.port(offset, i);
                 if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() {
                     return Some((port, format!("{listener} of r{}", i + 1)));
                 }
