@@ -47,6 +47,17 @@ pub fn rebuilt_gzip_layer(family: u64, build: usize) -> Bytes {
     gzip.expect("write to memory").into()
 }
 
+/// Returns a build of one `platform`: all platforms start with the same `shared` bytes.
+pub fn platform_blob(platform: u64, build: usize, shared: usize, len: usize) -> Bytes {
+    let mut bytes = [
+        random_bytes(0, shared),
+        random_bytes(platform, len - shared),
+    ]
+    .concat();
+    bytes[..8].copy_from_slice(&build.to_be_bytes());
+    bytes.into()
+}
+
 /// Pushes `image` so that every region is recorded as its holder, and can use its layers as bases.
 /// Leaves the repository with `ack=2`.
 pub async fn push_base(cluster: &Cluster, repository: &str, image: &Image) {

@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -76,9 +77,18 @@ struct SlowLink {
 #[derive(Default)]
 struct Shape {
     round_trip: Duration,
+    /// The nodes whose links have a different round trip.
+    distant: HashMap<IpAddr, Duration>,
     slow: HashMap<Pair, SlowLink>,
     /// Bytes per second for each connection in a direction; 0 is unlimited.
     connection_rates: HashMap<Pair, u64>,
+}
+
+impl Shape {
+    fn round_trip_of(&self, (from, to): Pair) -> Duration {
+        let distant = self.distant.get(&from).max(self.distant.get(&to));
+        distant.copied().unwrap_or(self.round_trip)
+    }
 }
 
 /// Queues `bytes` on a link that is busy until `free_at`, and returns when they have been sent.
@@ -107,6 +117,7 @@ pub struct Links {
     shape: Arc<Mutex<Shape>>,
     /// The bytes that have arrived, by direction.
     delivered: Arc<Mutex<HashMap<Pair, u64>>>,
+    forgotten: watch::Sender<()>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
@@ -119,6 +130,7 @@ impl Links {
             ingress: Arc::default(),
             shape: Arc::default(),
             delivered: Arc::default(),
+            forgotten: watch::Sender::default(),
             tracker: TaskTracker::new(),
             stop: CancellationToken::new(),
         }
@@ -175,6 +187,18 @@ impl Links {
 
     pub fn set_round_trip(&self, round_trip: Duration) {
         self.shape().round_trip = round_trip;
+    }
+
+    /// Sets the round trip between `node` and all others.
+    #[allow(dead_code, reason = "the bench uses it")]
+    pub fn set_distance(&self, node: IpAddr, round_trip: Duration) {
+        self.shape().distant.insert(node, round_trip);
+    }
+
+    /// Silently drops all further data of the open HTTP/1.1 connections, like a NAT that has lost the
+    /// entries of idle connections. The gRPC connections, which are never idle, keep working.
+    pub fn forget_idle_connections(&self) {
+        self.forgotten.send_replace(());
     }
 
     /// Repairs all broken and slow links. The round trip and the limits remain.
@@ -258,18 +282,23 @@ impl Links {
         let forward = async {
             // A dead link also drops connection attempts, so the caller times out.
             self.wait_until_intact(outbound).await;
-            let handshake = self.shape().round_trip;
+            let handshake = self.shape().round_trip_of(dialed);
             wait_until(Some(Instant::now() + handshake)).await;
             let Ok(server) = TcpStream::connect(target).await else {
                 return;
             };
             let _ = client.set_nodelay(true);
             let _ = server.set_nodelay(true);
+            let (mut method, mut forgotten) = ([0; 3], self.forgotten.subscribe());
+            let is_grpc = client.peek(&mut method).await.is_ok() && method == *b"PRI";
             let (client_read, client_write) = client.into_split();
             let (server_read, server_write) = server.into_split();
+            let mut requests = pin!(self.pump(client_read, server_write, outbound));
+            let mut responses = pin!(self.pump(server_read, client_write, inbound));
             tokio::select! {
-                () = self.pump(client_read, server_write, outbound) => {}
-                () = self.pump(server_read, client_write, inbound) => {}
+                () = &mut requests => {}
+                () = &mut responses => {}
+                _ = forgotten.changed(), if !is_grpc => std::future::pending().await,
             }
         };
         self.stop.run_until_cancelled(forward).await;
@@ -317,7 +346,7 @@ impl Links {
                 while !chunk.is_empty() {
                     let (bytes, sent_at) = self.reserve_turn(flow.direction, chunk.len());
                     wait_until(sent_at).await;
-                    let arrival = Instant::now() + self.shape().round_trip / 2;
+                    let arrival = Instant::now() + self.shape().round_trip_of(flow.direction) / 2;
                     let _ = send.send((arrival, chunk.split_to(bytes), Arc::clone(&permit)));
                 }
             }
@@ -347,7 +376,7 @@ impl Links {
 
     fn has_buffer(&self, flow: Flow) -> bool {
         let shape = self.shape();
-        !shape.round_trip.is_zero() || shape.slow.contains_key(&flow.direction)
+        !shape.round_trip_of(flow.direction).is_zero() || shape.slow.contains_key(&flow.direction)
     }
 }
 

@@ -11,7 +11,7 @@ impl Cluster {
         self.links.delivered_bytes(self.nodes[i].peer.ip())
     }
 
-    fn peer_ip(&self, i: usize) -> IpAddr {
+    pub fn peer_ip(&self, i: usize) -> IpAddr {
         self.nodes[i].peer.ip()
     }
 

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::Cluster;
 use crate::harness::client::Client;
+use crate::harness::commands::{expect_success, roadstead};
 use crate::harness::wait::{assert_running, eventually};
 
 impl Cluster {
@@ -86,7 +87,13 @@ impl Cluster {
                 let voters = regions.iter().filter(|r| r["role"] != "learner").count();
                 let own_status = regions.iter().find(|r| r["name"] == self.name(i))?;
                 let ready = status["leader"].is_string()
-                    && voters == n
+                    && regions.len() == n
+                    && voters
+                        >= self
+                            .nodes
+                            .iter()
+                            .filter(|node| node.role != "learner")
+                            .count()
                     && own_status["lag"] == 0
                     && own_status["state"] == "up";
                 // A node accepts pushes only after its boot is announced.
@@ -96,6 +103,19 @@ impl Cluster {
             })
             .await;
         }
+    }
+
+    /// Makes region `i` a remote learner, and waits until it has handed over its replicas.
+    pub async fn make_remote(&mut self, i: usize) {
+        self.nodes[i].role = "learner";
+        let (name, timeout) = (self.name(i), Duration::from_secs(60));
+        expect_success(&roadstead(self, &["region", "demote", name, "-o", "json"]));
+        eventually("the region is remote", timeout, || async {
+            // This is refused until the demotion is complete.
+            roadstead(self, &["region", "remote", name]);
+            (self.status(i).await?["remote_regions"][name] == 0).then_some(())
+        })
+        .await;
     }
 
     /// Returns a client for the admin socket of region `i`, which needs no password. A login before
