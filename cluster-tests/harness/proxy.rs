@@ -100,6 +100,11 @@ impl Proxy {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
+    /// Returns the bytes that the targets have sent.
+    pub fn received_bytes(&self) -> u64 {
+        self.shared.received.load(Ordering::Relaxed)
+    }
+
     pub fn has_cut(&self) -> bool {
         self.shared.has_cut.load(Ordering::Relaxed)
     }

@@ -13,7 +13,8 @@ use crate::harness::admin::{call, expect_ok, put_policy, put_user};
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::deltas::{
-    ALWAYS_DELTA, DELTA_MODE, corrupt_block, delta_transfers, rebuilt_blob, rebuilt_gzip_layer,
+    ALWAYS_DELTA, DELTA_MODE, corrupt_block, delta_transfers, platform_blob, rebuilt_blob,
+    rebuilt_gzip_layer,
 };
 use crate::harness::replicas::{MIB, blob_file, corrupt_with_valid_checksums};
 use crate::harness::wait::eventually;
@@ -382,4 +383,84 @@ async fn push_prefers_the_region_that_holds_a_base() {
             assert_stored(&cluster, holder, &build(i));
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_base_is_the_previous_build_of_the_same_platform() {
+    let cluster = start(&[]).await;
+    let build = |platform, build| image_of(platform_blob(platform, build, MIB * 3 / 2, 4 * MIB));
+    for platform in [1, 2, 3] {
+        push(&cluster, "app", &build(platform, 0)).await;
+    }
+    for n in 0..33 {
+        push(&cluster, "app", &Image::small(&format!("artifact {n}"))).await;
+    }
+    let pushed = measure_push(&cluster, "app", &build(1, 1)).await;
+    assert!(pushed < MIB / 20, "{pushed}");
+    // The platforms have the same size and no other layers, so the holder must change the base.
+    let fetched = measure_cold_pull(&cluster, "app", &build(2, 1)).await;
+    assert!(fetched < MIB / 20, "{fetched}");
+    let without_base = "roadstead_plain_transfers_total{reason=\"no_base\"}";
+    assert_eq!(cluster.metric(SENDER, without_base).await, 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_layer_crosses_only_for_a_caller_who_may_not_pull_it() {
+    let cluster = Cluster::start_with_accounts(2, &[NO_PREFETCH]).await;
+    wait_for_all_pings(&cluster).await;
+    let (admin, image) = (cluster.client(SENDER), image_of(random_bytes(1, MIB)));
+    push(&cluster, "team/base", &image).await;
+    assert!(measure_push(&cluster, "team/named", &image).await < 1000);
+
+    // Docker checks for the blob, and names its digest only after the data.
+    let (digest, bytes) = &image.blobs[1];
+    let upload = async |client: &Client, repository: &str, bytes: Bytes| {
+        let blobs = format!("/v2/{repository}/blobs");
+        let check = client.request(Method::HEAD, &format!("{blobs}/{digest}"));
+        assert_eq!(check.send().await.unwrap().status(), 404);
+        let started = client.request(Method::POST, &format!("{blobs}/uploads/"));
+        let started = started.send().await.unwrap();
+        let session = started.headers()["location"].to_str().unwrap();
+        client
+            .request(Method::PATCH, session)
+            .body(bytes)
+            .send()
+            .await
+            .unwrap();
+        let finish = client
+            .request(Method::PUT, session)
+            .query(&[("digest", digest.to_string())]);
+        finish.send().await.unwrap().status()
+    };
+    let chunked = async { assert_eq!(upload(&admin, "team/chunked", bytes.clone()).await, 201) };
+    assert_eq!(sent_during(&cluster, "push", chunked).await, 0);
+    let receiver = cluster.client(RECEIVER);
+    assert_eq!(
+        receiver
+            .blob("team/chunked", digest)
+            .await
+            .unwrap()
+            .status(),
+        200
+    );
+    assert_eq!(
+        upload(&admin, "team/forged", bytes.slice(..1000)).await,
+        400
+    );
+    assert_eq!(
+        receiver.blob("team/forged", digest).await.unwrap().status(),
+        404
+    );
+
+    put_user(&admin, "stranger", "a-long-password", &["other/*:push"]).await;
+    let stranger = admin.logged_in("stranger", "a-long-password");
+    let pushed = async { assert_eq!(stranger.push("other/app", "v1", &image).await.unwrap(), 201) };
+    let pushed = sent_during(&cluster, "push", async {
+        pushed.await;
+        eventually("the transfer ends", TIMEOUT, || async {
+            (traffic(&cluster, "region_bytes", "push").await >= 2 * MIB).then_some(())
+        })
+        .await;
+    });
+    assert!(pushed.await >= MIB);
 }

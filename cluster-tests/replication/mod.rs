@@ -3,6 +3,7 @@
 mod delta;
 mod lazy_fetch;
 mod missing_files;
+mod outages;
 mod repair;
 pub mod replicas;
 mod residency;
