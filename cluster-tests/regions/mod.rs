@@ -1,6 +1,7 @@
 //! Adding, removing, losing and recovering regions.
 
 mod declared;
+mod distant;
 mod drills;
 mod membership;
 mod membership_churn;

@@ -16,6 +16,11 @@ pub enum Service {
     Pushes,
 }
 
+/// Returns the number of voters. In a cluster of four regions, the last is a remote learner.
+pub fn voters(regions: usize) -> usize {
+    if regions == 4 { 3 } else { regions }
+}
+
 fn is_running(faults: &[Fault], i: usize) -> bool {
     !faults.contains(&Fault::Killed(i)) && !faults.contains(&Fault::Paused(i))
 }
@@ -52,7 +57,9 @@ pub fn expected_service(faults: &[Fault], regions: usize) -> Vec<Service> {
         // Regions call each other, so a path must exist in both directions.
         let mut peers = reachable(faults, regions, i);
         peers.retain(|peer| reachable(faults, regions, *peer).contains(&i));
-        let has_majority = peers.iter().filter(|peer| can_vote(**peer)).count() > regions / 2;
+        peers.retain(|peer| *peer < voters(regions));
+        let has_majority =
+            peers.iter().filter(|peer| can_vote(**peer)).count() > voters(regions) / 2;
         let has_ack = peers.iter().filter(|peer| can_store(**peer)).count() >= ACK;
         if !is_running(faults, i) {
             Service::Nothing
@@ -82,6 +89,14 @@ fn service_requires_a_disk_a_majority_and_ack_regions() {
         (
             &[BrokenLink(0, 2), Paused(1)],
             &[Liveness, Nothing, Liveness],
+        ),
+        (
+            &[Killed(3), Isolated(0)],
+            &[Liveness, Pushes, Pushes, Nothing],
+        ),
+        (
+            &[FrozenBlobs(0), Killed(1)],
+            &[Liveness, Nothing, Liveness, Liveness],
         ),
         // The remaining connections form a ring.
         (

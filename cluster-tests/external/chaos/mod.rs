@@ -1,4 +1,4 @@
-//! A seeded run of combined link, disk and process faults on three and on five regions, under a
+//! A seeded run of combined link, disk and process faults on three to five regions, under a
 //! client load with a signature policy, tag retention, garbage collection and delta replication.
 //!
 //! Each round injects one to three faults, checks availability 20 s later, and repairs them. The
@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use availability::check_availability;
 use deltas::{check_delta_push, corrupt_base, record_deltas};
-use expectation::expected_service;
+use expectation::{expected_service, voters};
 use faults::{Fault, schedule};
 use injection::{Injected, wait_for_recovery};
 use rand::rngs::StdRng;
@@ -41,7 +41,7 @@ use crate::harness::{rounds, seed};
 const ADAPTATION_TIME: Duration = Duration::from_secs(20);
 
 /// The number of regions in each cluster. Rounds mostly wait, so the clusters run concurrently.
-const CLUSTER_SIZES: [usize; 5] = [3, 5, 3, 5, 3];
+const CLUSTER_SIZES: [usize; 5] = [4, 5, 3, 5, 4];
 
 /// A run uses one cluster for this many faults, and at least one cluster of each size.
 const FAULTS_PER_CLUSTER: usize = 100;
@@ -100,6 +100,9 @@ async fn run_cluster(
     summary: Arc<Summary>,
 ) {
     let mut cluster = Cluster::start_on_volumes(regions, &ENV).await;
+    if voters(regions) < regions {
+        cluster.make_remote(regions - 1).await;
+    }
     let report = Arc::new(Report::new(name, cluster.dir(), summary));
     let workload = Workload::create(&cluster, &report).await;
     let mut clients = workload.start(&mut rng);
@@ -157,10 +160,10 @@ async fn run_round(cluster: &mut Cluster, faults: &[Fault], workload: &Workload,
         .for_each(|fault| report.count("faults", fault.kind()));
     report.count(
         "rounds",
-        if cluster.len() == 3 {
-            "three regions"
-        } else {
-            "five regions"
+        match cluster.len() {
+            3 => "three regions",
+            4 => "three regions and a remote learner",
+            _ => "five regions",
         },
     );
     let expected = expected_service(faults, cluster.len());

@@ -1,0 +1,132 @@
+//! Tests the two ways to serve a distant location: a remote learner, and a separate edge site.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::harness::admin::{put_policy, token};
+use crate::harness::client::{Image, random_bytes};
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{command, output_text, roadstead};
+use crate::harness::replicas::blob_file;
+use crate::harness::wait::eventually;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[track_caller]
+fn expect(cluster: &Cluster, line: &str, code: i32, part: &str) {
+    let output = roadstead(cluster, &Vec::from_iter(line.split(' ')));
+    let text = output_text(&output);
+    assert!(
+        output.status.code() == Some(code) && text.contains(part),
+        "{line}: {text}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_remote_learner_caches_and_confirms_but_holds_no_replica() {
+    let mut cluster = Cluster::start(3).await;
+    let images =
+        [1, 2, 3].map(|seed| Image::new(&seed.to_string(), vec![random_bytes(seed, 1000)]));
+    let (near, far) = (cluster.client(0), cluster.client(2));
+    put_policy(&near, "solo", json!({"ack": 1, "copies": 1})).await;
+    assert_eq!(far.push("solo", "v1", &images[0]).await.unwrap(), 201);
+    expect(&cluster, "region remote r3", 2, "not a learner");
+    cluster.make_remote(2).await;
+    expect(&cluster, "status --check", 0, "learner (remote)");
+    expect(&cluster, "region promote r3", 2, "cannot vote");
+    expect(&cluster, "maintenance start r3", 0, "");
+    expect(&cluster, "maintenance end", 0, "");
+
+    assert_eq!(far.push("app", "v1", &images[1]).await.unwrap(), 201);
+    let layer = images[1].blobs[1].0.hex();
+    assert_eq!(
+        [0, 1, 2].map(|i| blob_file(&cluster, i, layer).exists()),
+        [true, true, false]
+    );
+    far.pull("app", "v1", &images[1]).await.unwrap();
+    let leases = "roadstead_leader_questions_total{kind=\"lease\"}";
+    let before = cluster.metric(2, leases).await;
+    for image in images.iter().cycle().take(9) {
+        assert_eq!(near.push("app", "latest", image).await.unwrap(), 201);
+        let read = far.manifest("app", "latest").await.unwrap();
+        let is_marked = read.headers().contains_key("warning");
+        assert!(is_marked || read.bytes().await.unwrap() == image.manifest);
+    }
+    assert_eq!(cluster.metric(2, leases).await, before);
+
+    // Cut off, it serves its cache and says so, and the others have its former replica.
+    cluster.partition(2);
+    assert_eq!(near.push("app", "latest", &images[0]).await.unwrap(), 201);
+    let read = far.manifest("app", "latest").await.unwrap();
+    assert!(read.headers().contains_key("warning"));
+    far.pull("app", "v1", &images[1]).await.unwrap();
+    near.pull("solo", "v1", &images[0]).await.unwrap();
+
+    cluster.heal();
+    expect(&cluster, "region remote r3 --off", 0, "ordinary learner");
+    eventually("the region stores replicas again", TIMEOUT, || async {
+        let status = cluster.status(0).await?;
+        (status["regions"][2]["blobs_held"].as_u64()? >= 6).then_some(())
+    })
+    .await;
+}
+
+/// Runs the commands of `docs/install/edge-sites.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edge_site_serves_its_images_without_the_center() {
+    let (mut center, site) = tokio::join!(Cluster::start_with_accounts(1, &[]), Cluster::start(1));
+    let images = [1, 2].map(|seed| Image::new(&seed.to_string(), vec![random_bytes(seed, 1000)]));
+    for (repository, image) in ["shop/till", "tools/debug"].into_iter().zip(&images) {
+        assert_eq!(
+            center
+                .client(0)
+                .push(repository, "v1", image)
+                .await
+                .unwrap(),
+            201
+        );
+    }
+    let secret = token(
+        &center.client(0),
+        "shop-17",
+        &["shop/*:pull,report", "tools/*:pull"],
+    )
+    .await;
+    let url = format!("http://{}", center.registry(0));
+    std::fs::write(site.dir().join("secret"), &secret).unwrap();
+    std::fs::write(site.dir().join("pods"), "site.example/shop/till:v1").unwrap();
+    let guide = include_str!("../../docs/install/edge-sites.md").replace("\\\n", "");
+    let lines = guide
+        .lines()
+        .filter_map(|line| line.strip_prefix("roadstead "));
+    for line in lines.filter(|line| !line.starts_with("token create")) {
+        let line = line
+            .replace("https://registry.example.com", &url)
+            .replace('\'', "");
+        let mut command = command(&Vec::from_iter(
+            line.split_whitespace()
+                .take_while(|word| !word.starts_with('<')),
+        ));
+        let stdin = std::fs::File::open(site.dir().join("secret")).unwrap();
+        command
+            .env("ROADSTEAD_SERVER", site.servers())
+            .current_dir(site.dir())
+            .stdin(stdin);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{line}: {}", output_text(&output));
+    }
+    let local = site.client(0);
+    let pull_both = async || {
+        local.pull("shop/till", "v1", &images[0]).await.ok()?;
+        local
+            .pull("central/tools/debug", "v1", &images[1])
+            .await
+            .ok()
+    };
+    eventually("the site has both images", TIMEOUT, &pull_both).await;
+    let reports = center.client(0).json("/api/v1/in-use").await.unwrap();
+    assert_eq!(reports["reports"][0]["references"], 1);
+    center.kill(0);
+    pull_both().await.unwrap();
+}
