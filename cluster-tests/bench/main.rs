@@ -18,10 +18,12 @@ mod catalog;
 mod chart;
 mod connection;
 mod delta;
+mod history;
 mod identity;
 mod import;
 mod layers;
 mod lineup;
+mod links;
 mod load;
 mod manifests;
 mod memory;
@@ -46,7 +48,7 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 28] = [
+const BENCHMARKS: [(&str, Bench); 35] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -61,6 +63,13 @@ const BENCHMARKS: [(&str, Bench); 28] = [
     ("lossy", regions::lossy),
     ("trips", regions::trips),
     ("propagation", regions::propagation),
+    ("links-learners", links::learners),
+    ("links-small", links::small_blobs),
+    ("links-outage", links::outage),
+    ("links-idle", links::idle),
+    ("history-platforms", history::platforms),
+    ("history-learner", history::distant_learner),
+    ("history-regions", history::six_regions),
     ("mirror", mirror::mirror),
     ("bucket", bucket::bucket),
     ("import", import::import),

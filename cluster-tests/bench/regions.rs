@@ -141,7 +141,7 @@ const PUSH_STEPS: [&str; 5] = ["blob HEAD", "POST", "PUT", "manifest HEAD", "PUT
 
 /// Pushes an image in containerd's request order, with all blobs in parallel. Returns the seconds
 /// that each of `PUSH_STEPS` took, using the slowest blob.
-fn push_like_containerd(address: SocketAddr, tag: &str, image: &Image) -> [f64; 5] {
+pub fn push_like_containerd(address: SocketAddr, tag: &str, image: &Image) -> [f64; 5] {
     let blobs: Vec<[f64; 3]> = std::thread::scope(|scope| {
         let mut uploads = Vec::new();
         for (digest, bytes) in &image.blobs {
