@@ -3,6 +3,9 @@
 //! Image `n` has the tag `vN` and a manifest of about 1.9 KB. The pool has a separate stripe for each
 //! layer position, so the layers of an image are distinct. Each repository uses part of each stripe.
 
+use std::borrow::Cow;
+use std::ops::Range;
+
 use bytes::Bytes;
 use roadstead::model::oci::Digest;
 
@@ -15,6 +18,7 @@ const LAYER_SIZE: usize = 2048;
 /// The minimum number of blobs that a repository uses at each layer position.
 const MIN_VARIANTS: usize = 10;
 
+#[derive(Clone)]
 struct Blob {
     digest: Digest,
     bytes: Bytes,
@@ -43,21 +47,25 @@ pub struct Catalog {
     variants: usize,
     config: Blob,
     pool: Vec<Blob>,
+    /// Whether the last layer of each image is distinct, as after a build.
+    has_own_layers: bool,
+}
+
+fn random_layer(seed: u64) -> Blob {
+    let bytes = random_bytes(seed, LAYER_SIZE);
+    Blob::new("application/vnd.oci.image.layer.v1.tar+gzip", bytes)
 }
 
 impl Catalog {
     pub fn new(repositories: usize, pool_size: usize) -> Catalog {
         let config = Bytes::from_static(br#"{"architecture":"amd64","os":"linux"}"#);
-        let layer = |seed: usize| {
-            let bytes = random_bytes(seed as u64, LAYER_SIZE);
-            Blob::new("application/vnd.oci.image.layer.v1.tar+gzip", bytes)
-        };
         Catalog {
             repositories,
             prefixes: None,
             variants: (pool_size / LAYERS / repositories).max(MIN_VARIANTS),
             config: Blob::new("application/vnd.oci.image.config.v1+json", config),
-            pool: (0..pool_size).map(layer).collect(),
+            pool: (0..pool_size as u64).map(random_layer).collect(),
+            has_own_layers: false,
         }
     }
 
@@ -65,6 +73,27 @@ impl Catalog {
     pub fn with_prefixes(mut self, count: usize) -> Catalog {
         self.prefixes = Some(count);
         self
+    }
+
+    pub fn with_own_layers(mut self) -> Catalog {
+        self.has_own_layers = true;
+        self
+    }
+
+    fn own_layer(&self, n: usize) -> Option<Blob> {
+        self.has_own_layers
+            .then(|| random_layer((self.pool.len() + n) as u64))
+    }
+
+    /// Uploads the distinct layers of `images`, if they have any.
+    pub fn push_own_layers(&self, endpoint: &Endpoint, images: Range<usize>) {
+        let until = Until::Count(if self.has_own_layers { images.len() } else { 0 });
+        run_clients(endpoint, WRITERS, until, |connection, i| {
+            let n = images.start + i;
+            if let Some(blob) = self.own_layer(n) {
+                connection.push_blob(&self.repository(n), &blob.digest, blob.bytes[..].into());
+            }
+        });
     }
 
     /// Returns the repository of image `n`.
@@ -85,14 +114,21 @@ impl Catalog {
 
     /// Returns the layers of image `n`. In a repository, each run of `variants` images uses every
     /// blob once, in different combinations than the previous run.
-    fn layers(&self, n: usize) -> [&Blob; LAYERS] {
+    fn layers(&self, n: usize) -> [Cow<'_, Blob>; LAYERS] {
         let build = n / self.repositories;
         let mut rng = fastrand::Rng::with_seed((build / self.variants) as u64);
-        std::array::from_fn(|position| self.layer(n, position, build + rng.usize(..self.variants)))
+        let shared =
+            |position| Cow::Borrowed(self.layer(n, position, build + rng.usize(..self.variants)));
+        let mut layers: [_; LAYERS] = std::array::from_fn(shared);
+        if let Some(own) = self.own_layer(n) {
+            layers[LAYERS - 1] = Cow::Owned(own);
+        }
+        layers
     }
 
     fn manifest(&self, n: usize) -> String {
-        let layers = self.layers(n).map(|layer| layer.descriptor.as_str());
+        let layers = self.layers(n);
+        let layers = layers.each_ref().map(|layer| layer.descriptor.as_str());
         let (config, layers) = (&self.config.descriptor, layers.join(","));
         format!(
             r#"{{"schemaVersion":2,"mediaType":"{IMAGE_MEDIA_TYPE}","config":{config},"layers":[{layers}],"annotations":{{"org.opencontainers.image.revision":"{n:040x}"}}}}"#
@@ -100,7 +136,9 @@ impl Catalog {
     }
 
     pub fn image(&self, n: usize) -> Image {
-        let blobs = [&self.config].into_iter().chain(self.layers(n));
+        let blobs = [Cow::Borrowed(&self.config)]
+            .into_iter()
+            .chain(self.layers(n));
         let blobs = blobs.map(|blob| (blob.digest.clone(), blob.bytes.clone()));
         let manifest = Bytes::from(self.manifest(n));
         Image {

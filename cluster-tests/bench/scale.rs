@@ -47,6 +47,7 @@ impl Node {
     fn grow_to(&mut self, count: usize) -> f64 {
         let first = std::mem::replace(&mut self.count, count);
         let until = Until::Count(count - first);
+        self.catalog.push_own_layers(&self.endpoint, first..count);
         self.catalog.push_manifests(&self.endpoint, first, until)
     }
 
@@ -142,8 +143,8 @@ impl Node {
 
 /// Grows one node to each of `sizes` in turn, and measures it at each size.
 fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
-    let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE));
-    let mut small_rate = None;
+    let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE).with_own_layers());
+    let (mut small_rate, mut small_reads) = (None, None);
     for &size in sizes {
         let label = |name: &str| format!("{size} images: {name}");
         // Snapshot intervals grow with the state, so the window grows with it too.
@@ -179,7 +180,9 @@ fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
         let crash = node.restart(bed, label("first pull after kill -9"));
         bed.report(crash.at_most(5.0));
         let reads = node.random_tag_reads();
-        bed.report(Row::new(label("random tag reads"), reads, "/s"));
+        let row = Row::new(label("random tag reads"), reads, "/s");
+        let row = row.baseline("10000 images", *small_reads.get_or_insert(reads));
+        bed.report(row.target_ratio(0.5, "10000 images"));
         let page = Row::new(label("page of 100 tags"), node.tag_page_ms(), "ms");
         bed.report(page.at_most(5.0));
         let stop = seconds(|| assert!(node.cluster.stop(0).success(), "the node failed to stop"));
