@@ -244,12 +244,12 @@ async fn retention_run_matches_plan() {
         );
     }
     assert_eq!(status(&client, "team/app", "pr-3").await, 404);
-    run_json(&cluster, 2, &["undelete", "team/app:pr-3"]);
-    assert_eq!(
-        status(&client, "team/app", "pr-3").await,
-        200,
-        "a retention deletion can be undone"
-    );
+    // The automatic run can delete the restored tag again before it is read.
+    eventually("a retention deletion is undone", TIMEOUT, || async {
+        run_json(&cluster, 2, &["undelete", "team/app:pr-3"]);
+        (status(&client, "team/app", "pr-3").await == 200).then_some(())
+    })
+    .await;
     // Small deletions run automatically and include child manifests and signatures.
     push(&client, "team/app", "pr-new").await;
     eventually("retention deletes the unmatched tag", TIMEOUT, || async {
