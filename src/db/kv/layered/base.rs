@@ -1,10 +1,9 @@
-//! Reads pairs from the base file, through its block index in the storage engine.
+//! Reads pairs from the base file, through its block index.
 //!
 //! The index maps the last key of each block to its location, so one forward seek finds the only
 //! block that can contain a key. No byte is returned before its block has been verified.
 
 use std::io;
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
@@ -25,7 +24,10 @@ pub struct Base {
     pub file: IndexedFile,
     /// The name of the `blocks` tree.
     pub name: String,
+    /// The block index in the engine, which merges use and which earlier releases expect in a seal.
     pub blocks: engine::Tree,
+    /// The block index in memory, which lookups use.
+    pub index: Block,
     pub cache: Mutex<BlockCache>,
     /// Receives the description of corruption that cannot be repaired.
     pub corruption: Arc<OnceLock<String>>,
@@ -75,16 +77,17 @@ impl Base {
         if cached.is_some() {
             return Ok(cached);
         }
-        let (from, to) = (Bound::Included(key), Bound::Unbounded);
-        let Some((last_key, location)) = self.blocks.page(from, to, 1)?.pop() else {
+        let mut entries = self.index.seek(key);
+        if entries.is_empty() {
             return Ok(None);
-        };
+        }
+        let (last_key, location) = take_pair(&mut entries)?;
         let mut pairs = Vec::new();
-        self.read_block(&location, &mut pairs)?;
+        self.read_block(location, &mut pairs)?;
         let (first_key, _) = take_pair(&mut pairs.as_slice())?;
         let block = Arc::new(Block {
             from_key: first_key.min(key).to_vec(),
-            last_key,
+            last_key: self.index.pairs.slice_ref(last_key),
             offsets: pair_offsets(&pairs)?,
             pairs: pairs.into(),
         });

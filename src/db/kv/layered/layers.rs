@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crate::db::kv::batch::{Batch, MergedWrites};
 use crate::db::kv::engine;
 use crate::db::kv::layered::base::Base;
+use crate::db::kv::layered::filter::KeyFilter;
 use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, scan_writes};
 
 const VALUE_TAG: u8 = 1;
@@ -25,6 +26,8 @@ pub struct ChangeLayer {
     pub tree: engine::Tree,
     /// The writes on top of `tree`. Empty in the active layer.
     pub buffered: Arc<MergedWrites>,
+    /// The keys of `tree`. `None` if an earlier run wrote to it.
+    pub(super) filter: Option<Arc<KeyFilter>>,
 }
 
 fn decode(stored: Bytes) -> Option<Bytes> {
@@ -36,6 +39,13 @@ impl ChangeLayer {
     fn get(&self, key: &[u8]) -> io::Result<Option<Option<Bytes>>> {
         match self.buffered.get(key) {
             Some(write) => Ok(Some(write.value.clone())),
+            None if self
+                .filter
+                .as_ref()
+                .is_some_and(|filter| !filter.may_contain(key)) =>
+            {
+                Ok(None)
+            }
             None => Ok(self.tree.get(key)?.map(decode)),
         }
     }
@@ -63,6 +73,9 @@ impl ChangeLayer {
                 Some(value) => Some(Bytes::from([&[VALUE_TAG][..], &value[..]].concat())),
                 None => needs_tombstone(key.as_slice())?.then(Bytes::new),
             };
+            if let Some(filter) = &self.filter {
+                filter.insert(key);
+            }
             // Claiming to replace nothing saves a lookup. It leaves the chunks of a replaced long
             // value behind, but only until the layer is dropped.
             batch.write(key.clone(), stored, Some(0));

@@ -16,6 +16,7 @@
 mod base;
 pub(crate) mod block;
 mod cache;
+mod filter;
 pub(crate) mod layers;
 mod parity;
 pub(crate) mod seal;

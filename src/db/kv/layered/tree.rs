@@ -7,8 +7,11 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
+
 use crate::db::kv::layered::base::{Base, load_index};
-use crate::db::kv::layered::cache::BlockCache;
+use crate::db::kv::layered::block::pair_offsets;
+use crate::db::kv::layered::cache::{Block, BlockCache};
 use crate::db::kv::layered::layers::{ChangeLayer, Layers};
 use crate::db::kv::layered::seal::{LAYER_PREFIX, Seal};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
@@ -29,6 +32,7 @@ pub struct LayeredTree {
 
 /// Opens the tree `name` as a layer, or creates a new one.
 fn open_layer(kv: &Kv, name: Option<String>) -> io::Result<ChangeLayer> {
+    let filter = name.is_none().then(Arc::default);
     let name = name.unwrap_or_else(|| {
         let number = |name: String| name.strip_prefix(LAYER_PREFIX)?.parse::<u64>().ok();
         let last = kv.tree_names().into_iter().filter_map(number).max();
@@ -39,6 +43,7 @@ fn open_layer(kv: &Kv, name: Option<String>) -> io::Result<ChangeLayer> {
         name,
         tree,
         buffered: Arc::default(),
+        filter,
     })
 }
 
@@ -53,6 +58,12 @@ fn open_base(kv: &Kv, mut file: IndexedFile, name: Option<String>) -> io::Result
         file,
         name,
         blocks: tree,
+        index: Block {
+            from_key: Vec::new(),
+            last_key: Bytes::new(),
+            offsets: pair_offsets(&index)?,
+            pairs: index.into(),
+        },
         cache: Mutex::new(BlockCache::new(kv.block_cache_bytes())),
         corruption: kv.damaged_file(),
     }))
