@@ -64,13 +64,18 @@ fn stored_at_ms(local: &Tree, pull: &pb::Pull) -> io::Result<u64> {
     Ok(pb::Pull::decode(local.get(&key(pull))?.unwrap_or_default())?.at_ms)
 }
 
-/// Stores a pull unless a recent one is known or a scanner made it. Returns whether it wrote.
-fn store(view: &View, local: &Tree, image: &PulledImage, at_ms: u64) -> io::Result<bool> {
+/// Returns the pull to store, unless a recent one is known or a scanner made it.
+fn new_pull(
+    view: &View,
+    local: &Tree,
+    image: &PulledImage,
+    at_ms: u64,
+) -> io::Result<Option<pb::Pull>> {
     let (repository, digest, account) = image;
     let is_recent = |known_ms: u64| at_ms <= known_ms.saturating_add(PULL_RESOLUTION_MS);
     let record = view.held_manifest(repository, digest)?;
     if record.is_none_or(|record| is_recent(record.pulled_at_ms)) {
-        return Ok(false);
+        return Ok(None);
     }
     let pull = pb::Pull {
         repository: repository.to_string(),
@@ -85,11 +90,9 @@ fn store(view: &View, local: &Tree, image: &PulledImage, at_ms: u64) -> io::Resu
             .iter()
             .any(|scanner| scanner.pulls_as(account, repository))
     {
-        return Ok(false);
+        return Ok(None);
     }
-    let mut batch = Batch::default();
-    batch.put(key(&pull), pull.encode_to_vec());
-    local.apply(batch).map(|()| true)
+    Ok(Some(pull))
 }
 
 impl PullJournal {
@@ -108,9 +111,17 @@ impl PullJournal {
     fn flush(&self, view: &View, local: &Tree) -> io::Result<bool> {
         let _writer = self.writer.lock().expect("no panic while held");
         let pulls = std::mem::take(&mut *self.buffer.lock().expect("no panic while held"));
-        let written = pulls.iter().try_fold(false, |wrote, (image, at_ms)| {
-            Ok(store(view, local, image, *at_ms)? || wrote)
-        });
+        let write = || {
+            let mut batch = Batch::default();
+            for (image, at_ms) in &pulls {
+                if let Some(pull) = new_pull(view, local, image, *at_ms)? {
+                    batch.put(key(&pull), pull.encode_to_vec());
+                }
+            }
+            let has_pulls = !batch.is_empty();
+            local.apply(batch).map(|()| has_pulls)
+        };
+        let written = write();
         if written.is_err() {
             for (image, at_ms) in &pulls {
                 self.record(image, *at_ms);
