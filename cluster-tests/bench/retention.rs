@@ -158,7 +158,7 @@ pub fn in_use_reports(bed: &Testbed) {
     let row = Row::new("Retention plan with reports", elapsed, "s").note(&note);
     bed.report(
         row.baseline("no reports", baseline)
-            .target_ratio(1.0 / 1.1, "no reports"),
+            .target_ratio(1.1, "no reports"),
     );
     let [baseline, rate] = measure_interleaved(7, |round, variant| {
         let image = Image::small(&format!("round {round}"));

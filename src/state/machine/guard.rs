@@ -102,6 +102,13 @@ impl Apply<'_> {
             return Ok(None);
         };
         let checks: [&dyn Fn() -> Check; 5] = [
+            // First, because it is cheap and protects the most images.
+            &|| match cause {
+                Cause::Policy | Cause::Eviction if !self.is_manual_deletion => {
+                    self.check_reports(repository, deletion, digest)
+                }
+                _ => Ok(None),
+            },
             &|| self.check_immutability(repository, deletion, digest),
             &|| self.check_holds_and_pins(repository, deletion, digest),
             &|| match (cause, deletion) {
@@ -113,12 +120,6 @@ impl Apply<'_> {
             },
             &|| match cause {
                 Cause::Eviction => self.check_evictable(repository, deletion, digest),
-                _ => Ok(None),
-            },
-            &|| match cause {
-                Cause::Policy | Cause::Eviction if !self.is_manual_deletion => {
-                    self.check_reports(repository, deletion, digest)
-                }
                 _ => Ok(None),
             },
         ];
