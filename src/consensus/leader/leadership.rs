@@ -35,6 +35,10 @@ use crate::util::backoff::Backoff;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a follower holds the leader's long poll for its applied index.
 pub const APPLIED_POLL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A quorum round sends a heartbeat to every member. In a large cluster, lease requests therefore
+/// wait for the next multiple of this time, and share one round.
+const SHARED_ROUND_MS: u64 = 200;
+const MIN_MEMBERS_FOR_SHARED_ROUNDS: usize = 8;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// Grants read leases and tracks the followers whenever this node is the leader.
@@ -117,6 +121,10 @@ impl Leader {
     }
 
     async fn commit_index(&self, from: NodeId, request: peer::CommitIndexRequest) -> Answer {
+        if request.lease && self.node.members().len() >= MIN_MEMBERS_FOR_SHARED_ROUNDS {
+            let phase = self.node.clock.now().as_millis() % u128::from(SHARED_ROUND_MS);
+            tokio::time::sleep(Duration::from_millis(SHARED_ROUND_MS - phase as u64)).await;
+        }
         let Some(leadership) = self.leadership() else {
             return Answer::NotLeader(not_leader(self.node.other_leader()));
         };
