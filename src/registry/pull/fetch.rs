@@ -270,13 +270,14 @@ impl BlobFetcher {
     /// Fetches from `nodes` until the blob is complete or each of them has failed.
     async fn transfer_from(&self, download: &Arc<Download>, nodes: &[NodeId]) -> Result<(), Error> {
         let (mut parallel, mut sequential) = (Vec::new(), Vec::new());
+        let is_upgraded = self.node.view().is_at_least_v13()?;
         for node in nodes {
             // The releases that report their health also serve bounded ranges. A node that has yet
             // to answer its first ping is assumed to, which at worst transfers some bytes twice.
             let peers = &self.node.peers;
             let is_new = peers.may_be_reachable(*node) && !peers.is_reachable(*node);
             let serves_ranges =
-                download.fetch.size > 0 && (is_new || peers.health(*node).is_some());
+                download.fetch.size > 0 && (is_upgraded || is_new || peers.health(*node).is_some());
             // A holder suspected of corruption is read alone, so it cannot spoil a parallel fetch.
             if serves_ranges && self.fetches.suspected_at(*node, &download.digest).is_none() {
                 parallel.push(*node);
