@@ -156,12 +156,28 @@ impl Replicator {
         // The last byte is confirmed by the end of the response, so a request that hangs is a stall.
         let (last, mut may_retry) = (ticket.bytes().saturating_sub(1), true);
         let (peers, started_at) = (&self.node.peers, Instant::now());
+        let traffic = peers.address(to).map(|(region, _)| {
+            self.node
+                .metrics
+                .bytes_between(self.node.region(), &region, "push")
+        });
         loop {
             let range = copy_range(id, offset, flow);
-            let body = self.metered_body(to, chunk_stream(chunks));
-            let confirm = |received: u64| ticket.confirm(received.min(last));
+            let (body, mut counted) = (reqwest::Body::wrap_stream(chunk_stream(chunks)), 0);
+            // A failed attempt may have sent nothing, so only confirmed bytes count as traffic.
+            let mut count = |received: u64| {
+                let bytes = received.saturating_sub(std::mem::replace(&mut counted, received));
+                if let Some(counter) = &traffic {
+                    counter.inc_by(bytes);
+                }
+            };
+            let confirm = |received: u64| {
+                count(received);
+                ticket.confirm(received.min(last));
+            };
             match peers.send_range(to, range, body, confirm).await {
                 Ok(()) => {
+                    count(ticket.bytes());
                     ticket.confirm(u64::MAX);
                     return Ok(());
                 }
