@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use tokio::time::Instant;
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
 
 use crate::model::access::{Principal, Rights};
 use crate::model::oci::{Digest, RepositoryName};
@@ -24,6 +25,7 @@ use crate::registry::local::node::LocalNode;
 /// Sending a smaller blob takes no longer than recognizing it.
 const MIN_BYTES: u64 = 256 << 10;
 const COMPARED_BYTES: u64 = 16 << 10;
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_MISSES: usize = 1024;
 const MISS_TTL: Duration = Duration::from_secs(300);
 /// The number of blobs that one upload is compared with.
@@ -108,15 +110,45 @@ impl KnownLayers {
         }
         let mut layers = Vec::new();
         for digest in self.recent_misses(repository) {
-            if let Some(layer) = self.known_layer(repository, uploader, &digest)?
-                && let Ok(chunks) = self.node.blobs.open_blob(&digest, 0..COMPARED_BYTES).await
-                && let Ok(chunks) = chunks.try_collect::<Vec<Bytes>>().await
-            {
-                let start = chunks.concat().into();
-                layers.push(KnownLayer { start, ..layer });
+            if !self.node.view().is_blob_linked(repository, &digest)? {
+                layers.extend(self.known_layer(repository, uploader, &digest)?);
             }
         }
-        Ok(layers)
+        let with_start = |layer: KnownLayer| async move {
+            let start = timeout(READ_TIMEOUT, self.read_start(&layer.digest))
+                .await
+                .ok()??;
+            Some(KnownLayer { start, ..layer })
+        };
+        Ok(join_all(layers.into_iter().map(with_start))
+            .await
+            .into_iter()
+            .flatten()
+            .collect())
+    }
+
+    /// Reads the start of a blob from this node, or else from its nearest holder.
+    async fn read_start(&self, digest: &Digest) -> Option<Bytes> {
+        let (node, range) = (&self.node, 0..COMPARED_BYTES);
+        let chunks = match node.blobs.open_blob(digest, range.clone()).await {
+            Ok(chunks) => chunks,
+            Err(_) => {
+                let (holders, mut nearest) = (
+                    node.holders(digest).ok()?,
+                    node.peers.by_distance().into_iter(),
+                );
+                let holder = nearest.find(|id| holders.iter().any(|holder| holder.node == *id))?;
+                node.peers.read_range(holder, digest, range).await.ok()?.1
+            }
+        };
+        Some(
+            chunks
+                .try_collect::<Vec<Bytes>>()
+                .await
+                .ok()?
+                .concat()
+                .into(),
+        )
     }
 
     /// Returns the layer if enough reachable regions have it for a push to `repository`.
