@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Duration;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
@@ -72,6 +73,15 @@ impl LocalNode {
     /// Returns whether any manifest references the blob.
     pub fn is_referenced(&self, digest: &Digest) -> io::Result<bool> {
         Ok(self.view().blob(digest)?.is_some_and(|blob| blob.refs > 0))
+    }
+
+    /// Waits until a manifest references the blob, and returns `false` if none does in time.
+    pub async fn wait_until_referenced(&self, digest: &Digest, timeout: Duration) -> bool {
+        let mut applied = self.metadata.applied();
+        let referenced = async {
+            while !self.is_referenced(digest).unwrap_or(true) && applied.changed().await.is_ok() {}
+        };
+        tokio::time::timeout(timeout, referenced).await.is_ok()
     }
 
     /// Returns whether this node is active, and the repository's policy allows its region.

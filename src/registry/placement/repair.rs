@@ -74,7 +74,12 @@ impl Repairer {
             };
             let repairer = self.clone();
             self.node.tasks.spawn_until_stop(async move {
-                if repairer.wait_until_referenced(&digest).await
+                // The request can overtake the manifest, on which the policy and the delta bases
+                // depend. After a timeout, the leader asks again.
+                if repairer
+                    .node
+                    .wait_until_referenced(&digest, MANIFEST_TIMEOUT)
+                    .await
                     && let Err(error) = repairer.replicate_here(&digest, size).await
                 {
                     tracing::info!(%digest, %error, "failed to replicate a blob to this node");
@@ -83,20 +88,6 @@ impl Repairer {
                 drop(permits);
             });
         }
-    }
-
-    /// Waits for the manifest of a blob, which the leader's request can overtake. The policy and the
-    /// delta bases depend on it. Returns `false` on a timeout, after which the leader asks again.
-    async fn wait_until_referenced(&self, digest: &Digest) -> bool {
-        let mut applied = self.node.metadata.applied();
-        let referenced = async {
-            while !self.node.is_referenced(digest).unwrap_or(true)
-                && applied.changed().await.is_ok()
-            {}
-        };
-        tokio::time::timeout(MANIFEST_TIMEOUT, referenced)
-            .await
-            .is_ok()
     }
 
     /// Fetches a blob if this node lacks it and may store it, and queues its registration.

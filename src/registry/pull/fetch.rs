@@ -179,6 +179,7 @@ impl BlobFetcher {
                 }
                 running.failure.get_or_init(|| error.to_string());
             }
+            drop(running);
             status.send_replace(match &result {
                 Ok(_) => FetchStatus::Stored,
                 Err(Error::DiskFull) => FetchStatus::DiskFull,
@@ -187,6 +188,19 @@ impl BlobFetcher {
             });
             if purpose != Purpose::Repair && matches!(result, Ok(StoredAs::Cached)) {
                 fetcher.repairs.register_cached(&digest);
+            } else if result.is_ok() && fetcher.node.drain_record().is_ok_and(|own| own.is_some()) {
+                // This node issues no receipts, so the manifest does not record its copy.
+                let referenced = fetcher.node.wait_until_referenced(&digest, CLAIM_TTL);
+                if fetcher
+                    .node
+                    .tasks
+                    .stop_token()
+                    .run_until_cancelled(referenced)
+                    .await
+                    == Some(true)
+                {
+                    fetcher.repairs.register_cached(&digest);
+                }
             }
         });
         Ok(Some(fetch))
