@@ -34,6 +34,7 @@ async fn a_remote_learner_caches_and_confirms_but_holds_no_replica() {
     expect(&cluster, "region remote r3", 2, "not a learner");
     cluster.make_remote(2).await;
     expect(&cluster, "status --check", 0, "learner (remote)");
+    expect(&cluster, "region resume r3", 2, "remote --off");
     expect(&cluster, "region promote r3", 2, "cannot vote");
     expect(&cluster, "maintenance start r3", 0, "");
     expect(&cluster, "maintenance end", 0, "");
@@ -55,6 +56,26 @@ async fn a_remote_learner_caches_and_confirms_but_holds_no_replica() {
     }
     assert_eq!(cluster.metric(2, leases).await, before);
 
+    let upstream = Cluster::start(1).await;
+    let cached = Image::new("cached", vec![random_bytes(4, 1000)]);
+    assert_eq!(
+        upstream.client(0).push("app", "v1", &cached).await.unwrap(),
+        201
+    );
+    expect(
+        &cluster,
+        &format!("upstream add up {}", upstream.servers()),
+        0,
+        "",
+    );
+    far.pull("up/app", "v1", &cached).await.unwrap();
+    eventually("the cached copies are recorded", TIMEOUT, || async {
+        let image = roadstead(&cluster, &["image", "where", "up/app:v1"]);
+        let is_complete = |line: &str| line.starts_with("r3") && line.contains("2/2");
+        output_text(&image).lines().any(is_complete).then_some(())
+    })
+    .await;
+
     // Cut off, it serves its cache and says so, and the others have its former replica.
     cluster.partition(2);
     assert_eq!(near.push("app", "latest", &images[0]).await.unwrap(), 201);
@@ -70,6 +91,8 @@ async fn a_remote_learner_caches_and_confirms_but_holds_no_replica() {
         (status["regions"][2]["blobs_held"].as_u64()? >= 6).then_some(())
     })
     .await;
+    cluster.kill(1);
+    expect(&cluster, "region remote r3", 2, "would stop");
 }
 
 /// Runs the commands of `docs/install/edge-sites.md`.

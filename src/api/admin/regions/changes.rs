@@ -129,6 +129,13 @@ async fn resume(
     Path(name): Path<String>,
 ) -> ApiResult<RegionChanged> {
     let node = member_node(&api, &name)?;
+    if node.is_remote() {
+        let hint = "to make it store replicas again, run `roadstead region remote --off`";
+        return Err(ApiError::conflict(
+            format!("region {name} is remote, not draining"),
+            hint,
+        ));
+    }
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit("region-resume", &name, "", resume).await?;
     let nodes = api.metadata.view().nodes()?;

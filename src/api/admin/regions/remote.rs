@@ -7,12 +7,15 @@ use axum::extract::{Path, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::status::gather;
 use crate::api::types::RegionChanged;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::topology::{RegionName, Role};
 use crate::state::View;
 use crate::state::machine::node_info::REMOTE_GRACE_MS;
+use crate::state::query::NodeInfo;
 use crate::util::budget::Budget;
 
 const PATH: &str = "/api/v1/regions/{name}/remote";
@@ -47,6 +50,10 @@ async fn set(
         member_node(&api, &name)?,
         api.metadata.view().data_regions()?,
     );
+    refuse_if_leaving(&node)?;
+    if !node.is_remote() && node.role == Role::Learner {
+        check_pushes_without(&api, &node.region).await?;
+    }
     let drain = Command::Drain(pb::Drain {
         node: node.id.0,
         grace_ms: REMOTE_GRACE_MS,
@@ -65,16 +72,51 @@ async fn unset(
         .confirm(Budget::default(), View::data_regions)
         .await?;
     let node = member_node(&api, &name)?;
-    if node.is_leaving() {
-        let hint = "to cancel the drain, run `roadstead region resume`";
-        return Err(ApiError::conflict(
-            format!("region {name} is draining, not remote"),
-            hint,
-        ));
-    }
+    refuse_if_leaving(&node)?;
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit(ACTION, &name, "off", resume).await?;
     changed(&api, name, before)
+}
+
+fn refuse_if_leaving(node: &NodeInfo) -> Result<(), ApiError> {
+    if node.is_leaving() {
+        let hint = "to cancel the drain, run `roadstead region resume`";
+        return Err(ApiError::conflict(
+            format!("region {} is draining", node.region),
+            hint,
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if pushes depend on the replicas of `region` while another region is out of service. The
+/// state machine does not know which regions are reachable.
+async fn check_pushes_without(api: &Api, region: &RegionName) -> Result<(), ApiError> {
+    let (inputs, configured) = (
+        gather(api, true).await?,
+        api.metadata.view().regions_with_blobs()?,
+    );
+    let mut working = inputs.storing_regions(&inputs.evaluate().regions);
+    working.remove(region);
+    for policy in &inputs.policies {
+        let remaining = configured
+            .iter()
+            .filter(|other| *other != region && policy.regions.has(other));
+        let available = working
+            .iter()
+            .filter(|other| policy.regions.has(other))
+            .count();
+        if policy.regions.has(region) && available < policy.required.min(remaining.count()) {
+            return Err(ApiError::conflict(
+                format!(
+                    "pushes to {} would stop without the replicas of {region}, because another region is out of service",
+                    policy.prefix
+                ),
+                "nothing was changed; try again when `roadstead status` shows that all regions are up",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Describes the effect of the change. `before` is the previous number of regions with replicas.
