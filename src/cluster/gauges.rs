@@ -117,7 +117,7 @@ impl Gauges {
         metrics.quotas_nearly_full.set(gauge_value(nearly_full));
         // Pushes that were accepted with too few regions. `short` lists the blobs that still lack
         // replicas.
-        let under_replicated = view.under_replicated_pushes(None, MAX_COUNTED_PUSHES)?;
+        let under_replicated = view.unmet_pushes(MAX_COUNTED_PUSHES)?;
         let under_replicated = under_replicated
             .iter()
             .filter(|push| !push.short.is_empty());

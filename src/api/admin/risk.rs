@@ -74,7 +74,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
                 unpullable_in_use: in_use.remove(name.as_str()),
             });
         }
-        let pushes = view.under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?;
+        let pushes = view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?;
         Ok((losses, pushes))
     });
     let (mut regions, pushes) = walked.await?;

@@ -20,6 +20,20 @@ pub struct UnderReplicatedPush {
 }
 
 impl View {
+    /// Returns up to `limit` under-replicated pushes of clients. A cached image always starts with one
+    /// replica, so it is left out, unless a full page could then hide a push.
+    pub(crate) fn unmet_pushes(&self, limit: usize) -> io::Result<Vec<UnderReplicatedPush>> {
+        let (all, mut pushes) = (self.under_replicated_pushes(None, limit)?, Vec::new());
+        let is_full = all.len() == limit;
+        for push in all {
+            let record = self.held_manifest(&push.repository, &push.digest)?;
+            if is_full || !record.is_some_and(|record| record.fetched) {
+                pushes.push(push);
+            }
+        }
+        Ok(pushes)
+    }
+
     /// Returns a page of the under-replicated pushes, ordered by repository and digest.
     pub fn under_replicated_pushes(
         &self,

@@ -88,9 +88,7 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
         placements: view.placements()?,
         under_replicated: view.under_replicated()?,
         placement_rules: view.copy_rules()?,
-        under_replicated_pushes: view
-            .under_replicated_pushes(None, MAX_UNDER_REPLICATED_PUSHES)?
-            .len() as u64,
+        under_replicated_pushes: view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?.len() as u64,
         policies: view.ack_policies()?,
         is_recounting,
         rejecting_addresses: api.peers.rejecting_addresses(),
