@@ -35,8 +35,8 @@ impl Login {
     /// Authenticates a CI token as the CI accounts whose trust settings it satisfies. The oldest one
     /// names the caller, so that a new identity does not change who owns an exemption or an upload.
     ///
-    /// A signature cannot be guessed, so these logins neither count as failures nor wait for those
-    /// of others. All nodes of a Kubernetes cluster may share one address.
+    /// A signature cannot be guessed, so these logins bypass the password throttle. All nodes of a
+    /// Kubernetes cluster may share one address.
     pub async fn by_ci_token(
         &self,
         token: &SecretString,

@@ -68,7 +68,7 @@
 //! ! NAME                       InUseRecord: the report of the images that a cluster uses
 //! @ NAME 0 REPOSITORY 0 REF    empty: the report lists the image. REF is a TAG or a DIGEST
 //! # REPOSITORY 0 REF           the names of the reports that list the image, separated by commas
-//! + ACCOUNT                    empty: the CI identity adds its permissions to those of others
+//! + ACCOUNT                    empty: the CI identity is combined with other matching identities
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
