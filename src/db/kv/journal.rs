@@ -8,6 +8,7 @@
 //! - The journal contains every pair of the journaled trees.
 //! - A shard of per-blob records is loaded before any of its keys is read or written, and all
 //!   shards are loaded before a compaction.
+//! - The segments that the start skipped are read before any shard is loaded.
 //! - A new journal is renamed into place only when it is complete.
 //! - A journal that lacks synced entries is rejected, because a node must not forget its vote or
 //!   its identity.
@@ -27,15 +28,19 @@ use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write};
 use crate::db::kv::engine;
 use crate::db::kv::error::OpenError;
-use crate::db::kv::scan::KeyRange;
-use crate::db::kv::unloaded::{SHARDED_TREE, Unloaded, shard_of};
+use crate::db::kv::scan::{KeyRange, scan_tree};
+use crate::db::kv::summary;
+use crate::db::kv::unloaded::{
+    SHARDED_TREE, ShardCollector, Unloaded, reaches_shards, shard_of, unsharded_ranges,
+};
 use crate::db::set_aside;
 use crate::db::wal::acknowledged::{AcknowledgedFile, Epoch};
 use crate::db::wal::files::SegmentedLog;
 use crate::db::wal::group_commit::OnSynced;
+use crate::db::wal::segment;
 use crate::db::wal::survey::Survey;
 use crate::model::proto::state::v1 as pb;
-use crate::util::disk_io::WriterThread;
+use crate::util::disk_io::{Waiters, WriterThread};
 use crate::util::durability;
 
 /// The names of the journaled trees.
@@ -48,6 +53,8 @@ const PAIRS_PER_ENTRY: usize = 200;
 const MAX_READ_BYTES: usize = 2 << 20;
 /// The minimum number of bytes that are appended between two compactions.
 const MIN_COMPACTION_BYTES: u64 = 16 << 20;
+/// A summary is postponed to the next segment if it would have more pairs.
+const MAX_SUMMARY_PAIRS: usize = 20_000;
 /// A write, which needs no sync, fails after this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -62,6 +69,12 @@ pub struct Journal {
     thread: WriterThread,
     /// The shards that the index must not serve yet. Never locked during disk access.
     unloaded: Mutex<Unloaded>,
+    /// The first index of each segment that the start skipped. Corrupt ones stay listed until a
+    /// compaction replaces them.
+    skipped: Mutex<Vec<u64>>,
+    /// Whether `unloaded` is still incomplete, because the skipped segments have not been read.
+    has_unread_segments: AtomicBool,
+    skipped_waiters: Waiters,
     /// Whether the index is believed to contain the unloaded shards already.
     is_index_complete: AtomicBool,
     /// Ends compactions and scans, which would keep the index open.
@@ -73,6 +86,8 @@ struct Writer {
     checkpoint_bytes: u64,
     /// The number of bytes appended since the last checkpoint.
     bytes_since_checkpoint: u64,
+    /// The index at which a summary was last written or postponed.
+    summarized_at: u64,
 }
 
 /// A tree whose writes go to the journal first.
@@ -100,6 +115,9 @@ impl Tree {
     ) -> io::Result<Vec<Pair>> {
         self.journal.check_open()?;
         let (mut range, mut page) = (KeyRange::new(from, to), Vec::<Pair>::new());
+        if reaches_shards(self.name, &range) {
+            self.journal.locate_shards()?;
+        }
         while page.len() < limit {
             let (from, to) = range.bounds();
             match self.first_unloaded(&range) {
@@ -132,6 +150,7 @@ impl Tree {
 
     /// Loads `shard` unless it is loaded already. Fails like a write if the disk hangs.
     fn load(&self, shard: &[u8]) -> io::Result<()> {
+        self.journal.locate_shards()?;
         if !self.journal.unloaded().contains(shard) {
             return Ok(());
         }
@@ -144,6 +163,9 @@ impl Tree {
 
     /// Loads up to `limit` shards.
     pub(super) fn load_shards(&self, limit: usize) -> io::Result<()> {
+        if self.name == SHARDED_TREE {
+            self.journal.locate_shards()?;
+        }
         let shards = std::iter::from_fn(|| self.first_unloaded(&KeyRange::default()));
         shards.take(limit).try_for_each(|shard| self.load(&shard))
     }
@@ -153,6 +175,9 @@ impl Tree {
     pub(super) fn close(&self) -> io::Result<()> {
         let journal = &self.journal;
         journal.is_closing.store(true, Ordering::Release);
+        if !journal.is_index_complete.load(Ordering::Acquire) {
+            journal.locate_shards()?;
+        }
         while !journal.is_index_complete.load(Ordering::Acquire)
             && let Some(shard) = self.first_unloaded(&KeyRange::default())
         {
@@ -166,6 +191,13 @@ impl Tree {
     pub fn apply(&self, batch: Batch) -> io::Result<()> {
         if batch.is_empty() {
             return Ok(());
+        }
+        if batch
+            .writes
+            .iter()
+            .any(|(key, _)| shard_of(self.name, key).is_some())
+        {
+            self.journal.locate_shards()?;
         }
         let writes = batch.writes.iter();
         let writes = writes.map(|(key, write)| (key.as_slice(), write.value.clone()));
@@ -191,6 +223,11 @@ fn encode(tree: &str, writes: impl Iterator<Item = (impl AsRef<[u8]>, Option<Byt
     });
     let writes = writes.collect();
     pb::StoredWrites { writes }.encode_to_vec()
+}
+
+/// Returns the start of every summary: the deletion of an unused key.
+fn summary_marker() -> Vec<u8> {
+    encode(SHARDED_TREE, std::iter::once(("journal-summary", None)))
 }
 
 /// Calls `visit` for each write of an entry, with the tree's name, the key and the new value.
@@ -245,7 +282,7 @@ impl Journal {
     fn open_dir(store: &Path, dir: &Path) -> Result<Journal, OpenError> {
         let io_error = |source| OpenError::io(store, source);
         std::fs::create_dir_all(dir).map_err(io_error)?;
-        let survey = Survey::read(dir).map_err(io_error)?;
+        let (survey, skipped) = summary::survey_recent(dir, &summary_marker()).map_err(io_error)?;
         let synced = AcknowledgedFile::open(Some(dir)).map_err(io_error)?;
         let from = survey.runs().next().map_or(0, |run| run.first);
         let checked = survey.check(from, synced.get().last_index);
@@ -255,6 +292,9 @@ impl Journal {
         let writer = Writer {
             checkpoint_bytes: 0,
             bytes_since_checkpoint: files.bytes(),
+            summarized_at: summary::read_hint(dir)
+                .filter(|_| !skipped.is_empty())
+                .unwrap_or(0),
         };
         Ok(Journal {
             files,
@@ -263,6 +303,9 @@ impl Journal {
             writer: Mutex::new(writer),
             thread: WriterThread::start("local journal", WRITE_TIMEOUT).map_err(io_error)?,
             unloaded: Mutex::default(),
+            has_unread_segments: AtomicBool::new(!skipped.is_empty()),
+            skipped: Mutex::new(skipped),
+            skipped_waiters: Waiters::default(),
             is_index_complete: AtomicBool::new(true),
             is_closing: AtomicBool::new(false),
         })
@@ -304,6 +347,53 @@ impl Journal {
 
     fn unloaded(&self) -> MutexGuard<'_, Unloaded> {
         self.unloaded.lock().expect("no panic while held")
+    }
+
+    fn skipped(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.skipped.lock().expect("no panic while held")
+    }
+
+    pub(super) fn has_unread_segments(&self) -> bool {
+        self.has_unread_segments.load(Ordering::Acquire)
+    }
+
+    /// Reads the segments that the start skipped, unless that is done.
+    pub(super) fn locate_shards(&self) -> io::Result<()> {
+        if !self.has_unread_segments() {
+            return Ok(());
+        }
+        self.skipped_waiters.run(|| self.read_skipped())?
+    }
+
+    fn read_skipped(&self) -> io::Result<()> {
+        let mut skipped = self.skipped();
+        if !self.has_unread_segments() {
+            return Ok(());
+        }
+        let (dir, mut shards) = (self.files.dir(), ShardCollector::default());
+        match summary::verify_skipped(dir, &skipped, self.files.first_index()) {
+            Ok(segments) => {
+                self.files.prepend(segments);
+                skipped.clear();
+                self.writer().bytes_since_checkpoint = self.files.bytes();
+                self.replay(|index, name, key, _| {
+                    if let Some(shard) = shard_of(name, key) {
+                        shards.add(shard, index);
+                    }
+                    Ok(())
+                })?;
+            }
+            Err(error) => {
+                summary::remove_hint(dir);
+                if !self.is_index_complete.load(Ordering::Acquire) {
+                    return Err(error);
+                }
+                tracing::warn!(%error, "the local journal is corrupt; writing it again from the index");
+            }
+        }
+        *self.unloaded() = shards.finish();
+        self.has_unread_segments.store(false, Ordering::Release);
+        Ok(())
     }
 
     fn is_closing(&self) -> bool {
@@ -410,16 +500,22 @@ impl Journal {
         synced.recv().map_err(io::Error::other)?
     }
 
-    /// If most of the journal is obsolete, writes a checkpoint and deletes the segments before it.
+    /// If most of the journal is obsolete or a skipped segment is corrupt, writes a checkpoint and
+    /// deletes the segments before it.
     pub fn compact(&self, trees: &[(&'static str, engine::Tree)]) -> io::Result<()> {
+        self.locate_shards()?;
+        let corrupt = self.skipped().clone();
+        if corrupt.is_empty() {
+            self.summarize(trees)?;
+        }
         // The checkpoint is read from the index, and unloaded shards need their old entries.
         if !self.unloaded().is_empty() {
             return Ok(());
         }
         let from = {
             let writer = self.writer();
-            if writer.bytes_since_checkpoint < MIN_COMPACTION_BYTES.max(2 * writer.checkpoint_bytes)
-            {
+            let due_at = MIN_COMPACTION_BYTES.max(2 * writer.checkpoint_bytes);
+            if corrupt.is_empty() && writer.bytes_since_checkpoint < due_at {
                 return Ok(());
             }
             self.next_index()
@@ -429,7 +525,45 @@ impl Journal {
             return Ok(());
         }
         self.sync()?;
+        let dir = self.files.dir();
+        for path in corrupt.into_iter().map(|first| segment::path(dir, first)) {
+            if path.try_exists()? {
+                set_aside::move_file(dir.parent().unwrap_or(dir), &path)?;
+            }
+        }
+        self.skipped().clear();
         self.files.purge(from)
+    }
+
+    /// Appends a summary, once in each segment after the first.
+    fn summarize(&self, trees: &[(&'static str, engine::Tree)]) -> io::Result<()> {
+        let mut writer = self.writer();
+        let last_segment = self.files.last_segment_start();
+        if last_segment.is_none_or(|start| start <= writer.summarized_at) {
+            return Ok(());
+        }
+        let index = self.next_index();
+        writer.summarized_at = index;
+        let mut entry = summary_marker();
+        for (name, tree) in trees {
+            let ranges = unsharded_ranges(name).into_iter();
+            let pairs = ranges.flat_map(|range| scan_tree(tree, range));
+            let pairs: Vec<Pair> = pairs
+                .take(MAX_SUMMARY_PAIRS + 1)
+                .collect::<io::Result<_>>()?;
+            if pairs.len() > MAX_SUMMARY_PAIRS {
+                return Ok(());
+            }
+            // Concatenated messages decode as one.
+            entry.extend(encode(
+                name,
+                pairs.into_iter().map(|(key, value)| (key, Some(value))),
+            ));
+        }
+        self.append(&mut writer, entry)?;
+        drop(writer);
+        self.sync()?;
+        summary::write_hint(self.files.dir(), index)
     }
 
     /// Appends a checkpoint: the current value of every key in `trees`. Stops early if the journal

@@ -18,6 +18,7 @@ mod replay;
 mod scan;
 mod sled;
 pub(crate) mod store;
+mod summary;
 pub(crate) mod tree;
 mod unloaded;
 mod write_behind;

@@ -86,9 +86,13 @@ mod tests {
 
     use super::*;
     use crate::db::kv::batch::Pair;
-    use crate::db::kv::sled;
+    use crate::db::kv::error::OpenError;
     use crate::db::kv::store::{Kv, SHARDS_PER_STEP};
     use crate::db::kv::tree::Tree;
+    use crate::db::kv::{sled, summary};
+    use crate::db::wal::segment;
+    use crate::db::wal::survey::list_segments;
+    use crate::util::disk_io::may_block;
 
     type Model = BTreeMap<Bytes, Bytes>;
 
@@ -127,6 +131,101 @@ mod tests {
         let kv = Kv::open_index(dir, 16).unwrap().with_journal().unwrap();
         kv.replay_journal().unwrap();
         kv
+    }
+
+    /// Fills several segments, with random writes before and after the last summary.
+    async fn write_long_journal(dir: &Path) -> Model {
+        let (mut rng, mut model) = (StdRng::seed_from_u64(2), Model::new());
+        let kv = Kv::open_sled(dir, 16).unwrap();
+        let tree = kv.tree("local").unwrap();
+        (0..300).for_each(|_| write_randomly(&tree, &mut model, &mut rng));
+        for _ in 0..17 {
+            let mut batch = Batch::default();
+            batch.delete(vec![b'x'; 1 << 20]);
+            tree.apply(batch).unwrap();
+        }
+        drop(tree);
+        kv.close().await.unwrap();
+        // Shards that are not loaded prevent a compaction.
+        let kv = reopen(dir);
+        let journal = kv.tree("local").unwrap();
+        let Tree::Noted(noted) = &journal else {
+            panic!("the tree is not journaled")
+        };
+        let mut unloaded = ShardCollector::default();
+        unloaded.add(b"link/none", 1);
+        may_block(|| noted.load_shards(usize::MAX)).unwrap();
+        noted.journal.set_unloaded(unloaded.finish(), true);
+        let trees = [("local", kv.engine_tree("local").unwrap())];
+        noted.journal.compact(&trees).unwrap();
+        (0..100).for_each(|_| write_randomly(&journal, &mut model, &mut rng));
+        drop((journal, trees));
+        kv.close().await.unwrap();
+        assert_eq!(list_segments(&dir.join("notes")).unwrap().len(), 2);
+        model
+    }
+
+    fn discard_index(dir: &Path) {
+        std::fs::remove_file(dir.join("whole")).unwrap();
+        sled::Store::delete(dir).unwrap();
+    }
+
+    fn corrupt_first_segment(dir: &Path) {
+        let path = segment::path(&dir.join("notes"), 1);
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, b"corrupt", 100).unwrap();
+    }
+
+    #[tokio::test]
+    async fn start_skips_the_segments_before_a_summary() {
+        let dir = tempfile::tempdir().unwrap();
+        let model = write_long_journal(dir.path()).await;
+        // The first hint is the real one. The others name an ordinary entry and no entry.
+        let real = summary::read_hint(&dir.path().join("notes")).unwrap();
+        for hint in [real, real + 1, u64::MAX] {
+            summary::write_hint(&dir.path().join("notes"), hint).unwrap();
+            discard_index(dir.path());
+            let kv = reopen(dir.path());
+            let Tree::Noted(tree) = kv.tree("local").unwrap() else {
+                panic!("the tree is not journaled")
+            };
+            let is_upload = |(key, _): &Pair| key.starts_with(b"upload/");
+            let uploads: Vec<Pair> = model.clone().into_iter().filter(is_upload).collect();
+            let page = tree.page(Bound::Included(b"upload/"), Bound::Unbounded, usize::MAX);
+            assert_eq!(page.unwrap(), uploads);
+            assert_eq!(tree.journal.has_unread_segments(), hint == real);
+            assert_eq!(read_all(&Tree::Noted(tree)), model);
+            kv.close().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn corrupt_skipped_segment_is_rewritten_from_a_clean_index() {
+        let dir = tempfile::tempdir().unwrap();
+        let model = write_long_journal(dir.path()).await;
+        corrupt_first_segment(dir.path());
+        let kv = reopen(dir.path());
+        kv.compact_journal().unwrap();
+        assert!(kv.corruption().is_none());
+        kv.close().await.unwrap();
+        discard_index(dir.path());
+        assert_eq!(read_all(&reopen(dir.path()).tree("local").unwrap()), model);
+    }
+
+    #[tokio::test]
+    async fn corrupt_skipped_segment_without_an_index_fails_the_next_start() {
+        let dir = tempfile::tempdir().unwrap();
+        write_long_journal(dir.path()).await;
+        corrupt_first_segment(dir.path());
+        discard_index(dir.path());
+        let kv = reopen(dir.path());
+        assert!(kv.tree("local").unwrap().get(b"link/sha256:0001").is_err());
+        assert!(kv.compact_journal().is_err() && kv.corruption().is_some());
+        assert!(kv.close().await.is_err());
+        assert!(matches!(
+            Journal::open(dir.path()),
+            Err(OpenError::Damaged { .. })
+        ));
     }
 
     #[tokio::test]

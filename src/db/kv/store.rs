@@ -172,6 +172,9 @@ impl Kv {
         };
         let unloaded = replay(journal, &disk.journaled_trees()?)?;
         journal.set_unloaded(unloaded, disk.index.was_closed_cleanly());
+        if journal.has_unread_segments() {
+            return Ok(());
+        }
         // Startup waits for a stalled disk instead of failing.
         may_block(|| disk.load_next_shards())
     }
@@ -181,6 +184,9 @@ impl Kv {
     pub fn compact_journal(&self) -> io::Result<()> {
         match self.journal() {
             Some((disk, journal)) => {
+                // The next start reads the whole journal, and decides how to recover.
+                let damaged = |error: &io::Error| drop(disk.damaged_file.set(error.to_string()));
+                may_block(|| journal.locate_shards()).inspect_err(damaged)?;
                 disk.load_next_shards()?;
                 journal.compact(&disk.journaled_trees()?)
             }

@@ -24,6 +24,14 @@ pub fn shard_of<'a>(tree: &str, key: &'a [u8]) -> Option<&'a [u8]> {
     Some(&key[..key.len().min(prefix.len() + SHARD_DIGEST_LEN)])
 }
 
+/// Returns whether `range` of `tree` can contain a key that is in a shard.
+pub fn reaches_shards(tree: &str, range: &KeyRange) -> bool {
+    let reaches = |prefix: &[u8]| {
+        range.ends_after(prefix) && prefix_end(prefix).is_none_or(|end| range.start < end)
+    };
+    tree == SHARDED_TREE && SHARDED_PREFIXES.into_iter().any(reaches)
+}
+
 /// Returns the ranges of the keys of `tree` that are not in a shard.
 pub fn unsharded_ranges(tree: &str) -> Vec<KeyRange> {
     let (mut ranges, mut start) = (Vec::new(), Vec::new());

@@ -111,6 +111,23 @@ impl SegmentedLog {
         retained.segments.first().map_or(0, |segment| segment.first)
     }
 
+    /// Returns the first index of the last segment, or `None` if there is no segment before it.
+    pub fn last_segment_start(&self) -> Option<u64> {
+        let retained = self.retained();
+        Some(retained.segments.get(1..)?.last()?.first)
+    }
+
+    /// Adds `segments`, which must end where the log begins.
+    pub fn prepend(&self, segments: Vec<Segment>) {
+        let mut retained = self.retained_mut();
+        retained.from = segments.first().map_or(retained.from, |first| first.first);
+        retained.segments.splice(..0, segments);
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns the index of the next entry, or `None` if the log is empty and may start anywhere.
     pub fn next_index(&self) -> Option<u64> {
         self.retained().segments.last().map(Segment::next_index)

@@ -109,10 +109,15 @@ pub fn parse_first_index(name: &str) -> Option<u64> {
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
+/// Returns the path of the segment in `dir` whose first entry has the index `first`.
+pub fn path(dir: &Path, first: u64) -> PathBuf {
+    dir.join(format!("{first:020}{SUFFIX}"))
+}
+
 impl Segment {
     /// Creates an empty segment. The caller must sync the directory.
     pub fn create(dir: &Path, first: u64) -> io::Result<Segment> {
-        let path = dir.join(format!("{first:020}{SUFFIX}"));
+        let path = path(dir, first);
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(true);
         let file = file.open(&path)?;
@@ -130,7 +135,7 @@ impl Segment {
     /// Verifies the frames of a file without changing it, and returns its runs in order. The first
     /// run starts at the index `first`, and may be empty.
     pub fn open_runs(dir: &Path, first: u64) -> io::Result<Vec<Segment>> {
-        let path = dir.join(format!("{first:020}{SUFFIX}"));
+        let path = path(dir, first);
         let file = Arc::new(File::options().read(true).write(true).open(&path)?);
         let bytes = read_from(&file, 0)?;
         let (mut runs, mut next) = (Vec::new(), Some((0, first)));

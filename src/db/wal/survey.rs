@@ -17,21 +17,28 @@ pub struct Survey {
     files: Vec<Vec<Segment>>,
 }
 
+/// Returns the first index of each segment in `dir`, in order.
+pub fn list_segments(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut first_indexes = Vec::new();
+    if dir.try_exists()? {
+        for file in std::fs::read_dir(dir)? {
+            first_indexes.extend(file?.file_name().to_str().and_then(parse_first_index));
+        }
+    }
+    first_indexes.sort_unstable();
+    Ok(first_indexes)
+}
+
 impl Survey {
     /// Verifies every segment in `dir`. A missing directory is an empty log.
     pub fn read(dir: &Path) -> io::Result<Survey> {
-        let mut first_indexes = Vec::new();
-        if dir.try_exists()? {
-            for file in std::fs::read_dir(dir)? {
-                first_indexes.extend(file?.file_name().to_str().and_then(parse_first_index));
-            }
-        }
-        first_indexes.sort_unstable();
-        let open = |first| Segment::open_runs(dir, first);
-        let files = first_indexes
-            .into_iter()
-            .map(open)
-            .collect::<io::Result<_>>()?;
+        Survey::read_segments(dir, &list_segments(dir)?)
+    }
+
+    /// Verifies only the segments that start at `first_indexes`, which must be sorted.
+    pub fn read_segments(dir: &Path, first_indexes: &[u64]) -> io::Result<Survey> {
+        let open = |first: &u64| Segment::open_runs(dir, *first);
+        let files = first_indexes.iter().map(open).collect::<io::Result<_>>()?;
         Ok(Survey {
             dir: dir.to_owned(),
             files,
@@ -45,6 +52,12 @@ impl Survey {
     /// Returns all runs in index order.
     pub fn runs(&self) -> impl Iterator<Item = &Segment> {
         self.files.iter().flatten()
+    }
+
+    /// Returns the first run of each file.
+    pub fn into_first_runs(self) -> Vec<Segment> {
+        let files = self.files.into_iter();
+        files.filter_map(|runs| runs.into_iter().next()).collect()
     }
 
     /// Returns the first index at or after `from` whose entry is corrupt or absent.
