@@ -44,6 +44,8 @@ pub async fn serve_connection(
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
+        // The date differs in every response to a ping, so header compression cannot remove it.
+        .auto_date_header(false)
         .max_concurrent_streams(MAX_STREAMS)
         // When a link recovers, all calls that timed out arrive together with their resets.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
