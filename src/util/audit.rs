@@ -290,7 +290,16 @@ impl Audit {
     }
 
     /// Appends `event`, filling in the time, region and request ID.
-    pub fn write(&self, mut event: Event) {
+    pub fn write(&self, event: Event) {
+        self.count_if_dropped(self.inner.writer.run_eventually(self.job(event)));
+    }
+
+    /// Like [`Self::write`], for frequent events: the thread serves other requests meanwhile.
+    pub(crate) async fn write_async(&self, event: Event) {
+        self.count_if_dropped(self.inner.writer.run_async(self.job(event)).await);
+    }
+
+    fn job(&self, mut event: Event) -> impl FnOnce() + Send + use<> {
         event.at = OffsetDateTime::now_utc()
             .format(&Rfc3339)
             .unwrap_or_default();
@@ -299,8 +308,11 @@ impl Audit {
             event.request = request.to_string();
         }
         let inner = self.inner.clone();
-        let append = move || inner.append(&event);
-        if self.inner.writer.run_eventually(append).is_err() {
+        move || inner.append(&event)
+    }
+
+    fn count_if_dropped(&self, queued: io::Result<()>) {
+        if queued.is_err() {
             self.inner.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::util::volume::Stalled;
 
@@ -128,6 +128,17 @@ impl WriterThread {
     /// the queue is full.
     pub fn run_eventually(&self, write: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let _ = self.wait(&self.queue(write)?);
+        Ok(())
+    }
+
+    /// Like [`Self::run_eventually`], but waits without blocking the thread.
+    pub async fn run_async(&self, write: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let (done, finished) = oneshot::channel::<()>();
+        self.queue(move || {
+            write();
+            drop(done);
+        })?;
+        let _ = tokio::time::timeout(self.timeout.saturating_sub(self.busy_for()), finished).await;
         Ok(())
     }
 

@@ -59,7 +59,7 @@ impl Auditor<'_> {
             .audit
             .if_canceled(|| unsuccessful(Outcome::Failed), push)
             .await;
-        self.audit.write(match &result {
+        let entry = match &result {
             Ok(pushed) => event(Outcome::Done, &pushed.digest).at_index(pushed.index),
             Err(error) => {
                 let mut event = unsuccessful(match error {
@@ -71,7 +71,8 @@ impl Auditor<'_> {
                 event.detail = format!("{pushed} ({})", event.detail);
                 event
             }
-        });
+        };
+        self.audit.write_async(entry).await;
         result
     }
 
