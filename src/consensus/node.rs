@@ -25,7 +25,6 @@ use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Identity, Peers};
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
-use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
@@ -107,8 +106,7 @@ impl RaftNode {
     /// Fails if the metadata volume is down to its reserve and the space for the next snapshot.
     /// Pushes stop at that point, while writes that free space continue (A14).
     pub fn check_free_space(&self) -> io::Result<()> {
-        free_space::reserve(self.state.store())?;
-        durability::check_free_space(&self.snapshot_dir, WriteKind::Manifests)
+        free_space::check_space_for(self.state.store(), WriteKind::Manifests)
     }
 
     /// Sleeps for `duration`. Returns `true`, without finishing the sleep, if the node is stopping.

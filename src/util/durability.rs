@@ -49,11 +49,11 @@ pub fn volume_space(path: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Reserves `bytes` on the volume of `dir` for the next metadata snapshot, in place of the previous
-/// reservation. Returns the volume's free bytes, including those.
-pub(crate) fn reserve_for_snapshot(dir: &Path, bytes: u64) -> io::Result<u64> {
+/// reservation. Returns the volume's total bytes, and its free bytes including the reserved ones.
+pub(crate) fn reserve_for_snapshot(dir: &Path, bytes: u64) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(dir)?;
     *SNAPSHOT_RESERVATION.lock().expect("no panic while held") = (stat.f_fsid, bytes);
-    Ok(stat.f_bavail * stat.f_frsize)
+    Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }
 
 /// Returns the free bytes of the volume that contains `file`.
@@ -77,7 +77,15 @@ pub fn check_free_space(path: &Path, kind: WriteKind) -> io::Result<()> {
 
 /// Fails with `StorageFull` if writing `bytes` more bytes would cut into the reserve.
 pub fn check_free_space_for(path: &Path, kind: WriteKind, bytes: u64) -> io::Result<()> {
-    let (total, free) = volume_space(path)?;
+    check_space(volume_space(path)?, kind, bytes)
+}
+
+/// Like [`check_free_space_for`], given the volume's total and free bytes.
+pub(crate) fn check_space(
+    (total, free): (u64, u64),
+    kind: WriteKind,
+    bytes: u64,
+) -> io::Result<()> {
     if free >= required_free_bytes(reserve(total), kind).saturating_add(bytes) {
         Ok(())
     } else {

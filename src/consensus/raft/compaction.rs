@@ -239,10 +239,7 @@ impl Compactor {
     /// Reserves space for the next snapshot, and returns whether the rest is too little for blobs,
     /// which are rejected first. The simulation has no volume.
     fn is_short_of_space(&self) -> bool {
-        let check = || {
-            free_space::reserve(self.node.state.store())?;
-            durability::check_free_space(&self.node.snapshot_dir, WriteKind::Blobs)
-        };
+        let check = || free_space::check_space_for(self.node.state.store(), WriteKind::Blobs);
         self.node.kv.directory().is_some()
             && may_block(check).is_err_and(|error| durability::is_full(&error))
     }

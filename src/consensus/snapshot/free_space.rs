@@ -8,6 +8,7 @@ use std::io;
 use crate::consensus::error::Error;
 use crate::consensus::state_machine::store::StateStore;
 use crate::util::durability;
+use crate::util::durability::WriteKind;
 
 /// The most space for the log to grow while the snapshot is written.
 const LOG_HEADROOM_BYTES: u64 = 32 << 20;
@@ -15,8 +16,9 @@ const LOG_HEADROOM_BYTES: u64 = 32 << 20;
 const SIDECAR_DIVISOR: u64 = 16;
 const MIN_SIDECAR_BYTES: u64 = 256 << 10;
 
-/// Updates the reservation, and returns the bytes that the snapshot needs and the free bytes.
-pub fn reserve(store: &StateStore) -> io::Result<(u64, u64)> {
+/// Updates the reservation, and returns the bytes that the snapshot needs and the volume's total
+/// and free bytes.
+fn reserve(store: &StateStore) -> io::Result<(u64, (u64, u64))> {
     let bytes = store.unwritten_bytes();
     let needed =
         bytes + bytes / SIDECAR_DIVISOR + MIN_SIDECAR_BYTES + (bytes / 4).min(LOG_HEADROOM_BYTES);
@@ -26,10 +28,16 @@ pub fn reserve(store: &StateStore) -> io::Result<(u64, u64)> {
     ))
 }
 
+/// Updates the reservation, and fails if the rest of the volume is too full for `kind`.
+pub fn check_space_for(store: &StateStore, kind: WriteKind) -> io::Result<()> {
+    let (needed, space) = reserve(store)?;
+    durability::check_space(space, kind, needed)
+}
+
 /// Fails with [`Error::NoRoom`] unless the next snapshot fits.
 pub fn check_free_space(store: &StateStore) -> Result<(), Error> {
     match reserve(store)? {
-        (needed, free) if free < needed => Err(Error::NoRoom { needed, free }),
+        (needed, (_, free)) if free < needed => Err(Error::NoRoom { needed, free }),
         _ => Ok(()),
     }
 }
