@@ -9,6 +9,7 @@ use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
 use crate::net::certs::{Material, certified, join_secret_material};
 use crate::node::config::{Config, Draft, Problem, Setting, sample, startup_problems};
+use crate::util::keyring::Keyring;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -58,6 +59,9 @@ fn check(file: &Path, format: Format) -> Result<(), Failure> {
     }
     if let Some(Err(error)) = extended.admin_token.as_deref().map(read_supplied_secret) {
         notes.push(format!("cluster.admin_token_file: {error}"));
+    }
+    if let Err(error) = Keyring::open(extended.secrets_key_file.as_deref()) {
+        notes.push(format!("secrets.key_file: {error}"));
     }
     let result = serde_json::json!({"valid": true, "notes": notes});
     format.show(&result, |_| {

@@ -20,6 +20,7 @@
 //! | `WritePath` | Request IDs, forwarding to the leader, and retries |
 //! | `Admission`, `Reconciler` | Joins; removals and role or address changes |
 
+mod erase;
 mod error;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
@@ -45,6 +46,7 @@ mod write;
 pub(crate) use error::replacement_steps;
 pub use error::{Error, StartError, WriteError};
 pub use handle::Metadata;
+pub(crate) use open::open_store_with;
 pub use open::{SNAPSHOTS, open_store};
 pub use raft::timing::{Profile, Timing};
 pub use read::Read;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -26,6 +27,7 @@ use crate::net::peers::{Identity, Peers};
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::durability::WriteKind;
+use crate::util::keyring::Keyring;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
@@ -61,6 +63,9 @@ pub(crate) struct RaftNode {
     /// The monotonic clock that times read leases. It includes time spent suspended.
     pub clock: Clock,
     pub tuning: Arc<Tuning>,
+    pub keyring: Keyring,
+    /// The files of this node have no log entry or snapshot up to this index. See `erase.rs`.
+    pub erased_up_to: AtomicU64,
     pub metrics: Metrics,
     pub tasks: Tasks,
     /// Stops Raft and its loops. Canceled by `shutdown`, or when all of the node's tasks stop.
@@ -72,7 +77,7 @@ pub(crate) struct RaftNode {
 impl RaftNode {
     /// Returns a view of the locally applied state, which may be stale.
     pub fn view(&self) -> View {
-        View::new(self.state.current())
+        View::with_keyring(self.state.current(), self.keyring.clone())
     }
 
     pub fn id(&self) -> NodeId {

@@ -20,6 +20,7 @@ use crate::db::kv::error::OpenError;
 use crate::db::kv::layered::seal::verify_seal;
 use crate::db::kv::store::Kv;
 use crate::db::kv::{Index, journal_exists};
+use crate::state::machine::secrets::has_plain_text;
 use crate::util::durability;
 
 /// The name of the snapshot directory within the metadata directory.
@@ -36,10 +37,28 @@ enum Decision {
 
 /// Opens the store in `dir` with caches of about `cache_mib`. Blocks the calling thread.
 pub fn open_store(dir: &Path, cache_mib: u64) -> Result<Kv, OpenError> {
+    open_store_with(dir, cache_mib, false)
+}
+
+/// Like [`open_store`]. With `has_key_file`, the index never contains a secret in plain text. sled
+/// retains overwritten values, and cannot be replaced while the node runs.
+pub(crate) fn open_store_with(
+    dir: &Path,
+    cache_mib: u64,
+    has_key_file: bool,
+) -> Result<Kv, OpenError> {
     let open_error = |source| to_open_error(dir, source);
     let snapshots = dir.join(SNAPSHOTS);
     let marker = snapshots.join(file::LAST_RUN_MARKER);
-    let kv = match examine_index(dir, cache_mib, marker.exists())? {
+    let no_secrets = snapshots.join(file::NO_SECRETS_MARKER);
+    let must_replace = has_key_file && Index::exists(dir) && !no_secrets.exists();
+    let decision = match examine_index(dir, cache_mib, marker.exists())? {
+        Decision::Reuse(_) if must_replace => {
+            Decision::Rebuild("the index may contain secrets in plain text".to_owned())
+        }
+        decision => decision,
+    };
+    let kv = match decision {
         Decision::Reuse(kv) => kv,
         Decision::Rebuild(reason) => {
             tracing::warn!(
@@ -55,6 +74,15 @@ pub fn open_store(dir: &Path, cache_mib: u64) -> Result<Kv, OpenError> {
     };
     // A missing marker only slows down the next start.
     let _ = std::fs::create_dir_all(&snapshots).and_then(|()| std::fs::write(&marker, ""));
+    if has_key_file {
+        let _ = std::fs::write(&no_secrets, "");
+        return Ok(kv.withholding(has_plain_text));
+    }
+    if no_secrets.exists() {
+        std::fs::remove_file(no_secrets)
+            .and_then(|()| durability::sync_dir(&snapshots))
+            .map_err(open_error)?;
+    }
     Ok(kv)
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
 
+use crate::consensus::erase::{erase_plain_text, reload_keys};
 use crate::consensus::error::{Error, StartError};
 use crate::consensus::handle::{Components, Metadata};
 use crate::consensus::leader::leadership::Leader;
@@ -44,6 +45,7 @@ use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::disk_io::may_block;
+use crate::util::keyring::Keyring;
 use crate::util::shared::share;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
@@ -77,7 +79,7 @@ impl Metadata {
     pub async fn start(parts: Parts) -> Result<Metadata, StartError> {
         let opened = Metadata::open_stores(&parts.kv, &parts.snapshots, &parts.tasks).await?;
         let stores = opened.map_err(MissingSnapshot::into_error)?;
-        Metadata::start_with(parts, stores, Arc::default()).await
+        Metadata::start_with(parts, stores, Arc::default(), Keyring::default()).await
     }
 
     /// Opens and repairs the log and the state. That can be slow, so on disk it runs on a blocking
@@ -97,11 +99,12 @@ impl Metadata {
         opened.map_err(io::Error::other)?
     }
 
-    /// Like [`Self::start`], but with open stores, and with the given timers and limits.
+    /// Like [`Self::start`], but with open stores, and with the given timers, limits and keys.
     pub(crate) async fn start_with(
         parts: Parts,
         Stores { log, state }: Stores,
         tuning: Arc<Tuning>,
+        keyring: Keyring,
     ) -> Result<Metadata, StartError> {
         let Parts {
             kv,
@@ -133,6 +136,11 @@ impl Metadata {
                 None => StartError::Raft(error.to_string()),
             })?;
         may_block(|| tree.hold_writes(0))?;
+        // Only now does the state include the entries since the last snapshot.
+        if let Err(error) = View::with_keyring(tree, keyring.clone()).check_secrets_key() {
+            let _ = tokio::time::timeout(RAFT_SHUTDOWN_TIMEOUT, raft.shutdown()).await;
+            return Err(error.into());
+        }
 
         let local = kv.tree(identity::TREE)?;
         let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
@@ -148,6 +156,8 @@ impl Metadata {
             peers,
             clock,
             tuning,
+            keyring,
+            erased_up_to: Default::default(),
             metrics,
             stop: tasks.stop_token().child_token(),
             tasks,
@@ -182,6 +192,10 @@ impl Metadata {
         tasks.spawn(reconciler.apply_member_changes());
         tasks.spawn(placement.clone().place_leadership(change_lock.clone()));
         tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
+        if node.keyring.has_file() {
+            tasks.spawn_until_stop(reload_keys(node.clone()));
+            tasks.spawn_until_stop(erase_plain_text(node.clone()));
+        }
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
             tasks.spawn_until_stop(node.log.clone().keep_committed_written());

@@ -5,6 +5,7 @@
 //! applied it. A node that holds one is *fresh*.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -195,6 +196,8 @@ impl Metadata {
             log_bytes_since_snapshot: log.map_or(0, |log| log.bytes_since_snapshot),
             snapshot_age_seconds: log.and_then(|log| log.snapshot_age_seconds),
             certificates: Vec::from_iter(peers.certificate_status()),
+            secrets_keys: self.inner.node.keyring.ids(),
+            secrets_erased_up_to: self.inner.node.erased_up_to.load(Ordering::Acquire),
             ..Default::default()
         })
     }

@@ -25,6 +25,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::net::peers::PeerError;
+use crate::state::machine::secrets::{may_have_secrets, secrets_changed};
 use crate::state::machine::version;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
@@ -92,6 +93,10 @@ impl Drop for PendingRequest<'_> {
 pub(super) const DISPLACED: &str = "another lineage of this cluster is running and lists the address \
     of one of its members; see `roadstead status`";
 
+fn stalled() -> Error {
+    Error::Unavailable(STALLED.to_owned())
+}
+
 /// The result of one attempt to propose a command.
 enum Attempt {
     Decided(pb::Outcome),
@@ -141,7 +146,7 @@ impl WritePath {
     ///
     /// The outcome, which may be a refusal, has been applied on this node and is visible on every
     /// node that may serve reads without asking the leader (invariant A9). Dropping the future does
-    /// not cancel the write.
+    /// not cancel the write. The command's secrets are encrypted first.
     pub async fn write(self: &Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
         let write = self.clone().run(body, budget);
         self.node.tasks.run_to_completion(write).await
@@ -149,9 +154,7 @@ impl WritePath {
 
     async fn run(self: Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
         // Another node could commit the write, but this node could not apply it.
-        let volume = &self.node.volume;
-        let stalled = || Error::Unavailable(STALLED.to_owned());
-        let booted = volume.guard(self.wait_for_boot(budget)).await;
+        let booted = self.node.volume.guard(self.wait_for_boot(budget)).await;
         booted.map_err(|_| stalled())??;
         if matches!(body, Body::PutManifest(_)) {
             self.node.check_free_space()?;
@@ -163,7 +166,25 @@ impl WritePath {
             }
         }
         self.check_version(&body)?;
-        let mut request = PendingRequest::new(&self);
+        if !may_have_secrets(&body) {
+            return self.send(body, budget).await;
+        }
+        loop {
+            let mut encrypted = body.clone();
+            let result = self.node.view().encrypt_command(&mut encrypted);
+            result.map_err(|error| Error::Unavailable(error.to_string()))?;
+            let outcome = self.send(encrypted, budget).await?;
+            if outcome.result != Some(pb::outcome::Result::Refused(secrets_changed().stored()))
+                || budget.is_spent()
+            {
+                return Ok(outcome);
+            }
+        }
+    }
+
+    async fn send(self: &Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
+        let volume = &self.node.volume;
+        let mut request = PendingRequest::new(self);
         let started_at = Instant::now();
         let result = match volume.guard(self.propose(&mut request, body, budget)).await {
             Ok(result) => result,

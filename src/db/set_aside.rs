@@ -24,6 +24,14 @@ pub fn move_file(store: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Deletes all retained data.
+pub fn clear(store: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(store.join(DIRECTORY)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| durability::sync_dir(store)),
+    }
+}
+
 /// Saves `bytes`, which are about to be cut off the file `path`.
 pub fn save_tail(store: &Path, path: &Path, bytes: &[u8]) {
     let name = path.with_extension("tail");

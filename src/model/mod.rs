@@ -11,6 +11,7 @@ pub(crate) mod origin;
 pub mod policy;
 pub mod proto;
 pub mod scanner;
+pub(crate) mod secret;
 pub mod spelling;
 pub mod sync;
 pub mod topology;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer};
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{MAX_EXCEPTIONS, Prefix, Severity, ancestors};
 use crate::model::proto::state::v1::{Finding, FindingsRecord, ScannerRecord};
+use crate::model::secret::is_encrypted;
 use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
 
 /// The annotation that names the scanner in the reports and SBOMs that the registry attaches.
@@ -64,7 +65,7 @@ impl Scanner {
                 ));
             }
         }
-        if !is_printable_ascii(&settings.authorization) {
+        if !is_encrypted(&settings.authorization) && !is_printable_ascii(&settings.authorization) {
             return invalid(
                 "the Authorization header must be a single line of ASCII characters".to_owned(),
             );

@@ -188,10 +188,14 @@ pub fn lock_data_dir(path: &Path) -> Result<File, NodeError> {
     }
 }
 
-pub(super) async fn open_store(config: &Config, tasks: &Tasks) -> Result<Kv, NodeError> {
+pub(super) async fn open_store(
+    config: &Config,
+    has_key_file: bool,
+    tasks: &Tasks,
+) -> Result<Kv, NodeError> {
     let (path, cache_mib) = (config.data_dir.join("meta"), config.meta_cache >> 20);
     let opened = tasks
-        .spawn_blocking(move || consensus::open_store(&path, cache_mib))
+        .spawn_blocking(move || consensus::open_store_with(&path, cache_mib, has_key_file))
         .await;
     match opened {
         Ok(opened) => Ok(opened?),

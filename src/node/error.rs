@@ -15,6 +15,7 @@ use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::certs::{FileError, TokenInvalid};
 use crate::net::server::ListenError;
 use crate::node::config::Config;
+use crate::util::keyring::KeyError;
 
 /// A fatal node error.
 #[derive(Debug, thiserror::Error)]
@@ -225,6 +226,16 @@ impl NodeError {
                 )
             }
             _ => self.next_step().to_owned(),
+        }
+    }
+
+    /// Returns the cause if it is the key file or a missing key.
+    pub(crate) fn key_error(&self) -> Option<&KeyError> {
+        match self {
+            NodeError::State(error) | NodeError::Metadata(consensus::StartError::Io(error)) => {
+                error.get_ref()?.downcast_ref()
+            }
+            _ => None,
         }
     }
 

@@ -39,6 +39,7 @@ use crate::registry;
 use crate::registry::Registry;
 use crate::util::audit::Audit;
 use crate::util::clock::Clock;
+use crate::util::keyring::Keyring;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 use crate::util::tuning::Tuning;
@@ -99,6 +100,8 @@ impl Node {
                 "the blob volume is stalled, so this node cannot start",
             ),
         ]);
+        let keyring = Keyring::open(extended.secrets_key_file.as_deref());
+        let keyring = keyring.map_err(|error| NodeError::State(error.into()))?;
         let lock = lock_data_dir(&config.data_dir)?;
         let listeners = Listeners::bind(&config).await?;
         let metrics = Metrics::new();
@@ -111,7 +114,7 @@ impl Node {
         )
         .map_err(NodeError::Serve)?;
 
-        let kv = open_store(&config, &tasks).await?;
+        let kv = open_store(&config, keyring.has_file(), &tasks).await?;
         let source = Some(config.peer_listen.ip()).filter(|ip| !ip.is_unspecified());
         let connector = Connector::tcp(source);
         let config = if extended.nodes.is_empty() {
@@ -149,7 +152,7 @@ impl Node {
             Some(files) => Some(ListenerTls::open(files.clone(), &tasks)?),
             None => None,
         };
-        let member = Member::start_with(member_config, parts, tuning).await;
+        let member = Member::start_with(member_config, parts, tuning, keyring).await;
         // If the store is corrupt, report that instead, because it tells the operator what to do.
         let member = match member.map_err(|error| kv.corruption().map_or(error, NodeError::Store)) {
             Err(error @ NodeError::Metadata(StartError::Kv(_))) if kv.was_closed_cleanly() => {
@@ -407,6 +410,8 @@ fn check_readiness(
 ) -> Result<(), &'static str> {
     let check_leader = || metadata.leader().map(drop).ok_or("no leader is known");
     metadata.check_not_displaced()?;
+    let has_key = metadata.view().check_secrets_key();
+    has_key.map_err(|_| "secrets.key_file lacks the key of the cluster's secrets")?;
     match (purpose, registry) {
         (Purpose::Fresh, _) => metadata.check_fresh(),
         (Purpose::Reads, Some(registry)) => registry.check_pulls(),

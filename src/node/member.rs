@@ -27,6 +27,7 @@ use crate::node::config::{JoinMode, Profile};
 use crate::node::error::NodeError;
 use crate::registry::Registry;
 use crate::util::clock::Clock;
+use crate::util::keyring::Keyring;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 use crate::util::tuning::Tuning;
@@ -80,15 +81,16 @@ impl Member {
     pub async fn start(config: MemberConfig, parts: Parts) -> Result<Member, NodeError> {
         let tuning = Tuning::load();
         tuning.log_overrides(false);
-        Member::start_with(config, parts, Arc::new(tuning)).await
+        Member::start_with(config, parts, Arc::new(tuning), Keyring::default()).await
     }
 
     /// Like [`Self::start`], but with the given timers and limits instead of those that the
-    /// environment selects.
+    /// environment selects, and with the keys of the secrets.
     pub(super) async fn start_with(
         config: MemberConfig,
         parts: Parts,
         tuning: Arc<Tuning>,
+        keyring: Keyring,
     ) -> Result<Member, NodeError> {
         let Parts {
             kv,
@@ -148,7 +150,7 @@ impl Member {
             metrics,
             tasks: tasks.clone(),
         };
-        let metadata = Metadata::start_with(parts, stores, tuning).await?;
+        let metadata = Metadata::start_with(parts, stores, tuning, keyring).await?;
         prepared.start_renewal(&metadata, &tasks)?;
         Ok(Member {
             join_mode: config.entrance,

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::consensus::membership::bootstrap::create_cluster;
+use crate::consensus::membership::bootstrap::{create_cluster, encrypt_new_cluster};
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::watch::exit_with_lost_log;
 use crate::consensus::write::{PendingRequest, WritePath};
@@ -58,6 +58,13 @@ pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>) 
             ?outcome,
             "failed to register this node's startup with the cluster; will retry"
         );
+        if node.sleep_or_stop(Duration::from_secs(1)).await {
+            return;
+        }
+    }
+    // First, so that no write can store a secret in plain text.
+    while let Err(error) = encrypt_new_cluster(&node, &writes).await {
+        tracing::warn!(%error, "failed to record the key that encrypts the secrets; will retry");
         if node.sleep_or_stop(Duration::from_secs(1)).await {
             return;
         }

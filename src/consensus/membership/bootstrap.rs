@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::consensus::error::Error;
 use crate::consensus::membership::identity;
 use crate::consensus::node::RaftNode;
-use crate::consensus::write::WritePath;
+use crate::consensus::write::{PendingRequest, WritePath};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::Node;
@@ -74,6 +74,23 @@ async fn wait_for_cluster(node: &RaftNode, budget: Budget) -> Result<(), Error> 
                 ));
             }
         }
+    }
+    Ok(())
+}
+
+/// Makes the first key in the key file encrypt the secrets, if this node is about to create the
+/// cluster.
+pub(crate) async fn encrypt_new_cluster(node: &RaftNode, writes: &WritePath) -> Result<(), Error> {
+    let view = node.view();
+    if let Some(key_id) = node.keyring.ids().first()
+        && node.members() == [node.id()]
+        && view.cluster()?.is_none()
+        && view.encryption()?.is_none()
+    {
+        let body = Body::EncryptSecrets(view.plan_encryption(key_id)?);
+        writes
+            .propose(&mut PendingRequest::new(writes), body, Budget::default())
+            .await?;
     }
     Ok(())
 }

@@ -143,6 +143,7 @@ impl Admission {
             };
             let before = permission()?;
             self.check_reachable(id, &node.peer).await?;
+            self.check_secrets_key(id, &node.peer).await?;
             // The caller was authorized before that wait, and is checked again when it retries.
             if permission()? != before {
                 return Err(JoinError::failed(
@@ -205,6 +206,29 @@ impl Admission {
         Err(JoinError::Failed(format!(
             "the leader in region {region} cannot reach the joining node at {address} \
              (peer.advertise): {reason}"
+        )))
+    }
+
+    /// Refuses a node that could not decrypt the secrets.
+    async fn check_secrets_key(&self, id: NodeId, address: &str) -> Result<(), JoinError> {
+        let Some(pb_state::EncryptionRecord { key_id, .. }) = self.node.view().encryption()? else {
+            return Ok(());
+        };
+        let status = self
+            .node
+            .peers
+            .status_at(id, address, REACHABILITY_TIMEOUT)
+            .await;
+        if status
+            .map_err(JoinError::failed)?
+            .secrets_keys
+            .contains(&key_id)
+        {
+            return Ok(());
+        }
+        Err(refused(format!(
+            "the cluster's secrets are encrypted with key {key_id}, which the joining node lacks; set \
+             secrets.key_file to a copy of the other nodes' key file, and start the node again"
         )))
     }
 

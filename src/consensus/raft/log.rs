@@ -57,6 +57,14 @@ impl Log {
         }
     }
 
+    /// See [`files::SegmentedLog::end_segment_of`].
+    pub fn end_file_of(&self, index: u64) -> Option<u64> {
+        match self {
+            Log::Files(files) => files.end_segment_of(index),
+            Log::Memory(_) => None,
+        }
+    }
+
     /// Returns the total size of the retained entries.
     pub fn bytes(&self) -> io::Result<u64> {
         match self {

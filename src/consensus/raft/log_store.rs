@@ -185,6 +185,11 @@ impl LogStore {
         FoundLog::read(kv)?.open()
     }
 
+    /// See [`Log::end_file_of`].
+    pub(crate) fn end_file_of(&self, index: u64) -> Option<u64> {
+        may_block(|| self.log.end_file_of(index))
+    }
+
     /// Prepares the log to continue from a snapshot that ends at `last`, as an installation does.
     pub(crate) async fn continue_after(&mut self, last: LogId) -> io::Result<()> {
         if self.contains(last) {

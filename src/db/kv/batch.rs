@@ -32,6 +32,23 @@ impl Write {
     }
 }
 
+/// Selects, by key and value, the writes that must not reach the engine.
+#[derive(Clone, Copy)]
+pub(super) struct Withheld(pub fn(&[u8], &[u8]) -> bool);
+
+impl Withheld {
+    pub const NONE: Withheld = Withheld(|_, _| false);
+
+    /// Returns the keys of the selected `writes`.
+    pub fn keys(self, writes: &MergedWrites) -> Vec<Vec<u8>> {
+        let is_selected = |key: &[u8], write: &Write| {
+            write.value.as_ref().is_some_and(|value| self.0(key, value))
+        };
+        let selected = writes.iter().filter(|(key, write)| is_selected(key, write));
+        selected.map(|(key, _)| key.clone()).collect()
+    }
+}
+
 /// Coalesced writes, ordered by key. Each key has the value of its last write and the replaced
 /// length of its first.
 #[derive(Default, Clone)]

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::db::kv::batch::Withheld;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::journal::Journal;
 use crate::db::kv::replay::replay;
@@ -56,6 +57,7 @@ pub struct Disk {
     /// The first damage to a file that a restart may be able to repair.
     damaged_file: Arc<OnceLock<String>>,
     cache_mib: u64,
+    withheld: Withheld,
 }
 
 impl Disk {
@@ -104,6 +106,7 @@ impl Kv {
             reported_corruption: Arc::default(),
             damaged_file: Arc::default(),
             cache_mib,
+            withheld: Withheld::NONE,
         }))
     }
 
@@ -131,6 +134,21 @@ impl Kv {
                 ..disk
             })),
             memory => Ok(memory),
+        }
+    }
+
+    /// Keeps the changes to a layered tree that pass `test` in memory until a snapshot has them.
+    pub(crate) fn withholding(mut self, test: fn(&[u8], &[u8]) -> bool) -> Kv {
+        if let Kv::Disk(disk) = &mut self {
+            disk.withheld = Withheld(test);
+        }
+        self
+    }
+
+    pub(super) fn withheld(&self) -> Withheld {
+        match self {
+            Kv::Disk(disk) => disk.withheld,
+            Kv::Memory(_) => Withheld::NONE,
         }
     }
 

@@ -20,7 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 
 use bytes::Bytes;
 
-use crate::db::kv::batch::{Batch, MergedWrites, Pair, Write, is_inverted_range, prefix_end};
+use crate::db::kv::batch::{
+    Batch, MergedWrites, Pair, Withheld, Write, is_inverted_range, prefix_end,
+};
 use crate::db::kv::engine;
 use crate::db::kv::gaps::Gaps;
 use crate::db::kv::layered::layers::Layers;
@@ -118,6 +120,8 @@ pub struct Tree {
     pub(super) changed_bytes: Arc<AtomicU64>,
     /// The readers that wait for a flush.
     waiters: Waiters,
+    /// The writes that no flush includes.
+    pub(super) withheld: Withheld,
 }
 
 /// Writes buffered groups to the engine.
@@ -238,6 +242,7 @@ impl Tree {
             held_bytes: AtomicUsize::new(0),
             changed_bytes: Arc::default(),
             waiters: Waiters::default(),
+            withheld: Withheld::NONE,
         })
     }
 
@@ -448,12 +453,22 @@ impl Tree {
         flusher.poll_flush(true).map(drop)
     }
 
+    pub(super) fn has_withheld_writes(&self) -> io::Result<bool> {
+        Ok(!self.withheld.keys(&self.buffer()?.writes).is_empty())
+    }
+
     /// Hands buffered writes to the flusher, until at most `kept_bytes` remain. The previous flush
     /// must have finished.
     fn start_flush(&self, flusher: &mut Flusher, kept_bytes: usize) -> io::Result<()> {
         let group = {
             let mut buffer = self.buffer_mut();
-            let group = Arc::new(buffer.take_writes(kept_bytes));
+            let mut group = buffer.take_writes(kept_bytes);
+            for key in self.withheld.keys(&group) {
+                if let Some(write) = group.remove(&key) {
+                    buffer.add(key, write);
+                }
+            }
+            let group = Arc::new(group);
             if group.is_empty() {
                 return Ok(());
             }

@@ -37,6 +37,8 @@ struct Retained {
     from: u64,
     /// In index order. Only the last segment can be empty.
     segments: Vec<Segment>,
+    /// A segment that begins before this index gets no more entries.
+    closed_before: u64,
 }
 
 impl SegmentedLog {
@@ -58,7 +60,11 @@ impl SegmentedLog {
         if let Some(last) = segments.last_mut() {
             last.preallocate(segment_bytes);
         }
-        let retained = Arc::new(RwLock::new(Retained { from, segments }));
+        let retained = Arc::new(RwLock::new(Retained {
+            from,
+            segments,
+            closed_before: 0,
+        }));
         let synced = retained.clone();
         // Only the last segment needs a sync: `append` syncs a full one before starting the next.
         let syncs = GroupCommit::start(LOG_NAME, move || {
@@ -167,7 +173,11 @@ impl SegmentedLog {
     /// Appends `entries` without syncing, and returns the bytes written. `first` is the index of
     /// the first one, and must follow the last stored entry, if there is one.
     pub fn append(&self, first: u64, entries: &[Vec<u8>]) -> io::Result<u64> {
-        let segments = &mut self.retained_mut().segments;
+        let Retained {
+            segments,
+            closed_before,
+            ..
+        } = &mut *self.retained_mut();
         let next = segments.last().map_or(first, Segment::next_index);
         if first != next {
             let message = format!("cannot append entry {first}: expected entry {next}");
@@ -177,10 +187,10 @@ impl SegmentedLog {
         let has_free_space = |last: &Segment| {
             !durability::free(&last.file).is_ok_and(|free| free < self.segment_bytes)
         };
-        if segments
-            .last()
-            .is_none_or(|last| last.len() >= self.segment_bytes && has_free_space(last))
-        {
+        if segments.last().is_none_or(|last| {
+            last.len() >= self.segment_bytes && has_free_space(last)
+                || last.first < *closed_before && !last.is_empty()
+        }) {
             if let Some(previous) = segments.last_mut() {
                 previous
                     .truncate(first)
@@ -193,6 +203,23 @@ impl SegmentedLog {
         let written = last.append(entries.iter().map(Vec::as_slice))?;
         last.preallocate(self.segment_bytes);
         Ok(written)
+    }
+
+    /// Ends the segment that has the entry `index`, and returns its last index. Returns `None` once
+    /// no file has that entry or an earlier one.
+    pub fn end_segment_of(&self, index: u64) -> Option<u64> {
+        let mut retained = self.retained_mut();
+        retained.closed_before = index + 1;
+        let mut segments = retained
+            .segments
+            .iter()
+            .filter(|segment| !segment.is_empty());
+        Some(
+            segments
+                .rfind(|segment| segment.first <= index)?
+                .next_index()
+                - 1,
+        )
     }
 
     /// Calls `done` once all earlier appends are durable. Concurrent calls share one sync.

@@ -9,6 +9,7 @@ use std::fmt;
 use crate::model::access::ldap_name::{canonical_dn, fold_ldap_value};
 use crate::model::access::name::{GroupName, ProviderName};
 use crate::model::proto::state::v1::{LdapRecord, MappedGroup, ProviderRecord};
+use crate::model::secret::is_encrypted;
 
 const MAX_GROUP_MAPPINGS: usize = 500;
 const MAX_CLAIMS: usize = 50;
@@ -41,6 +42,10 @@ fn is_short_line(text: &str) -> bool {
     text.len() <= MAX_FIELD_BYTES && !text.chars().any(char::is_control)
 }
 
+fn is_valid_secret(text: &str) -> bool {
+    is_encrypted(text) || is_short_line(text)
+}
+
 /// Returns whether `url` has this scheme, a loopback host and an explicit port.
 fn is_loopback_url(url: &str, scheme: &str) -> bool {
     let mut hosts = LOOPBACK_HOSTS.iter();
@@ -70,7 +75,7 @@ fn check_ldap(ldap: &LdapRecord) -> Result<(), String> {
     if ldap.urls.is_empty() {
         return Err("an LDAP server URL is required".to_owned());
     }
-    if !is_short_line(&ldap.bind_password) {
+    if !is_valid_secret(&ldap.bind_password) {
         return Err(format!(
             "the bind password must be a single line of at most {MAX_FIELD_BYTES} bytes"
         ));
@@ -136,7 +141,7 @@ impl Provider {
         if record.cli_client_id.is_empty() && !record.cli_client_secret.is_empty() {
             return invalid("a CLI client secret requires a CLI client ID".to_owned());
         }
-        if !is_short_line(&record.client_secret) || !is_short_line(&record.cli_client_secret) {
+        if !is_valid_secret(&record.client_secret) || !is_valid_secret(&record.cli_client_secret) {
             return invalid(format!(
                 "the client secret must be a single line of at most {MAX_FIELD_BYTES} bytes"
             ));

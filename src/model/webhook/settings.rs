@@ -5,6 +5,7 @@ use std::fmt;
 use crate::model::origin;
 use crate::model::policy::{Prefix, ancestors};
 use crate::model::proto::state::v1::{EventRecord, WebhookRecord};
+use crate::model::secret::is_encrypted;
 use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
 
 const MAX_SECRET_LEN: usize = 2048;
@@ -80,14 +81,18 @@ impl Webhook {
     pub fn from_record(name: &str, settings: WebhookRecord) -> Result<Webhook, WebhookInvalid> {
         let invalid = |reason: String| Err(WebhookInvalid(reason));
         check_name(name).map_err(WebhookInvalid)?;
-        if !is_http_url(&settings.url) || settings.url.contains('#') {
+        if !is_encrypted(&settings.url)
+            && (!is_http_url(&settings.url) || settings.url.contains('#'))
+        {
             // The URL is not quoted, because it may contain a secret.
             return invalid(
                 "the webhook URL is not valid; use a form such as https://hooks.example.com/registry"
                     .to_owned(),
             );
         }
-        let is_valid_header = |text: &str| text.len() <= MAX_SECRET_LEN && is_printable_ascii(text);
+        let is_valid_header = |text: &str| {
+            is_encrypted(text) || text.len() <= MAX_SECRET_LEN && is_printable_ascii(text)
+        };
         if !is_valid_header(&settings.secret) || !is_valid_header(&settings.authorization) {
             return invalid(format!(
                 "the secret and the Authorization header must each be a single line of at most \

@@ -211,6 +211,19 @@ impl Peers {
             .await
     }
 
+    /// Requests the status of the node `to`, which is not a member yet.
+    pub(crate) async fn status_at(
+        &self,
+        to: NodeId,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<pb::NodeStatusResponse, PeerError> {
+        let mut client = MetadataClient::new(self.open(address)?);
+        let request = self.request(Some(to), pb::NodeStatusRequest {});
+        self.await_response(to, timeout, client.node_status(request))
+            .await
+    }
+
     /// Tells the node at `address` that this cluster lists the address as a member's. The response
     /// is a rejection, so it is ignored.
     pub(super) async fn send_claim(&self, address: &str, has_quorum: bool) {

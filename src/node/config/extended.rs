@@ -16,6 +16,7 @@ pub(crate) struct Extended {
     pub file: Option<PathBuf>,
     pub join_secret: Option<PathBuf>,
     pub admin_token: Option<PathBuf>,
+    pub secrets_key_file: Option<PathBuf>,
     pub idle_timeout: Option<Duration>,
 }
 

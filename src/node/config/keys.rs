@@ -378,6 +378,15 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.prefetch, boolean(v)),
     ),
     key(
+        "secrets",
+        "key_file",
+        example("\"/etc/roadstead/secrets-key\""),
+        "File with the keys that encrypt stored secrets, one per line, each from `openssl rand \
+         -base64 32`. Use the same keys on all nodes. The file is reloaded when it changes. A new \
+         cluster is encrypted from the start; otherwise, run `roadstead secrets encrypt`.",
+        |d, v| put(&mut d.extended.secrets_key_file, path(v)),
+    ),
+    key(
         "meta",
         "cache_mib",
         default("256"),

@@ -70,6 +70,7 @@
 //! # REPOSITORY 0 REF           the names of the reports that list the image, separated by commas
 //! + ACCOUNT                    empty: the CI identity is combined with other matching identities
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
+//! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
 //!
@@ -91,6 +92,7 @@ pub const APPLIED: &[u8] = b"A";
 pub const HASH: &[u8] = b"H";
 pub const CLUSTER: &[u8] = b"c";
 pub const CA: &[u8] = b"C";
+pub(crate) const ENCRYPTION: &[u8] = b"$";
 pub const TIME: &[u8] = b"t";
 pub const DRILLS: &[u8] = b"D";
 pub const REPOSITORIES: &[u8] = b"r";
@@ -122,7 +124,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {

@@ -12,6 +12,7 @@ use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
 use crate::state::machine::context::{Apply, DONE};
+use crate::state::machine::secrets::secrets_changed;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
 
@@ -85,7 +86,10 @@ impl Apply<'_> {
         if let Some(outcome) = self.deduplicate(command, body)? {
             return Ok(outcome);
         }
+        let unencrypted = self.refuse_unencrypted(body)?;
         let decision = match body {
+            _ if unencrypted => Ok(Err(secrets_changed())),
+            Body::EncryptSecrets(encrypt) => self.encrypt_secrets(encrypt),
             Body::CreateCluster(create) => self.create_cluster(create),
             Body::Boot(boot) => self.boot(command, boot),
             Body::PutManifest(put) => self.put_manifest(put),

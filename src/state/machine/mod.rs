@@ -53,6 +53,7 @@ mod repositories;
 mod requests;
 pub(crate) mod salvage;
 mod scan_results;
+pub(crate) mod secrets;
 mod sync_ledger;
 mod tags;
 pub(crate) mod transaction;

@@ -38,7 +38,10 @@ pub(crate) struct Survivor {
 }
 
 /// Runs `change` as one transaction on `tree`.
-fn change<T>(tree: &Tree, change: impl FnOnce(&mut Apply) -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn change<T>(
+    tree: &Tree,
+    change: impl FnOnce(&mut Apply) -> io::Result<T>,
+) -> io::Result<T> {
     let before = Pending::new(tree);
     let mut apply = Apply::new(&before, 0);
     apply.version = COMMAND_VERSION;

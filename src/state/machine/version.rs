@@ -84,6 +84,8 @@ pub(crate) const VERSION_WITH_BASE_CHANGES: u32 = 14;
 pub(crate) const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
+/// Adds the encryption of secrets.
+pub(crate) const VERSION_WITH_ENCRYPTION: u32 = 14;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -193,6 +195,7 @@ pub fn of_command(body: &Body) -> u32 {
         Body::RaiseVersion(raise) => raise.to,
         _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
+        Body::EncryptSecrets(_) => VERSION_WITH_ENCRYPTION,
         Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
         Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,

@@ -222,7 +222,10 @@ impl View {
     /// Returns all keys that verify tokens. The one that is not retired also signs new tokens.
     pub fn signing_keys(&self) -> io::Result<Vec<SigningKey>> {
         let stored = self.records(keys::SIGNING_KEYS, "signing key")?;
-        let key = |(kid, record)| SigningKey { kid, record };
+        let key = |(kid, record): (String, _)| SigningKey {
+            record: self.decrypted(keys::SIGNING_KEYS, &kid, record),
+            kid,
+        };
         Ok(stored.into_iter().map(key).collect())
     }
 
@@ -276,12 +279,16 @@ impl View {
 
     pub fn provider(&self, name: &str) -> io::Result<Option<Provider>> {
         let record = self.message::<pb::ProviderRecord>(&keys::provider(name))?;
-        Ok(record.and_then(|record| Provider::from_record(name, record).ok()))
+        Ok(record.and_then(|record| {
+            Provider::from_record(name, self.decrypted(keys::PROVIDERS, name, record)).ok()
+        }))
     }
 
     pub fn providers(&self) -> io::Result<Vec<Provider>> {
         let records = self.records(keys::PROVIDERS, "provider")?.into_iter();
-        let read = |(name, record): (String, _)| Provider::from_record(&name, record).ok();
+        let read = |(name, record): (String, _)| {
+            Provider::from_record(&name, self.decrypted(keys::PROVIDERS, &name, record)).ok()
+        };
         Ok(records.filter_map(read).collect())
     }
 

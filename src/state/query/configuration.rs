@@ -24,7 +24,10 @@ impl View {
         let mut apply = Apply::new(&before, self.applied_index()? + 1);
         Ok(match apply.run_configuration_steps(command)? {
             Some((position, refusal)) => Err((position, refusal.shown())),
-            None => Ok(View::new(self.tree.overlaid(apply.tx.finish()?)?)),
+            None => Ok(View::with_keyring(
+                self.tree.overlaid(apply.tx.finish()?)?,
+                self.keyring.clone(),
+            )),
         })
     }
 }

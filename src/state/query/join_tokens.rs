@@ -25,7 +25,7 @@ fn has_active_node(nodes: &[NodeInfo], region: &str) -> bool {
 impl View {
     /// Returns the CA that signs node certificates, or `None` if operators provide their own.
     pub fn ca(&self) -> io::Result<Option<pb::CaRecord>> {
-        self.message(keys::CA)
+        Ok(self.decrypted(keys::CA, "", self.message(keys::CA)?))
     }
 
     pub fn join_token(&self, id: &str) -> io::Result<Option<pb::JoinTokenRecord>> {

@@ -35,6 +35,7 @@ mod risk;
 mod scans;
 mod search;
 mod search_scope;
+mod secrets;
 mod sync_ledger;
 mod under_replicated;
 mod untagged;

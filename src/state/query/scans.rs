@@ -122,7 +122,9 @@ impl View {
 
     pub fn scanners(&self) -> io::Result<Vec<Scanner>> {
         let records = self.records(keys::SCANNERS, "scanner")?.into_iter();
-        let read = |(name, record): (String, _)| Scanner::from_record(&name, record).ok();
+        let read = |(name, record): (String, _)| {
+            Scanner::from_record(&name, self.decrypted(keys::SCANNERS, &name, record)).ok()
+        };
         Ok(records.filter_map(read).collect())
     }
 

@@ -29,13 +29,17 @@ pub struct CachedImage {
 impl View {
     pub fn upstreams(&self) -> io::Result<Vec<Upstream>> {
         let records = self.records(keys::UPSTREAMS, "upstream")?.into_iter();
-        let read = |(name, record): (String, _)| Upstream::from_record(&name, record).ok();
+        let read = |(name, record): (String, _)| {
+            Upstream::from_record(&name, self.decrypted(keys::UPSTREAMS, &name, record)).ok()
+        };
         Ok(records.filter_map(read).collect())
     }
 
     pub fn upstream(&self, name: &str) -> io::Result<Option<Upstream>> {
         let record = self.message::<pb::UpstreamRecord>(&keys::upstream(name))?;
-        Ok(record.and_then(|record| Upstream::from_record(name, record).ok()))
+        Ok(record.and_then(|record| {
+            Upstream::from_record(name, self.decrypted(keys::UPSTREAMS, name, record)).ok()
+        }))
     }
 
     /// Returns the upstream that serves the repository, if any.

@@ -13,11 +13,14 @@ use crate::model::topology::RegionName;
 use crate::state::keys;
 use crate::state::machine::applied::{last_applied, state_hash};
 use crate::state::machine::version;
+use crate::util::keyring::Keyring;
 
 /// A read-only handle to the replicated state. Each read sees the latest applied entry.
 #[derive(Clone)]
 pub struct View {
     pub(crate) tree: Tree,
+    /// The keys that decrypt the secrets in records.
+    pub(crate) keyring: Keyring,
 }
 
 /// The cluster's identity and default replication settings.
@@ -34,7 +37,11 @@ pub struct Cluster {
 
 impl View {
     pub fn new(tree: Tree) -> View {
-        View { tree }
+        View::with_keyring(tree, Keyring::default())
+    }
+
+    pub(crate) fn with_keyring(tree: Tree, keyring: Keyring) -> View {
+        View { tree, keyring }
     }
 
     /// Reads and decodes the protobuf record at `key`.

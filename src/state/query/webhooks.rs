@@ -16,13 +16,17 @@ use crate::state::query::view::View;
 impl View {
     pub fn webhooks(&self) -> io::Result<Vec<Webhook>> {
         let records = self.records(keys::WEBHOOKS, "webhook")?.into_iter();
-        let read = |(name, record): (String, _)| Webhook::from_record(&name, record).ok();
+        let read = |(name, record): (String, _)| {
+            Webhook::from_record(&name, self.decrypted(keys::WEBHOOKS, &name, record)).ok()
+        };
         Ok(records.filter_map(read).collect())
     }
 
     pub fn webhook(&self, name: &str) -> io::Result<Option<Webhook>> {
         let record = self.message::<pb::WebhookRecord>(&keys::webhook(name))?;
-        Ok(record.and_then(|record| Webhook::from_record(name, record).ok()))
+        Ok(record.and_then(|record| {
+            Webhook::from_record(name, self.decrypted(keys::WEBHOOKS, name, record)).ok()
+        }))
     }
 
     /// Returns the range of stored event numbers.

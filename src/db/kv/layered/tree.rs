@@ -102,8 +102,9 @@ impl LayeredTree {
             base,
         };
         let (active, capacity) = (layers.active.tree.clone(), kv.write_buffer_bytes());
-        let buffered =
+        let mut buffered =
             write_behind::Tree::layered(active, layers.clone(), cached_prefixes, capacity)?;
+        buffered.withheld = kv.withheld();
         Ok(LayeredTree {
             kv: kv.clone(),
             buffered: Arc::new(buffered),
@@ -181,8 +182,14 @@ impl LayeredTree {
     }
 
     /// Flushes and seals the layers. Later writes stay in memory, so that the seal remains valid.
+    /// While any write is withheld, there is no seal, and the next start replays the log.
     pub fn seal(&self) -> io::Result<()> {
         self.buffered.hold_writes(usize::MAX)?;
+        let is_withheld =
+            |layer: &ChangeLayer| !self.kv.withheld().keys(&layer.buffered).is_empty();
+        if self.buffered.has_withheld_writes()? || self.layers.frozen.iter().any(is_withheld) {
+            return Ok(());
+        }
         self.buffered.flush()?;
         for layer in &self.layers.frozen {
             layer.apply(&layer.buffered, |_| Ok(true))?;

@@ -118,6 +118,10 @@ impl Store {
         })
     }
 
+    pub(crate) fn exists(dir: &Path) -> bool {
+        dir.join(DB_FILE).exists()
+    }
+
     /// Returns whether the database in `dir` is neither in use nor marked as closed cleanly. Unlike
     /// opening it, this takes no time.
     pub fn was_abandoned(dir: &Path) -> bool {

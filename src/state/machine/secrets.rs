@@ -1,0 +1,251 @@
+//! Locates the secrets in commands and records, and applies `EncryptSecrets`. The proposer encrypts,
+//! so the state machine needs no key.
+//!
+//! Invariant: while the state has an `EncryptionRecord`, every stored secret is encrypted with the
+//! key that it names.
+
+use std::io;
+
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use crate::db::decode::decode;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::secret::{HasSecrets, Secret, split_ciphertext};
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+
+/// Stands for the CA in the list of discarded secrets.
+pub(crate) const LOST_CA: &str = "CA";
+/// Replaces a credential that was lost with its key. An empty one would disable authentication.
+const LOST_CREDENTIAL: &str = "lost-with-the-secrets-key";
+/// Replaces the URL of a webhook in the same way. The name cannot resolve (RFC 6761).
+const LOST_URL: &str = "https://lost-with-the-secrets-key.invalid/";
+
+type Visitor<'a> = &'a mut dyn FnMut(Secret);
+/// Passes the secrets of an encoded record to a visitor, and encodes the record again.
+type Rewrite = fn(&[u8], Visitor) -> io::Result<Vec<u8>>;
+
+/// The key prefix, the command and the type of each kind of record with secrets.
+const KINDS: [(&[u8], &str, Rewrite); 7] = [
+    (keys::CA, "certs", rewrite::<pb::CaRecord>),
+    (
+        keys::SIGNING_KEYS,
+        "signing-key",
+        rewrite::<pb::SigningKeyRecord>,
+    ),
+    (keys::UPSTREAMS, "upstream", rewrite::<pb::UpstreamRecord>),
+    (
+        keys::REPLICATION_RULES,
+        "replication",
+        rewrite::<pb::ReplicationRuleRecord>,
+    ),
+    (keys::PROVIDERS, "provider", rewrite::<pb::ProviderRecord>),
+    (keys::WEBHOOKS, "webhook", rewrite::<pb::WebhookRecord>),
+    (keys::SCANNERS, "scanner", rewrite::<pb::ScannerRecord>),
+];
+
+fn rewrite<T: Message + Default + HasSecrets>(value: &[u8], visit: Visitor) -> io::Result<Vec<u8>> {
+    let mut record: T = decode("state record", value)?;
+    record.secrets().into_iter().for_each(visit);
+    Ok(record.encode_to_vec())
+}
+
+/// Calls `visit` for each secret in a pair of the state.
+pub(crate) fn visit_pair(key: &[u8], value: &[u8], visit: Visitor) -> io::Result<()> {
+    let kind = KINDS.iter().find(|(prefix, ..)| key.starts_with(prefix));
+    kind.map_or(Ok(()), |(.., rewrite)| rewrite(value, visit).map(drop))
+}
+
+/// Returns whether a pair of the state has a secret in plain text.
+pub(crate) fn has_plain_text(key: &[u8], value: &[u8]) -> bool {
+    let mut is_found = false;
+    let visited = visit_pair(key, value, &mut |secret| {
+        is_found |= secret.key_id().is_none()
+    });
+    is_found || visited.is_err()
+}
+
+/// Returns whether [`of_command`] can find a secret in `body`.
+pub(crate) fn may_have_secrets(body: &Body) -> bool {
+    matches!(
+        body,
+        Body::PutCa(_)
+            | Body::PutSigningKey(_)
+            | Body::PutUpstream(_)
+            | Body::PutReplicationRule(_)
+            | Body::PutProvider(_)
+            | Body::PutWebhook(_)
+            | Body::PutScanner(_)
+            | Body::ApplyConfiguration(_)
+    )
+}
+
+/// Returns the key of each record that `body` stores, with the secrets that it gets.
+pub(crate) fn of_command(body: &mut Body) -> Vec<(Vec<u8>, Vec<Secret<'_>>)> {
+    // A command and its step have the same name and message.
+    macro_rules! of_object {
+        ($kind:ident, $value:expr) => {
+            match $value {
+                $kind::PutUpstream(put) => {
+                    Some((keys::upstream(&put.name), put.upstream.secrets()))
+                }
+                $kind::PutProvider(put) => {
+                    Some((keys::provider(&put.name), put.provider.secrets()))
+                }
+                $kind::PutWebhook(put) => Some((keys::webhook(&put.name), put.webhook.secrets())),
+                $kind::PutScanner(put) => Some((keys::scanner(&put.name), put.scanner.secrets())),
+                $kind::PutReplicationRule(put) => {
+                    Some((keys::replication_rule(&put.name), put.settings.secrets()))
+                }
+                _ => None,
+            }
+        };
+    }
+    match body {
+        Body::PutCa(put) => vec![(keys::CA.to_vec(), put.secrets())],
+        Body::PutSigningKey(put) => vec![(keys::signing_key(&put.kid), put.record.secrets())],
+        Body::ApplyConfiguration(apply) => {
+            let steps = apply.steps.iter_mut().flat_map(|step| &mut step.body);
+            steps.filter_map(|step| of_object!(Step, step)).collect()
+        }
+        body => Vec::from_iter(of_object!(Body, body)),
+    }
+}
+
+/// Refuses a command that was encrypted for an earlier state. The proposer encrypts it again.
+pub(crate) fn secrets_changed() -> Refusal {
+    refuse(
+        pb::Reason::PreconditionFailed,
+        "the secrets or their key changed meanwhile",
+    )
+}
+
+impl Apply<'_> {
+    /// Calls `visit` with each stored secret and the key of its record, and stores the changes.
+    /// Returns a fingerprint of the secrets as they were.
+    pub(crate) fn rewrite_secrets(
+        &mut self,
+        mut visit: impl FnMut(&[u8], Secret),
+    ) -> io::Result<Vec<u8>> {
+        let mut fingerprint = Sha256::new();
+        for (prefix, _, rewrite) in KINDS {
+            for (key, value) in self.tx.scan(prefix)? {
+                let value = rewrite(&value, &mut |secret| {
+                    for part in [&key[..], secret.field.as_bytes(), secret.get()] {
+                        fingerprint.update(Sha256::digest(part));
+                    }
+                    visit(&key, secret);
+                })?;
+                self.tx.put(key, value);
+            }
+        }
+        Ok(fingerprint.finalize().to_vec())
+    }
+
+    fn encryption(&self) -> io::Result<Option<pb::EncryptionRecord>> {
+        self.tx.message(keys::ENCRYPTION)
+    }
+
+    /// Returns whether `body` has a secret that the current key has not encrypted. The entry must
+    /// then be erased from the logs as well.
+    pub(super) fn refuse_unencrypted(&mut self, body: &Body) -> io::Result<bool> {
+        let record = may_have_secrets(body).then(|| self.encryption());
+        let Some(mut record) = record.transpose()?.flatten() else {
+            return Ok(false);
+        };
+        let mut body = body.clone();
+        let mut secrets = of_command(&mut body)
+            .into_iter()
+            .flat_map(|(_, secrets)| secrets);
+        let is_refused = secrets.any(|secret| secret.key_id() != Some(&record.key_id));
+        if is_refused {
+            record.erase_up_to = self.index;
+            self.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+        }
+        Ok(is_refused)
+    }
+
+    pub(super) fn encrypt_secrets(&mut self, command: &pb::EncryptSecrets) -> Decision {
+        let mut record = self.encryption()?.unwrap_or_default();
+        if command.erased_up_to > 0 {
+            if command.erased_up_to == record.erase_up_to {
+                (record.erase_up_to, record.previous_keys) = (0, Vec::new());
+                self.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+            }
+            return Ok(Ok(DONE));
+        }
+        self.atomically(|apply| {
+            let (mut values, mut is_valid) = (command.values.iter(), !command.key_id.is_empty());
+            let fingerprint = apply.rewrite_secrets(|_, mut secret| {
+                let value = values.next().map_or(&[][..], String::as_bytes);
+                is_valid &= split_ciphertext(value).is_some_and(|(id, _)| id == command.key_id);
+                secret.set(value);
+            })?;
+            if !is_valid || fingerprint != command.fingerprint {
+                return Ok(Err(secrets_changed()));
+            }
+            let previous = std::mem::replace(&mut record.key_id, command.key_id.clone());
+            record.previous_keys.push(previous);
+            record
+                .previous_keys
+                .retain(|id| !id.is_empty() && *id != command.key_id);
+            // A cluster that is encrypted before it is created has nothing to erase.
+            if apply.tx.has(keys::CLUSTER)? {
+                record.erase_up_to = apply.index;
+            }
+            apply.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+            Ok(Ok(DONE))
+        })
+    }
+
+    /// Removes every secret and the encryption from the state of a stopped node. Returns the
+    /// credentials that an operator must enter again, as `COMMAND NAME: FIELD`, and [`LOST_CA`].
+    pub(crate) fn discard_secrets(&mut self) -> io::Result<Vec<String>> {
+        let mut lost = Vec::from_iter(self.tx.has(keys::CA)?.then(|| LOST_CA.to_owned()));
+        for prefix in [keys::CA, keys::SIGNING_KEYS, keys::ENCRYPTION] {
+            for (key, _) in self.tx.scan(prefix)? {
+                self.tx.delete(key);
+            }
+        }
+        self.rewrite_secrets(|key, mut secret| {
+            let kind = KINDS.iter().find(|(prefix, ..)| key.starts_with(prefix));
+            let (command, name) = (
+                kind.map_or("", |kind| kind.1),
+                String::from_utf8_lossy(&key[1..]),
+            );
+            lost.push(format!("{command} {name}: {}", secret.field));
+            secret.set(
+                if secret.field == "url" {
+                    LOST_URL
+                } else {
+                    LOST_CREDENTIAL
+                }
+                .as_bytes(),
+            );
+        })?;
+        // Failed logins could lock the accounts at the other registries.
+        for (key, value) in self.tx.scan(keys::REPLICATION_RULES)? {
+            let mut rule: pb::ReplicationRuleRecord = decode("replication rule", &value)?;
+            if let Some(settings) = rule
+                .settings
+                .as_mut()
+                .filter(|settings| !settings.password.is_empty())
+            {
+                (settings.paused, rule.run, rule.requested_at_ms) = (true, None, 0);
+                self.tx.put_message(key, &rule);
+            }
+        }
+        for (key, value) in self.tx.scan(keys::UPSTREAMS)? {
+            let mut upstream: pb::UpstreamRecord = decode("upstream", &value)?;
+            // Without a user, ECR would switch to the identity of the node.
+            if upstream.ecr.is_none() {
+                (upstream.user, upstream.password) = Default::default();
+                self.tx.put_message(key, &upstream);
+            }
+        }
+        Ok(lost)
+    }
+}
