@@ -16,8 +16,8 @@ use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
     apply, audit, backup, certs, config, dev, drill, gc, harbor, help, jobs, login, maintenance,
-    manual, output, paths, policy, region, scanner, scrub, selftest, serve, status, transfer,
-    upgrade, upstream, verify, webhook,
+    manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve, status,
+    transfer, upgrade, upstream, verify, webhook,
 };
 
 /// A geo-replicated container registry.
@@ -275,6 +275,12 @@ enum Command {
   roadstead signing-key list
   roadstead signing-key rotate")]
     SigningKey(audit::SigningKey),
+    /// Encrypt the stored secrets, and rotate their key
+    #[command(subcommand)]
+    #[command(after_help = "Examples:
+  roadstead secrets encrypt
+  roadstead secrets status")]
+    Secrets(secrets::Command),
     /// Add, inspect, drain and remove regions
     #[command(subcommand)]
     #[command(after_help = "Examples:
@@ -419,6 +425,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::SigningKey(command) => {
             Box::pin(audit::run_signing_key(command, connection.open()?, format))
         }
+        Command::Secrets(command) => Box::pin(secrets::run(command, connection.open()?, format)),
         Command::Status(args) => Box::pin(status::run(args, connection, format)),
         Command::Jobs => Box::pin(jobs::run(connection.open()?, format)),
         Command::Image(command) => Box::pin(image::run(command, connection.open()?, format)),

@@ -23,6 +23,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "ci",
             "provider",
             "signing-key",
+            "secrets",
             "audit",
         ],
     ),

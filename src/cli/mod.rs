@@ -40,6 +40,7 @@ mod region;
 mod restart;
 mod scanner;
 mod scrub;
+mod secrets;
 mod selftest;
 mod serve;
 mod status;

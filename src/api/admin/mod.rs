@@ -25,6 +25,7 @@ mod risk;
 mod router;
 mod scanners;
 mod scrub;
+mod secrets;
 mod status;
 mod transfers;
 mod upgrade;

@@ -508,6 +508,6 @@ pub struct ConfigurationProblem {
 pub(crate) struct WithEffects<T> {
     #[serde(flatten)]
     pub value: T,
-    /// Warnings about the images that the change blocks or makes evictable.
+    /// Warnings about the change, such as the images that it blocks or makes evictable.
     pub effects: Vec<String>,
 }

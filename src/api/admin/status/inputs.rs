@@ -12,14 +12,15 @@ use crate::api::admin::status::catching_up::catching_up;
 use crate::api::admin::status::round_trips::{RoundTrips, rounded_ms};
 use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{
-    clocks, jobs, links, logs, object_storage, replicas, rivals, tolerance, traffic, volumes,
+    clocks, jobs, links, logs, object_storage, replicas, rivals, secrets, tolerance, traffic,
+    volumes,
 };
 use crate::api::types::{
     CANNOT_FOLLOW_LEADER, Node, PendingJoin, Region, State, StateHash, Status, VolumeKind,
 };
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, Prefix};
-use crate::model::proto::state::v1::MaintenanceRecord;
+use crate::model::proto::state::v1::{EncryptionRecord, MaintenanceRecord};
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
@@ -62,6 +63,7 @@ pub struct StatusInputs {
     pub gc_pause: Option<GcPause>,
     pub(crate) last_backups: LastBackups,
     pub maintenance: Option<MaintenanceRecord>,
+    pub encryption: Option<EncryptionRecord>,
     /// Each node's offset from the median clock, in milliseconds.
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The advertised peer address of this node.
@@ -108,6 +110,8 @@ impl StatusInputs {
         let mut reasons = self.reasons(&regions, leader, writable);
         let findings = self.check_guarantees();
         reasons.extend(findings.failures);
+        let secrets = secrets::describe(self.encryption.as_ref(), &self.nodes, &self.statuses);
+        reasons.extend(secrets::failures(&secrets));
         let working = self.storing_regions(&regions);
         let unmet = self.policies.iter().filter(|_| writable);
         let unmet: Vec<_> = unmet
@@ -137,6 +141,7 @@ impl StatusInputs {
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
         warnings.extend(broken_links.iter().map(links::warning));
         warnings.extend(findings.warnings);
+        warnings.extend(secrets::warning(&secrets));
         warnings.extend(self.learner_warnings());
         warnings.extend(
             logs::of_nodes(&self.nodes, &self.statuses)

@@ -16,6 +16,7 @@ mod object_storage;
 mod replicas;
 mod rivals;
 mod round_trips;
+pub(super) mod secrets;
 #[cfg(test)]
 pub mod tests;
 mod tolerance;

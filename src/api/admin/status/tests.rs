@@ -112,6 +112,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         gc_pause: None,
         last_backups: Default::default(),
         maintenance: None,
+        encryption: None,
         clock_offsets_ms: BTreeMap::new(),
         peer_address: "127.0.0.1:5012".to_owned(),
         is_for_admin: true,

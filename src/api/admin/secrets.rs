@@ -1,0 +1,140 @@
+//! Routes that show the encryption of the stored secrets, and encrypt them.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, node_statuses};
+use crate::api::admin::status::secrets::describe;
+use crate::api::types::{NodeKeys, Secrets, WithEffects};
+use crate::consensus;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_ENCRYPTION;
+use crate::util::budget::Budget;
+use crate::util::tasks::blocking;
+
+const PATH: &str = "/api/v1/secrets";
+const ACTION: &str = "secrets-encrypt";
+/// Longer than the interval at which nodes reload their key files.
+const RELOAD_WAIT: Duration = Duration::from_secs(1);
+const KEY_HINT: &str =
+    "give every node the same secrets.key_file, and check with `roadstead secrets status`";
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::get(PATH, show, Access::GlobalAdmin("secrets-status"))
+            .summary("Get the keys that the stored secrets need, and those that each node has")
+            .response::<Secrets>(),
+        Route::post(
+            "/api/v1/secrets/encrypt",
+            encrypt,
+            Access::GlobalAdmin(ACTION),
+        )
+        .summary(
+            "Encrypt the stored secrets with the first key; repeat until `is_finished` is true",
+        )
+        .response::<WithEffects<Secrets>>()
+        .errors(&[409]),
+    ]
+}
+
+/// Returns the state of the encryption, and the index up to which nodes must erase their files.
+async fn read(api: &Api) -> Result<(Secrets, u64), ApiError> {
+    let view = api.metadata.view();
+    let (record, nodes) = (view.encryption()?, view.nodes()?);
+    let statuses = node_statuses(api, &Vec::from_iter(nodes.iter().map(|node| node.id))).await?;
+    let secrets = describe(record.as_ref(), &nodes, &statuses);
+    Ok((secrets, record.unwrap_or_default().erase_up_to))
+}
+
+async fn show(State(api): State<Api>) -> ApiResult<Secrets> {
+    // A stale node could report that a needed key is not.
+    api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
+    Ok(Json(read(&api).await?.0))
+}
+
+/// Lists the nodes that are not known to have `key`.
+fn obstacles(secrets: &Secrets, key: &String) -> Vec<String> {
+    let describe = |node: &NodeKeys| match &node.keys {
+        Some(keys) if keys.contains(key) => None,
+        Some(_) => Some(format!("region {} lacks key {key}", node.region)),
+        None => Some(format!("region {} is unreachable", node.region)),
+    };
+    secrets.nodes.iter().filter_map(describe).collect()
+}
+
+/// Returns the first key in this node's file.
+async fn first_key(api: &Api) -> Result<String, ApiError> {
+    let keyring = api.metadata.view().keyring;
+    let ids = blocking(move || Ok(keyring.reload().map(|()| keyring.ids()))).await?;
+    let first = ids
+        .map_err(|error| ApiError::conflict(error, KEY_HINT))?
+        .into_iter()
+        .next();
+    first.ok_or_else(|| ApiError::conflict("secrets.key_file is not set on this node", KEY_HINT))
+}
+
+async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffects<Secrets>> {
+    // A stale member list could hide a node that lacks the key.
+    let version = api
+        .metadata
+        .confirm(Budget::default(), View::cluster_version)
+        .await?;
+    let (needed, now) = (VERSION_WITH_ENCRYPTION, version.unwrap_or(0));
+    if now < needed {
+        return Err(consensus::Error::NotRaised { needed, now }.into());
+    }
+    let key = first_key(&api).await?;
+    let (mut secrets, erase_up_to) = read(&api).await?;
+    let command = if secrets.key.as_ref() != Some(&key) {
+        if !obstacles(&secrets, &key).is_empty() {
+            tokio::time::sleep(RELOAD_WAIT).await;
+            secrets = read(&api).await?.0;
+        }
+        let obstacles = obstacles(&secrets, &key).join("; ");
+        if !obstacles.is_empty() {
+            return Err(ApiError::conflict(
+                format!("nothing was changed: {obstacles}"),
+                KEY_HINT,
+            ));
+        }
+        let planned = api.metadata.view().plan_encryption(&key);
+        Some((
+            planned.map_err(|error| ApiError::conflict(error, KEY_HINT))?,
+            "encrypted",
+        ))
+    } else if !secrets.is_finished && secrets.nodes.iter().all(|node| node.is_erased) {
+        let finish = pb::EncryptSecrets {
+            erased_up_to: erase_up_to,
+            ..Default::default()
+        };
+        Some((finish, "earlier copies erased"))
+    } else {
+        None
+    };
+    if let Some((command, detail)) = command {
+        caller
+            .commit(ACTION, &key, detail, Command::EncryptSecrets(command))
+            .await?;
+        secrets = read(&api).await?.0;
+    }
+    let disagrees = |node: &NodeKeys| {
+        let first = node
+            .keys
+            .as_ref()?
+            .first()
+            .filter(|first| **first != key && secrets.is_finished)?;
+        Some(format!(
+            "the first key in region {} is {first}, not {key}; if that is the new key, update every key file and run this command again",
+            node.region
+        ))
+    };
+    let effects = secrets.nodes.iter().filter_map(disagrees).collect();
+    Ok(Json(WithEffects {
+        value: secrets,
+        effects,
+    }))
+}

@@ -1,0 +1,97 @@
+//! `roadstead secrets`: encrypts the stored secrets, and shows which keys they need.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use tokio::time::Instant;
+
+use crate::api::types::{NodeKeys, Secrets};
+use crate::cli::connection::{Client, retry_transient};
+use crate::cli::output;
+use crate::cli::output::{Failure, Format, Progress};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Covers a restart or an election.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Covers a snapshot of a large registry.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(900);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Encrypt all stored secrets with the first key in secrets.key_file
+    ///
+    /// Starts only if every node has that key. Succeeds once every node has erased its earlier copies of
+    /// the secrets. If the command is interrupted, run it again.
+    Encrypt,
+    /// Show which keys are needed, and which keys each node has
+    Status,
+}
+
+pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Status => format.show(&client.get("/api/v1/secrets").await?, render),
+        Command::Encrypt => format.show(&encrypt(&client).await?, |secrets| {
+            render(secrets) + "\nEarlier backups, and stores that `roadstead recover` has saved, are unchanged: they contain the secrets in\nplain text, or need their earlier key. Take a new backup now, and keep the key file apart from it.\n"
+        }),
+    }
+}
+
+async fn encrypt(client: &Client) -> Result<Secrets, Failure> {
+    let (started_at, mut progress) = (Instant::now(), Progress::new("secrets encrypt"));
+    let mut all_responded_at = started_at;
+    loop {
+        let request = || client.call(Method::POST, "/api/v1/secrets/encrypt");
+        let secrets: Secrets = retry_transient(Instant::now() + OUTAGE_TIMEOUT, request).await?;
+        if secrets.is_finished {
+            progress.finish();
+            return Ok(secrets);
+        }
+        let pending = Vec::from_iter(secrets.nodes.iter().filter(|node| !node.is_erased));
+        if pending.iter().all(|node| node.keys.is_some()) {
+            all_responded_at = Instant::now();
+        }
+        let regions = Vec::from_iter(pending.iter().map(|node| node.region.as_str())).join(", ");
+        if all_responded_at.elapsed() > OUTAGE_TIMEOUT || started_at.elapsed() > ERASE_TIMEOUT {
+            return Err(Failure::pending(
+                format!(
+                    "the secrets are encrypted, but these regions may still have earlier copies: {regions}"
+                ),
+                "keep all keys; start or remove those regions, or check their logs, and run the command again",
+            ));
+        }
+        if !regions.is_empty() {
+            progress.update(&format!("erasing earlier copies in {regions}"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn render(secrets: &Secrets) -> String {
+    let mut text = match &secrets.key {
+        None => "the secrets are not encrypted; set secrets.key_file on every node, then run `roadstead secrets encrypt`\n".to_owned(),
+        Some(key) if secrets.is_finished => format!("the secrets are encrypted with key {key}\n"),
+        Some(key) => format!("the secrets are encrypted with key {key}, but earlier copies may remain; run `roadstead secrets encrypt`\n"),
+    };
+    if secrets.key.is_some() {
+        text += &format!("needed keys: {}\n", secrets.needed_keys.join(", "));
+    }
+    let keys = |node: &NodeKeys| match &node.keys {
+        None => "no response".to_owned(),
+        Some(keys) if keys.is_empty() => "none".to_owned(),
+        Some(keys) => keys.join(" "),
+    };
+    let table = output::Columns::of(&secrets.nodes)
+        .column("REGION", |node| &node.region)
+        .column("NODE", |node| &node.node)
+        .column("KEYS, IN FILE ORDER", keys)
+        .optional("EARLIER COPIES", |node| {
+            secrets.key.as_ref().map(|_| {
+                if node.is_erased {
+                    "erased"
+                } else {
+                    "may remain"
+                }
+            })
+        });
+    text + "\n" + &table.render()
+}
