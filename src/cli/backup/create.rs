@@ -51,6 +51,9 @@ struct CreateReport {
     generation: String,
     #[serde(flatten)]
     manifest: Manifest,
+    /// The ID of the key that a restore needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets_key: Option<String>,
     /// Whether the cluster recorded this backup as its last successful one.
     recorded: bool,
     pruned: Option<Pruned>,
@@ -117,13 +120,19 @@ async fn create(
     let mut created = CreateReport {
         generation: writer.commit(&draft).await.map_err(location_failure)?,
         manifest: draft.manifest.clone(),
+        secrets_key: draft.secrets_key.clone(),
         recorded: false,
         pruned: None,
         warnings: Vec::new(),
     };
     if store.directory().is_none() {
+        let exposed = if draft.secrets_key.is_some() {
+            "images"
+        } else {
+            "signing keys"
+        };
         created.warnings.push(format!(
-            "anyone who can read {store} gets the cluster's signing keys and password hashes; restrict access to the bucket"
+            "anyone who can read {store} gets the cluster's {exposed} and password hashes; restrict access to the bucket"
         ));
     }
     let result = match created.manifest.missing.len() {
@@ -230,7 +239,12 @@ fn render(created: &CreateReport, store: &Store, args: &Args) -> String {
     }
     text += &output::staleness_warning(manifest.staleness_ms);
     text += &render_digests("missing", &manifest.missing);
-    text += "the backup contains cluster secrets: protect it like a private key\n";
+    text += &match &created.secrets_key {
+        Some(key) => format!(
+            "the backup's secrets are encrypted with key {key}: keep that key, apart from the backup\n"
+        ),
+        None => "the backup contains cluster secrets: protect it like a private key\n".to_owned(),
+    };
     for warning in &created.warnings {
         text += &format!("warning: {warning}\n");
     }

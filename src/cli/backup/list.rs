@@ -25,6 +25,8 @@ struct Row<'a> {
     /// The reason that the generation is unreadable.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets_key: Option<&'a String>,
     #[serde(flatten)]
     manifest: Option<&'a Manifest>,
 }
@@ -56,6 +58,7 @@ fn row(generation: &Generation) -> Row<'_> {
         generation: &generation.id,
         state,
         error: generation.manifest.as_ref().err(),
+        secrets_key: generation.secrets_key.as_ref(),
         manifest: generation.manifest.as_ref().ok(),
     }
 }
@@ -75,6 +78,7 @@ fn render(listing: &Listing<'_>) -> String {
         .optional("BLOBS", |row| Some(row.manifest?.blobs.blobs))
         .optional("SIZE", |row| Some(output::bytes(row.manifest?.blobs.bytes)))
         .optional("LINEAGE", |row| row.manifest.map(lineage))
+        .optional("SECRETS KEY", |row| row.secrets_key)
         .render();
     for row in &listing.generations {
         if let Some(error) = row.error {

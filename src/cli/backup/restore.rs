@@ -16,7 +16,8 @@ use crate::cli::output::{Failure, Format, Progress, error_chain};
 use crate::model::topology::RegionName;
 use crate::node;
 use crate::node::backup;
-use crate::node::backup::Restored;
+use crate::node::backup::{Keys, Restored};
+use crate::util::keyring::Keyring;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -31,6 +32,12 @@ pub struct Args {
     /// Set the address that other regions use to reach the restored node
     #[arg(long, value_name = "HOST:PORT")]
     peer_advertise: String,
+    /// Read the key of an encrypted backup from this file, which the node needs as secrets.key_file
+    #[arg(long, value_name = "FILE", env = "ROADSTEAD_SECRETS__KEY_FILE")]
+    key_file: Option<PathBuf>,
+    /// Restore an encrypted backup whose key is lost: discard its secrets, and list those to enter again
+    #[arg(long)]
+    without_key: bool,
 }
 
 #[derive(Serialize)]
@@ -38,6 +45,12 @@ struct Report {
     generation: String,
     /// False if the generation was created with `--no-blobs`.
     with_blobs: bool,
+    /// The ID of the key that the restored node needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets_key: Option<String>,
+    /// With `--without-key`, the credentials that must be entered again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_credentials: Option<Vec<String>>,
     #[serde(flatten)]
     restored: Restored,
 }
@@ -59,6 +72,23 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
     let generation = backup::select_generation(&store, args.generation.as_deref()).await;
     let generation = generation.map_err(location_failure)?;
     backup::refuse_backup_as_data_dir(&data_dir).map_err(location_failure)?;
+    let keys = match Keyring::open(args.key_file.as_deref()) {
+        // Otherwise, an option that was left in a script would discard the secrets needlessly.
+        Ok(keyring)
+            if !args.without_key
+                || generation
+                    .secrets_key
+                    .as_ref()
+                    .is_some_and(|id| keyring.require(id).is_ok()) =>
+        {
+            Keys::Available(keyring)
+        }
+        Err(error) if !args.without_key => {
+            return Err(Failure::refused(error.to_string(), "correct `--key-file`"));
+        }
+        _ => Keys::Lost,
+    };
+    let is_key_lost = matches!(keys, Keys::Lost);
     let mut progress = Progress::new("backup restore");
     let options = backup::Restore {
         backup: args.location.location.as_ref(),
@@ -66,13 +96,17 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
         region: args.region,
         peer: args.peer_advertise,
     };
-    let restored = backup::restore_generation(&store, &generation, options, |blobs, bytes| {
-        progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
-    });
+    let restored =
+        backup::restore_generation(&store, &generation, options, keys, |blobs, bytes| {
+            progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
+        });
     let restored = with_data_dir(&data_dir, restored).await;
     progress.finish();
+    let (restored, lost) = restored?;
     let report = Report {
-        restored: restored?,
+        restored,
+        secrets_key: generation.secrets_key.filter(|_| !is_key_lost),
+        lost_credentials: is_key_lost.then_some(lost),
         with_blobs: generation
             .manifest
             .is_ok_and(|manifest| manifest.with_blobs),
@@ -130,6 +164,18 @@ fn render(report: &Report, data_dir: &str) -> String {
                 "another generation may contain the missing blobs; see `roadstead backup list`\n";
         }
         text += "the blobs are on local disk; to use a bucket, set `blobs.store` to a new, empty prefix, and the node uploads them after it starts\n";
+    }
+    if let Some(key) = &report.secrets_key {
+        text += &format!("set secrets.key_file on every node to a file with key {key}\n");
+    }
+    if let Some(lost) = &report.lost_credentials {
+        text += "the secrets were discarded: the node creates new signing keys, so users must log in again\n";
+        text.extend(
+            lost.iter()
+                .map(|credential| format!("enter again: {credential}\n")),
+        );
+        text += "replication rules with a password are paused, and upstreams are used without a login\n";
+        text += "the cluster is no longer encrypted; run `roadstead secrets encrypt` with a new key before you enter credentials\n";
     }
     text + &format!(
         "next: roadstead serve --region {} --data-dir {data_dir} …, then `roadstead region add` for each additional region\ngarbage collection is paused until you run `roadstead gc resume`\nwebhooks, and replication rules other than overwriting exports, run as soon as the node starts\n",

@@ -25,6 +25,8 @@ pub struct Args {
 #[derive(Serialize)]
 struct Report<'a> {
     generation: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets_key: Option<&'a String>,
     #[serde(flatten)]
     found: &'a Verified,
 }
@@ -42,6 +44,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let (found, corruption_recorded) = verified.map_err(location_failure)?;
     let report = Report {
         generation: &generation.id,
+        secrets_key: generation.secrets_key.as_ref(),
         found: &found,
     };
     format.show(&report, render)?;
@@ -69,6 +72,11 @@ fn render(report: &Report<'_>) -> String {
         output::bytes(verified.named.bytes),
         verified.good.blobs,
         output::bytes(verified.good.bytes),
+    );
+    text.extend(
+        report
+            .secrets_key
+            .map(|key| format!("a restore needs the secrets key {key}\n")),
     );
     for (label, digests) in [("missing", &verified.missing), ("corrupt", &verified.bad)] {
         text += &render_digests(label, digests);

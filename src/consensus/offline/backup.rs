@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use crate::consensus::snapshot::content;
-use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::snapshot::file::{Reader, SnapshotFile};
 use crate::db::decode::{decode, invalid};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
@@ -79,6 +79,25 @@ pub(crate) fn members(path: &Path) -> io::Result<Vec<pb::Node>> {
     let applied = content::verify_each(&file, |_, _| Ok(()))?.applied;
     let membership = applied.and_then(|applied| applied.membership?.membership);
     Ok(membership.unwrap_or_default().nodes.into_values().collect())
+}
+
+/// Returns the ID of the key that encrypts the secrets in the snapshot at `path`, if any. Reads only
+/// its beginning.
+pub(crate) fn secrets_key(path: &Path) -> io::Result<Option<String>> {
+    let mut reader = Reader::open(&SnapshotFile {
+        path: path.to_owned(),
+    })?;
+    loop {
+        let pairs = reader.next_pairs()?;
+        match pairs.iter().find(|(key, _)| &key[..] >= keys::ENCRYPTION) {
+            Some((key, value)) if key == keys::ENCRYPTION => {
+                let record: pb::EncryptionRecord = decode("encryption record", value)?;
+                return Ok(Some(record.key_id));
+            }
+            None if !pairs.is_empty() => {}
+            _ => return Ok(None),
+        }
+    }
 }
 
 /// Returns `REPOSITORY@DIGEST` if the record is a cached image with missing layers, and is not in

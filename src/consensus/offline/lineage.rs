@@ -21,8 +21,8 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::ClusterIdentity;
 use crate::state::machine::applied::last_applied;
-use crate::state::machine::lineage;
 use crate::state::machine::transaction::Pending;
+use crate::state::machine::{lineage, salvage};
 use crate::state::query::view::View;
 use crate::util::clock::wall_ms;
 
@@ -52,6 +52,15 @@ pub struct Plan<'a> {
 
 /// Fills the empty store `kv` and syncs it. Returns the initial state and the cluster identity.
 pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity)> {
+    begin_with(kv, plan, None).await
+}
+
+/// Like [`begin`]. With `lost`, discards the secrets, and lists the credentials among them there.
+pub(crate) async fn begin_with(
+    kv: &Kv,
+    plan: Plan<'_>,
+    lost: Option<&mut Vec<String>>,
+) -> io::Result<(View, ClusterIdentity)> {
     let state = StateStore::open(kv, plan.snapshots)?;
     let file = SnapshotFile {
         path: plan.snapshot.to_owned(),
@@ -64,6 +73,9 @@ pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity
     }
     forget_other_nodes(&tree, plan.founder.node)?;
     renumber_events(&tree)?;
+    if let Some(lost) = lost {
+        *lost = salvage::change(&tree, |apply| apply.discard_secrets())?;
+    }
     let log_id = apply_new_lineage(&tree, &plan)?;
     let vote = pb::Vote {
         term: log_id.term,

@@ -12,6 +12,7 @@ use crate::db::kv::Kv;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs;
 use crate::net::certs::{Authority, NodeBinding, Store, SubjectNames};
+use crate::net::peers::ClusterIdentity;
 use crate::node::backup::error::Error;
 use crate::state::View;
 use crate::util::durability;
@@ -90,18 +91,47 @@ pub(super) fn issue_peer_certificate(
     let authority = Authority::load(ca.certificate.to_vec().into(), ca.key.into());
     let authority = authority.map_err(|error| failed(&error))?;
     let request = certs::signing_request(&store.key()?).map_err(|error| failed(&error))?;
-    let names = SubjectNames {
-        region: region.clone(),
-        extra: Vec::new(),
-        // The certificate is valid only for this node, cluster and lineage.
-        bound: Some(NodeBinding {
-            cluster_id: cluster.cluster_id,
-            lineage: cluster.lineage,
-            node,
-        }),
-    };
+    let names = subject_names(cluster.cluster_id, cluster.lineage, node, region);
     // Restore and recovery run without a node, so they read the test overrides themselves.
     let signed = authority.sign(&request, &names, Tuning::load().cert_lifetime);
     let signed = signed.map_err(|error| failed(&error))?;
     Ok(store.save(&[authority.certificate().to_vec()], &signed)?)
+}
+
+/// Creates a new CA and a certificate for `node`, which stores the CA in the state when it starts.
+pub(super) fn create_ca(
+    data_dir: &Path,
+    cluster: &ClusterIdentity,
+    node: NodeId,
+    region: &RegionName,
+) -> Result<(), Error> {
+    let names = subject_names(
+        cluster.cluster_id.clone(),
+        cluster.lineage.clone(),
+        node,
+        region,
+    );
+    Ok(Store::new(data_dir).bootstrap_ca(
+        &cluster.cluster_id,
+        &names,
+        Tuning::load().cert_lifetime,
+    )?)
+}
+
+/// Returns the names of a certificate that is valid only for this node, cluster and lineage.
+fn subject_names(
+    cluster_id: String,
+    lineage: String,
+    node: NodeId,
+    region: &RegionName,
+) -> SubjectNames {
+    SubjectNames {
+        region: region.clone(),
+        extra: Vec::new(),
+        bound: Some(NodeBinding {
+            cluster_id,
+            lineage,
+            node,
+        }),
+    }
 }

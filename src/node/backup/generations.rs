@@ -24,6 +24,8 @@ pub(crate) struct Generation {
     pub id: String,
     /// The manifest, or the reason that it is unreadable.
     pub manifest: Result<Manifest, String>,
+    /// The ID of the key that encrypts the secrets.
+    pub secrets_key: Option<String>,
     /// Whether the generation has its own directory, instead of only the top-level files.
     pub(super) has_directory: bool,
     /// Whether the top-level files contain this generation.
@@ -89,10 +91,11 @@ pub(super) fn next_id(earlier: &[Generation], manifest: &Manifest, suffix: &str)
 /// Returns all generations, oldest first.
 pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, Error> {
     // The top-level copy is written after its generation, so it must be read before the listing.
-    let mut top_level = None;
+    let (mut top_level, mut top_level_key) = (None, None);
     if store.has_child("", MANIFEST_FILE).await? {
         let text = store.read_all(MANIFEST_FILE, MAX_MANIFEST_BYTES).await?;
         top_level = Some(Manifest::parse(&text));
+        top_level_key = Manifest::parse_secrets_key(&text);
     }
     let mut generations = Vec::new();
     for file in store.list(GENERATIONS).await? {
@@ -100,15 +103,16 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
         if time_of(id).is_none() || file.key != generation_key(id, MANIFEST_FILE) {
             continue;
         }
-        let manifest = match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
-            Ok(text) => Manifest::parse(&text),
-            Err(Error::Io { source, .. }) => Err(format!("{MANIFEST_FILE}: {source}")),
+        let (manifest, secrets_key) = match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
+            Ok(text) => (Manifest::parse(&text), Manifest::parse_secrets_key(&text)),
+            Err(Error::Io { source, .. }) => (Err(format!("{MANIFEST_FILE}: {source}")), None),
             Err(error) => return Err(error),
         };
         generations.push(Generation {
             id: id.to_owned(),
             is_top_level: manifest.is_ok() && top_level.as_ref() == Some(&manifest),
             manifest,
+            secrets_key,
             has_directory: true,
         });
     }
@@ -118,6 +122,7 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
             generations.push(Generation {
                 id: next_id(&generations, &manifest, "000000"),
                 manifest: Ok(manifest),
+                secrets_key: top_level_key,
                 has_directory: false,
                 is_top_level: true,
             });

@@ -49,6 +49,16 @@ pub struct Manifest {
     pub missing: Vec<String>,
 }
 
+/// `backup.json`, with the fields that the released [`Manifest`] lacks.
+#[derive(Serialize, Deserialize)]
+struct File<M> {
+    #[serde(flatten)]
+    manifest: M,
+    /// The ID of the key that encrypts the secrets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secrets_key: Option<String>,
+}
+
 /// The name, size and checksum of a metadata snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -93,13 +103,24 @@ impl Manifest {
         Ok(manifest)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec_pretty(self).expect("a manifest has only strings and numbers")
+    /// Returns the ID of the key that the `backup.json` in `text` names.
+    pub(super) fn parse_secrets_key(text: &[u8]) -> Option<String> {
+        serde_json::from_slice::<File<Manifest>>(text)
+            .ok()?
+            .secrets_key
+    }
+
+    pub(super) fn encode(&self, secrets_key: Option<String>) -> Vec<u8> {
+        serde_json::to_vec_pretty(&File {
+            manifest: self,
+            secrets_key,
+        })
+        .expect("a manifest has only strings and numbers")
     }
 
     /// Writes the top-level `backup.json` of a directory.
     pub fn save(&self, dir: &Path) -> Result<(), Error> {
-        Ok(write_private(&dir.join(MANIFEST_FILE), &self.encode())?)
+        Ok(write_private(&dir.join(MANIFEST_FILE), &self.encode(None))?)
     }
 
     pub fn new(contents: Contents, metadata: Snapshot, blobs: Count) -> Manifest {

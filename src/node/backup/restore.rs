@@ -31,6 +31,8 @@ use crate::node::backup::recover::probe;
 use crate::node::backup::store::Store;
 use crate::node::backup::{data_dir, images, inventory, snapshot};
 use crate::state::COMMAND_VERSION;
+use crate::state::machine::secrets::LOST_CA;
+use crate::util::keyring::Keyring;
 use crate::util::telemetry::Metrics;
 
 const MAX_CONCURRENT_BLOBS: usize = 4;
@@ -73,16 +75,47 @@ pub async fn restore(
 ) -> Result<Restored, Error> {
     let store = Store::in_directory(params.backup);
     let generation = select_generation(&store, None).await?;
-    restore_generation(&store, &generation, params, progress).await
+    let keys = Keys::Available(Keyring::default());
+    Ok(
+        restore_generation(&store, &generation, params, keys, progress)
+            .await?
+            .0,
+    )
 }
 
-/// Restores a generation from `store`, like [`restore`]. Ignores `params.backup`.
+/// The keys for the secrets in a backup.
+pub(crate) enum Keys {
+    Available(Keyring),
+    /// The secrets are discarded.
+    Lost,
+}
+
+impl Keys {
+    /// Fails unless this choice fits a backup that needs the key `needed`.
+    fn check(&self, needed: Option<&str>) -> Result<(), Error> {
+        match (self, needed) {
+            (Keys::Available(keyring), Some(id)) => keyring.require(id).map_err(|error| Error::Refused {
+                why: format!("cannot restore this backup: {error}"),
+                next: "pass the file with that key as `--key-file`; only if the key is lost, pass `--without-key`, which restores everything except the secrets",
+            }),
+            (Keys::Lost, None) => Err(Error::Refused {
+                why: "this backup is not encrypted, so it needs no key".to_owned(),
+                next: "omit `--without-key`",
+            }),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Restores a generation from `store`, like [`restore`]. Ignores `params.backup`. Also returns the
+/// credentials that were discarded.
 pub(crate) async fn restore_generation(
     store: &Store,
     generation: &Generation,
     params: Restore<'_>,
+    keys: Keys,
     mut progress: impl FnMut(u64, u64),
-) -> Result<Restored, Error> {
+) -> Result<(Restored, Vec<String>), Error> {
     let (manifest, data_dir) = (generation.require_manifest(store)?, params.data_dir);
     // Reject a backup whose cluster version is newer than this release supports.
     if manifest.cluster_version > COMMAND_VERSION {
@@ -93,6 +126,7 @@ pub(crate) async fn restore_generation(
     }
     ensure_empty(data_dir)?;
     let (snapshot, _download) = snapshot::open(store, generation, data_dir).await?;
+    keys.check(snapshot::secrets_key(&snapshot).await?.as_deref())?;
     refuse_address_of_live_cluster(&snapshot, &params.peer).await?;
     let node = NodeId(rand::random_range(1..=u64::MAX));
     let staging_dir = data_dir.join("meta.part");
@@ -114,10 +148,19 @@ pub(crate) async fn restore_generation(
         term: 0,
         actor: "backup restore",
     };
-    let created = lineage::begin(&kv, plan).await;
-    let (view, cluster) =
+    let mut lost = Vec::new();
+    let created =
+        lineage::begin_with(&kv, plan, matches!(keys, Keys::Lost).then_some(&mut lost)).await;
+    let (mut view, cluster) =
         created.map_err(Error::io("create the metadata store in", &staging_dir))?;
+    if let Keys::Available(keyring) = keys {
+        view.keyring = keyring;
+    }
     data_dir::issue_peer_certificate(&view, data_dir, node, &params.region)?;
+    if let Some(position) = lost.iter().position(|secret| secret == LOST_CA) {
+        lost.remove(position);
+        data_dir::create_ca(data_dir, &cluster, node, &params.region)?;
+    }
 
     let (blobs, _bad_copies) =
         BlobStore::open(&data_dir.join(BLOBS_DIR), node, Metrics::new()).await?;
@@ -130,7 +173,7 @@ pub(crate) async fn restore_generation(
     drop(view);
     kv.close().await.map_err(Error::io("close", &staging_dir))?;
     data_dir::rename(&staging_dir, &data_dir.join("meta"))?;
-    Ok(Restored {
+    let restored = Restored {
         node: node.to_string(),
         region: params.region.to_string(),
         cluster_id: cluster.cluster_id,
@@ -141,7 +184,8 @@ pub(crate) async fn restore_generation(
         bytes: copied.bytes,
         bad: copied.corrupt,
         images,
-    })
+    };
+    Ok((restored, lost))
 }
 
 /// Fails if `address` belongs to a member of the backup's cluster, and another member responds.

@@ -84,6 +84,16 @@ pub(super) async fn open(
     Ok((path, download))
 }
 
+/// Returns the ID of the key that encrypts the secrets in `snapshot`, if any.
+pub(super) async fn secrets_key(snapshot: &Path) -> Result<Option<String>, Error> {
+    let path = snapshot.to_owned();
+    run_blocking(move || {
+        let read = consensus::offline::backup::secrets_key(&path);
+        read.map_err(|source| Error::snapshot(&path, &path, source))
+    })
+    .await
+}
+
 /// Streams the digest and size of each referenced blob, in digest order.
 ///
 /// The stream also ends on an error, so it is complete only if the returned future succeeds.

@@ -368,6 +368,7 @@ fn only_complete_generations_of_the_same_lineage_displace_complete_ones() {
             Generation {
                 id: n.to_string(),
                 manifest: Ok(manifest),
+                secrets_key: None,
                 has_directory: true,
                 is_top_level: false,
             }

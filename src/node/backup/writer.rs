@@ -46,6 +46,8 @@ pub(crate) struct Writer<'a> {
 pub(crate) struct Draft {
     id: String,
     pub manifest: Manifest,
+    /// The ID of the key that encrypts the secrets.
+    pub secrets_key: Option<String>,
     /// Images in a pull-through cache whose layers had not all been fetched.
     pub incomplete_images: Vec<String>,
     snapshot: TempFile,
@@ -107,7 +109,10 @@ impl<'a> Writer<'a> {
 
     /// Validates a downloaded snapshot, and refuses a location that belongs to another cluster.
     pub async fn draft(&self, snapshot: TempFile) -> Result<Draft, Error> {
-        let blob_list = self.temp_file();
+        let (blob_list, secrets_key) = (
+            self.temp_file(),
+            snapshot::secrets_key(snapshot.path()).await?,
+        );
         let (path, list) = (snapshot.path().to_owned(), blob_list.path().to_owned());
         let (contents, count, (sha256, bytes)) = snapshot::run_blocking(move || {
             let (contents, count) = snapshot::list_blobs(&path, &list)?;
@@ -129,6 +134,7 @@ impl<'a> Writer<'a> {
             // Generations are ordered by their snapshots, even if an earlier run finishes later.
             id: next_id(&earlier, &manifest, &hex::encode(rand::random::<[u8; 3]>())),
             incomplete_images,
+            secrets_key,
             manifest,
             snapshot,
             blob_list,
@@ -239,13 +245,17 @@ impl<'a> Writer<'a> {
             [file.as_str(), MANIFEST_FILE].map(|name| generation_key(&id, name));
         store.write_file(&snapshot_key, snapshot).await?;
         self.lock.check()?;
-        store.write_bytes(&manifest_key, manifest.encode()).await?;
+        store
+            .write_bytes(&manifest_key, manifest.encode(draft.secrets_key.clone()))
+            .await?;
         if earlier.iter().all(|generation| generation.id < id) {
             store.write_file(file, snapshot).await?;
             store
                 .write_file(BLOB_LIST_FILE, draft.blob_list.path())
                 .await?;
-            store.write_bytes(MANIFEST_FILE, manifest.encode()).await?;
+            store
+                .write_bytes(MANIFEST_FILE, manifest.encode(draft.secrets_key.clone()))
+                .await?;
         }
         // Leftovers only waste space, and the credentials may not allow deletes.
         let _ = self.delete_leftovers().await;
@@ -263,7 +273,10 @@ impl<'a> Writer<'a> {
         let key = |file: &str| generation_key(&generation.id, file);
         store.write_file(&key(file), &snapshot).await?;
         store
-            .write_bytes(&key(MANIFEST_FILE), manifest.encode())
+            .write_bytes(
+                &key(MANIFEST_FILE),
+                manifest.encode(generation.secrets_key.clone()),
+            )
             .await
     }
 

@@ -16,7 +16,7 @@ use crate::consensus::{SNAPSHOTS, StartError};
 use crate::db::decode::decode;
 use crate::db::kv::OpenError;
 use crate::model::proto::state::v1 as pb;
-use crate::net::certs::{NodeBinding, Store, SubjectNames};
+use crate::net::certs::Store;
 use crate::node::backup::error::Error;
 use crate::node::backup::images::ImageList;
 use crate::node::backup::manifest::BLOBS_DIR;
@@ -26,7 +26,6 @@ use crate::node::backup::recover::probe;
 use crate::node::backup::{data_dir, images, snapshot};
 use crate::state::keys;
 use crate::state::machine::salvage::LOST_AND_FOUND;
-use crate::util::tuning::Tuning;
 
 const DAMAGED_DIR: &str = "meta.damaged";
 const PAGE_SIZE: usize = 1000;
@@ -190,17 +189,7 @@ async fn build(
     let certificates = Store::new(data_dir);
     // With its CA, the node renews its certificate for the new lineage when it starts.
     if replace && !has_ca && certificates.has_key() {
-        let bound = NodeBinding {
-            cluster_id: cluster.cluster_id.clone(),
-            lineage: cluster.lineage,
-            node,
-        };
-        let names = SubjectNames {
-            region: region.clone(),
-            extra: Vec::new(),
-            bound: Some(bound),
-        };
-        certificates.bootstrap_ca(&cluster.cluster_id, &names, Tuning::load().cert_lifetime)?;
+        data_dir::create_ca(data_dir, &cluster, node, &region)?;
     }
     drop(view);
     kv.close().await.map_err(Error::io("close", staging))?;
