@@ -33,7 +33,7 @@ impl Login {
             // Authentication is disabled, so every client has full access.
             return Ok(Principal::new(Who::Everyone));
         }
-        match credentials {
+        let principal = match credentials {
             Credentials::Nothing => Ok(Principal::new(Who::Anonymous)),
             Credentials::Bearer(secret) if secret.expose_secret().starts_with(SECRET_PREFIX) => {
                 self.authenticate_secret(None, secret)?.ok_or(Denied::Wrong)
@@ -42,14 +42,18 @@ impl Login {
             // BuildKit and the CLI send the refresh token that `docker login` stored as a password
             // with an empty name.
             Credentials::Basic { name, password } if name.is_empty() => {
-                self.authenticate_refresh_token(password).boxed().await
+                return self
+                    .authenticate_refresh_token(password, client)
+                    .boxed()
+                    .await;
             }
             Credentials::Basic { name, password } => {
                 self.authenticate_password(name, password, client)
                     .boxed()
                     .await
             }
-        }
+        };
+        self.check_network(principal?, client)
     }
 
     /// Fails with `Denied::NotYet` (HTTP 503) for an account if this node's state is older than

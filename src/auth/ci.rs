@@ -40,7 +40,7 @@ impl Login {
     pub async fn by_ci_token(
         &self,
         token: &SecretString,
-        _client: Option<IpAddr>,
+        client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
         let text = token.expose_secret();
         let claims = Some(text).filter(|text| text.len() <= MAX_TOKEN_BYTES);
@@ -94,7 +94,11 @@ impl Login {
             until_s,
             ..Principal::new(who)
         };
-        self.accept_if_valid(principal, first)?.ok_or(Denied::Wrong)
+        self.check_network(
+            self.accept_if_valid(principal, first)?
+                .ok_or(Denied::Wrong)?,
+            client,
+        )
     }
 
     /// Returns the CI accounts to verify a token against, in name order: those that its unverified

@@ -5,8 +5,11 @@ use std::io;
 /// The reason why a request could not be authenticated.
 #[derive(Debug, thiserror::Error)]
 pub enum Denied {
-    /// The name, password or secret is incorrect, or the account has expired.
-    #[error("incorrect username or password, or the account has expired")]
+    /// The name, password or secret is incorrect, or the account has expired or may not be used
+    /// from the client's network.
+    #[error(
+        "incorrect username or password, or the account has expired or is limited to other networks"
+    )]
     Wrong,
     /// A token is invalid for the given reason.
     #[error("invalid token: {0}; log in again")]

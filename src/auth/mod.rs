@@ -24,6 +24,7 @@ mod issuers;
 mod jwt;
 mod last_used;
 mod ldap_outages;
+mod networks;
 mod passwords;
 mod rechecks;
 pub(crate) mod request_limit;

@@ -50,6 +50,7 @@ impl Login {
             metadata,
             audit,
             proxies: front,
+            trusted_proxies: Default::default(),
             has_accounts,
             passwords: Passwords::new(tasks.clone()),
             throttle: Throttle::default(),

@@ -4,6 +4,7 @@
 //! identity) that it was issued for. Its `cred` claim holds the ID of that credential.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use secrecy::{ExposeSecret, SecretString};
@@ -260,11 +261,25 @@ impl Login {
         requested: Vec<Scope>,
         offline: bool,
     ) -> Result<IssuedTokens, Denied> {
+        self.issue_to(principal, None, requested, offline)
+    }
+
+    /// Like [`Self::issue`], and includes the pulls that `anonymous-from` allows to `client`.
+    pub(crate) fn issue_to(
+        &self,
+        principal: &Principal,
+        client: Option<IpAddr>,
+        requested: Vec<Scope>,
+        offline: bool,
+    ) -> Result<IssuedTokens, Denied> {
         let (view, now_ms) = (self.view(), self.inner.metadata.wall_ms());
         let unscoped = Principal::new(principal.who.clone());
         let mut scopes = Vec::new();
         for scope in requested {
             let allowed = match scope.repository() {
+                Some(repository) if view.is_open_to(&repository, self.rule_address(client))? => {
+                    view.rights(&unscoped, &repository, now_ms)? | Rights::PULL
+                }
                 Some(repository) => view.rights(&unscoped, &repository, now_ms)?,
                 None if scope.is_catalog() => {
                     scopes.push(Scope {

@@ -208,8 +208,7 @@ fn policy_key_table_is_current() {
     const BEGIN: &str = "<!-- BEGIN policy keys -->\n";
     const END: &str = "<!-- END policy keys -->";
     let mut table = "| Key | Values | Default | Description |\n|---|---|---|---|\n".to_owned();
-    for key in Key::all() {
-        let help = key.help();
+    for (key, help) in Key::documented() {
         let (values, description) = (markdown(help.values), markdown(help.description));
         table += &format!(
             "| `{key}` | {values} | `{}` | {description} |\n",

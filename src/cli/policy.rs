@@ -33,8 +33,7 @@ the quotas of all its parent prefixes.";
 /// Returns the help on prefixes and keys.
 fn keys_help() -> String {
     let mut text = format!("{PREFIX_HELP}\n\nKeys:");
-    for key in Key::all() {
-        let help = key.help();
+    for (key, help) in Key::documented() {
         text += &format!(
             "\n  {key}\n      {}\n      Values: {} (default: {})",
             help.description, help.values, help.default

@@ -181,6 +181,7 @@ impl Node {
             let is_joining = matches!(config.entrance, JoinMode::Join(_));
             join_audit::start(metadata, is_joining, &audit, &tasks).map_err(NodeError::State)?;
             let login = start_login(&config, &member, &audit, &tasks);
+            login.set_trusted_proxies(config.trusted_proxies.clone());
             if let Some(file) = extended.admin_token.clone() {
                 let nodes = metadata.view().nodes().map_err(NodeError::State)?;
                 let is_alone = matches!(&nodes[..], [only] if only.id == identity.node());

@@ -19,13 +19,17 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, PathParam, QueryParams, Route,
     milliseconds, parse_query,
 };
-use crate::api::admin::configuration::{check_new_values, policy_step};
+use crate::api::admin::configuration::{
+    check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step,
+};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
 use crate::model::access::Pattern;
+use crate::model::access::networks::{NO_NETWORKS, Networks};
 use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::View;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -86,16 +90,59 @@ async fn read_body(body: Body) -> Result<Bytes, ApiError> {
     })
 }
 
+/// The keys that a request sets or unsets.
+#[derive(Default)]
+struct Changes {
+    keys: Vec<Key>,
+    /// The values of the keys that are set.
+    set: Settings,
+    /// The change of `anonymous-from`, if there is one. The inner `None` unsets it.
+    networks: Option<Option<Networks>>,
+}
+
+impl Changes {
+    /// Sets `key` to `value`, or unsets it.
+    fn add(&mut self, key: &str, value: Option<&str>) -> Result<(), ApiError> {
+        let Some(key) = parse_key(key).map_err(invalid)? else {
+            self.networks = Some(
+                value
+                    .map(parse_anonymous_from)
+                    .transpose()
+                    .map_err(invalid)?,
+            );
+            return Ok(());
+        };
+        match value {
+            Some(value) => self.set.set(key, value).map_err(invalid)?,
+            None => self.set.unset(key),
+        }
+        self.keys.push(key);
+        Ok(())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.networks.is_none()
+    }
+
+    /// Returns the settings that result from `before`.
+    fn apply_to(&self, mut before: Settings) -> Result<Settings, ApiError> {
+        check_new_values(&self.set, &before).map_err(|(_, message)| invalid(message))?;
+        self.keys.iter().for_each(|key| before.unset(*key));
+        before.merge(self.set.clone());
+        Ok(before)
+    }
+}
+
 /// Parses a JSON object of policy keys and values. Numbers may also be given as strings.
-fn parse_settings(body: &[u8]) -> Result<Settings, ApiError> {
+fn parse_settings(body: &[u8]) -> Result<Changes, ApiError> {
     let parsed: BTreeMap<String, Value> = serde_json::from_slice(body).map_err(|error| {
         invalid(format!(
             "the request body must be a JSON object of policy keys and values: {error}"
         ))
     })?;
-    let mut settings = Settings::default();
+    let mut changes = Changes::default();
     for (key, value) in parsed {
-        let key: Key = key.parse().map_err(invalid)?;
+        parse_key(&key).map_err(invalid)?;
         let value = match value {
             Value::String(text) => text,
             Value::Number(_) | Value::Bool(_) => value.to_string(),
@@ -105,12 +152,13 @@ fn parse_settings(body: &[u8]) -> Result<Settings, ApiError> {
                 )));
             }
         };
-        settings.set(key, &value).map_err(invalid)?;
+        changes.add(&key, Some(&value))?;
     }
-    if settings.is_empty() {
+    changes.keys.sort();
+    if changes.is_empty() {
         return Err(invalid("specify at least one policy key"));
     }
-    Ok(settings)
+    Ok(changes)
 }
 
 /// Converts a policy value to JSON: a number for numeric keys, and otherwise a string.
@@ -147,13 +195,31 @@ fn settings_json(settings: &Settings) -> BTreeMap<String, Value> {
     Key::all().filter_map(entry).collect()
 }
 
-fn effective_json(policy: &Effective) -> BTreeMap<String, PolicyValue> {
-    let entry = |(key, text, from): (Key, String, Option<&str>)| {
-        let from = from.map(str::to_owned);
-        let value = value(key, &text);
-        (key.to_string(), PolicyValue { value, from })
+/// Returns the keys that exactly this prefix sets.
+fn own_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, Value>> {
+    let mut keys = settings_json(&view.policy_set(prefix)?);
+    let networks = view.anonymous_networks(prefix.as_str())?;
+    keys.extend(networks.map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into())));
+    Ok(keys)
+}
+
+fn effective_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, PolicyValue>> {
+    let (policy, (networks, from)) = (view.policy(prefix)?, view.anonymous_from(prefix.as_str())?);
+    let entries = policy
+        .entries()
+        .into_iter()
+        .map(|(key, text, from)| (key.as_str(), value(key, &text), from));
+    let entries = entries.chain([(Key::ANONYMOUS_FROM, networks.rule().into(), from)]);
+    let entry = |(key, value, from): (&str, Value, Option<&str>)| {
+        (
+            key.to_owned(),
+            PolicyValue {
+                value,
+                from: from.map(str::to_owned),
+            },
+        )
     };
-    policy.entries().into_iter().map(entry).collect()
+    Ok(entries.map(entry).collect())
 }
 
 /// The source of a caller's permission to change policy keys.
@@ -170,9 +236,12 @@ fn authorize_change(
     view: &View,
     caller: &Caller,
     prefix: &Prefix,
-    keys: &[Key],
+    Changes { keys, networks, .. }: &Changes,
     action: &str,
 ) -> Result<Permission, ApiError> {
+    if networks.is_some() {
+        caller.require_global_admin(&format!("{action} of {}", Key::ANONYMOUS_FROM))?;
+    }
     if caller.is_global_admin() || keys.iter().all(|key| *key == Key::Visibility) {
         return Ok(Permission::Grant);
     }
@@ -192,25 +261,40 @@ fn editable_keys(view: &View, caller: &Caller, prefix: &Prefix) -> io::Result<Ve
             editable.push(key.to_string());
         }
     }
+    editable.extend(
+        caller
+            .is_global_admin()
+            .then(|| Key::ANONYMOUS_FROM.to_owned()),
+    );
     Ok(editable)
 }
 
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
-    let lookup = |view: &View| Ok((view.policy_defaults()?, view.policies()?));
-    let result = api.metadata.read(lookup).await?;
-    let (defaults, mut stored) = result.value;
-    let defaults = effective_json(&Effective::from(defaults));
-    let policy = |(prefix, settings): (String, Settings)| Policy {
-        prefix,
-        set: settings_json(&settings),
+    let lookup = |view: &View| {
+        let mut policies = Vec::new();
+        for (name, _) in view.policies()? {
+            if let Ok(prefix) = name.parse::<Prefix>()
+                && caller.is_admin_of(&Pattern::from(&prefix))
+            {
+                policies.push(Policy {
+                    prefix: name,
+                    set: own_json(view, &prefix)?,
+                });
+            }
+        }
+        Ok((Effective::from(view.policy_defaults()?), policies))
     };
-    stored.retain(|(prefix, _)| {
-        let prefix = prefix.parse::<Prefix>();
-        prefix.is_ok_and(|prefix| caller.is_admin_of(&Pattern::from(&prefix)))
-    });
+    let result = api.metadata.read(lookup).await?;
+    let (defaults, policies) = result.value;
+    let defaults = defaults
+        .entries()
+        .into_iter()
+        .map(|(key, text, _)| (key.to_string(), value(key, &text)));
     Ok(Json(Policies {
-        defaults: defaults.into_iter().map(|(k, v)| (k, v.value)).collect(),
-        policies: stored.into_iter().map(policy).collect(),
+        defaults: defaults
+            .chain([(Key::ANONYMOUS_FROM.to_owned(), NO_NETWORKS.into())])
+            .collect(),
+        policies,
         staleness_ms: result.staleness.map(milliseconds),
     }))
 }
@@ -221,29 +305,22 @@ async fn preview(
     api: &Api,
     caller: &Caller,
     prefix: &Prefix,
-    before: &Settings,
     query: Vec<(String, String)>,
 ) -> Result<Option<PolicyChange>, ApiError> {
-    let (mut keys, mut after) = (Vec::new(), before.clone());
+    let mut changes = Changes::default();
     for (name, text) in &query {
-        let (key, value) = match (name.as_str(), text.split_once('=')) {
-            ("set", Some((key, value))) => (key, Some(value)),
+        match (name.as_str(), text.split_once('=')) {
+            ("set", Some((key, value))) => changes.add(key, Some(value))?,
             ("set", None) => return Err(invalid(format!("{text:?} is not KEY=VALUE"))),
-            ("unset", _) => (text.as_str(), None),
-            _ => continue,
-        };
-        let key: Key = key.parse().map_err(invalid)?;
-        match value {
-            Some(value) => after.set(key, value).map_err(invalid)?,
-            None => after.unset(key),
+            ("unset", _) => changes.add(text, None)?,
+            _ => {}
         }
-        keys.push(key);
     }
-    if keys.is_empty() {
+    if changes.is_empty() {
         return Ok(None);
     }
-    check_new_values(&after, before).map_err(|(_, message)| invalid(message))?;
-    describe_change(api, caller, prefix, &keys, &after)
+    let before = api.metadata.view().policy_set(prefix)?;
+    describe_change(api, caller, prefix, &changes, before)
         .await
         .map(Some)
 }
@@ -255,16 +332,16 @@ async fn show(
     query: QueryParams<Vec<(String, String)>>,
 ) -> ApiResult<PolicyAt> {
     let prefix = parse_prefix(path)?;
-    let lookup = |view: &View| Ok((view.policy_set(&prefix)?, view.policy(&prefix)?));
+    let lookup = |view: &View| Ok((own_json(view, &prefix)?, effective_json(view, &prefix)?));
     let result = api.metadata.read(lookup).await?;
-    let (set, policy) = result.value;
+    let (set, effective) = result.value;
     let editable_keys = editable_keys(&api.metadata.view(), &caller, &prefix)?;
     Ok(Json(PolicyAt {
         editable_keys,
-        preview: preview(&api, &caller, &prefix, &set, parse_query(query, HINT)?).await?,
+        preview: preview(&api, &caller, &prefix, parse_query(query, HINT)?).await?,
         prefix: prefix.to_string(),
-        set: settings_json(&set),
-        effective: effective_json(&policy),
+        set,
+        effective,
         staleness_ms: result.staleness.map(milliseconds),
     }))
 }
@@ -277,15 +354,7 @@ async fn set(
 ) -> ApiResult<PolicyChange> {
     let prefix = parse_prefix(path)?;
     let changes = parse_settings(&read_body(body).await?)?;
-    let keys = Key::all().filter(|key| changes.get(*key).is_some());
-    change(
-        &api,
-        &caller,
-        &prefix,
-        &keys.collect::<Vec<_>>(),
-        changes.clone(),
-    )
-    .await
+    change(&api, &caller, &prefix, &changes).await
 }
 
 async fn unset(
@@ -295,77 +364,85 @@ async fn unset(
     query: QueryParams<Vec<(String, String)>>,
 ) -> ApiResult<PolicyChange> {
     let prefix = parse_prefix(path)?;
-    let mut keys: Vec<Key> = Vec::new();
+    let mut changes = Changes::default();
     for (name, value) in parse_query(query, HINT)? {
         if name != "key" {
             return Err(invalid(format!(
                 "unknown query parameter {name:?}; specify keys with `?key=`"
             )));
         }
-        keys.push(value.parse().map_err(invalid)?);
+        changes.add(&value, None)?;
     }
-    if keys.is_empty() {
+    if changes.is_empty() {
         return Err(invalid("specify at least one policy key"));
     }
-    change(&api, &caller, &prefix, &keys, Settings::default()).await
+    change(&api, &caller, &prefix, &changes).await
 }
 
-/// Describes the change of `keys` that gives `prefix` the settings `after`. Fails if it is invalid.
+/// Describes the effect of `changes` on `prefix`, which has the settings `before`. Fails if they are
+/// invalid.
 async fn describe_change(
     api: &Api,
     caller: &Caller,
     prefix: &Prefix,
-    keys: &[Key],
-    after: &Settings,
+    changes: &Changes,
+    before: Settings,
 ) -> Result<PolicyChange, ApiError> {
-    let change = Transition::of_steps(api, caller, &[policy_step(prefix, after)]).await?;
+    let mut steps = vec![policy_step(prefix, &changes.apply_to(before)?)];
+    let rule = changes
+        .networks
+        .as_ref()
+        .map(|networks| networks_step(prefix.as_str(), networks.as_ref()));
+    steps.extend(rule.map(Step::SetNetworks));
+    let change = Transition::of_steps(api, caller, &steps).await?;
     let change = change.map_err(|refused| ApiError::from_rejection(&refused))?;
-    let (before, view) = (api.metadata.view(), change.after.clone());
-    let mut effects = change.naming(prefix, keys).effects(api, caller).await?;
+    let (before, after) = (api.metadata.view(), change.after.clone());
+    let mut effects = change
+        .naming(prefix, &changes.keys)
+        .effects(api, caller)
+        .await?;
     let own = effects.remove(&("policies", prefix.to_string()));
     let own = own.unwrap_or_default();
     Ok(PolicyChange {
         prefix: prefix.to_string(),
-        before: settings_json(&before.policy_set(prefix)?),
-        set: settings_json(after),
-        effective: effective_json(&view.policy(prefix)?),
+        before: own_json(&before, prefix)?,
+        set: own_json(&after, prefix)?,
+        effective: effective_json(&after, prefix)?,
         warnings: own.warnings,
         deletions: own.deletions,
     })
 }
 
-/// Sets the keys in `changes` and unsets the rest of `keys`. Unlike a preview, the response does not
-/// list each deletion.
+/// Commits `changes`, which either set or unset keys. Unlike a preview, the response does not list
+/// each deletion.
 async fn change(
     api: &Api,
     caller: &Caller,
     prefix: &Prefix,
-    keys: &[Key],
-    changes: Settings,
+    changes: &Changes,
 ) -> ApiResult<PolicyChange> {
-    let action = if changes.is_empty() {
-        "policy-unset"
-    } else {
-        "policy-set"
+    let set = (!changes.set.is_empty()).then(|| pb::PolicyRecord::from(&changes.set));
+    let action = match (&set, &changes.networks) {
+        (None, None | Some(None)) => "policy-unset",
+        _ => "policy-set",
     };
     let view = api.metadata.view();
-    let permission = authorize_change(&view, caller, prefix, keys, action)?;
+    let permission = authorize_change(&view, caller, prefix, changes, action)?;
     let read = |view: &View| view.policy_set(prefix);
-    let mut after = api.metadata.confirm(Budget::default(), read).await?;
-    check_new_values(&changes, &after).map_err(|(_, message)| invalid(message))?;
-    if after.is_empty() && !changes.is_empty() && !caller.is_global_admin() {
+    let before = api.metadata.confirm(Budget::default(), read).await?;
+    if before.is_empty() && set.is_some() && !caller.is_global_admin() {
         check_team_capacity(&view, prefix)?;
     }
-    keys.iter().for_each(|key| after.unset(*key));
-    after.merge(changes.clone());
-    let mut response = describe_change(api, caller, prefix, keys, &after).await?;
-    let describe = |key: &Key| {
-        changes
-            .get(*key)
-            .map_or(key.to_string(), |value| format!("{key}={value}"))
+    let mut response = describe_change(api, caller, prefix, changes, before).await?;
+    let describe = |key: &str, value: Option<String>| {
+        value.map_or(key.to_owned(), |value| format!("{key}={value}"))
     };
-    let detail: Vec<String> = keys.iter().map(describe).collect();
-    let set = (!changes.is_empty()).then(|| pb::PolicyRecord::from(&changes));
+    let mut detail = Vec::from_iter(
+        changes
+            .keys
+            .iter()
+            .map(|key| describe(key.as_str(), changes.set.get(*key))),
+    );
     let (name, unset) = (
         prefix.to_string(),
         if set.is_none() {
@@ -374,15 +451,20 @@ async fn change(
             Vec::new()
         },
     );
-    let command = match permission {
-        Permission::Grant if set.is_some() => {
+    let command = match (permission, &changes.networks) {
+        (_, Some(networks)) => {
+            let rule = networks_step(&name, networks.as_ref());
+            detail.push(describe(Key::ANONYMOUS_FROM, rule.networks.clone()));
+            Command::SetNetworks(pb::SetNetworks { set, unset, ..rule })
+        }
+        (Permission::Grant, _) if set.is_some() => {
             Command::SetPolicy(pb::SetPolicy { prefix: name, set })
         }
-        Permission::Grant => Command::UnsetPolicy(pb::UnsetPolicy {
+        (Permission::Grant, _) => Command::UnsetPolicy(pb::UnsetPolicy {
             prefix: name,
             keys: unset,
         }),
-        Permission::Delegation => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
+        (Permission::Delegation, _) => Command::ChangeDelegatedPolicy(pb::ChangeDelegatedPolicy {
             prefix: name,
             set,
             unset,
@@ -422,7 +504,7 @@ mod tests {
     #[test]
     fn rejects_body_with_any_invalid_setting() {
         let settings = parse_settings(br#"{"ack": 1, "copies": "2", "immutable": true}"#);
-        let settings = settings.ok().unwrap();
+        let settings = settings.ok().unwrap().set;
         let json = serde_json::json!(settings_json(&settings));
         assert_eq!(
             json,

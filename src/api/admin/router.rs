@@ -55,6 +55,7 @@ fn all_routes() -> Vec<Route> {
         accounts::account::routes(),
         accounts::audit::routes(),
         accounts::groups::routes(),
+        accounts::networks::routes(),
         accounts::providers::routes(),
         accounts::session::routes(),
         accounts::sign_in::routes(),

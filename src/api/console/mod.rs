@@ -111,10 +111,8 @@ impl File {
 
 /// Returns the JavaScript module that describes the policy keys.
 fn policy_keys() -> Bytes {
-    let entries = Key::all().map(|key| {
-        let help = key.help();
-        serde_json::json!([key.as_str(), [help.values, help.description]])
-    });
+    let entries = Key::documented()
+        .map(|(key, help)| serde_json::json!([key, [help.values, help.description]]));
     let entries: serde_json::Value = entries.collect();
     format!("export default Object.fromEntries({entries});\n").into()
 }

@@ -24,6 +24,10 @@ use crate::registry;
 use crate::registry::{Registry, Repository, Step};
 use crate::util::budget::Budget;
 
+/// Marks a response that only `anonymous-from` has allowed, which a shared cache must not store.
+#[derive(Clone)]
+pub struct NetworkOnly;
+
 /// Handles a routed request. Sets `account` for the access log as soon as the caller is known.
 pub async fn dispatch(
     registry: &Registry,
@@ -58,7 +62,16 @@ pub async fn dispatch(
             _ => Ok(json_response(&json!({}))),
         };
     };
-    let repository = match registry.authorize(&caller.principal, action, name) {
+    let (mut authorized, mut is_by_network) =
+        (registry.authorize(&caller.principal, action, name), false);
+    if let Err(registry::Error::NotAllowed { .. }) = authorized
+        && let client = login.rule_address(origin.client)
+        && let Some(repository) =
+            registry.authorize_by_network(&caller.principal, action, name, client)?
+    {
+        (authorized, is_by_network) = (Ok(repository), true);
+    }
+    let repository = match authorized {
         Ok(repository) => {
             // With this header, reads see only completely stored images and contact no upstream.
             repository.only_whole(request.headers.contains_key(headers::COMPLETE_ONLY))
@@ -79,11 +92,18 @@ pub async fn dispatch(
     };
     // A node whose state is too old may have missed revocations, so it serves only public content.
     if let Err(stale_login) = login.check_age(&caller.principal).await
+        && !is_by_network
         && !repository.is_public().map_err(registry::Error::from)?
     {
         return Err(auth::unavailable(stale_login));
     }
-    handle_repository_route(registry, login, &caller, &route, repository, request, body).await
+    let mut response =
+        handle_repository_route(registry, login, &caller, &route, repository, request, body)
+            .await?;
+    if is_by_network {
+        response.extensions_mut().insert(NetworkOnly);
+    }
+    Ok(response)
 }
 
 /// Calls the handler for a route that operates on an authorized repository.

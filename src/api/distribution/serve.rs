@@ -18,7 +18,7 @@ use http_body_util::BodyExt;
 
 use crate::api::distribution::access_log::AccessLogEntry;
 use crate::api::distribution::body::Incoming;
-use crate::api::distribution::dispatch::dispatch;
+use crate::api::distribution::dispatch::{NetworkOnly, dispatch};
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::route::Route;
 use crate::api::distribution::{access_log, headers, ollama, resolve};
@@ -90,6 +90,7 @@ async fn serve(
     let mut response = id.scope(span, std::pin::pin!(handling)).await;
     log_entry.status = response.status();
     ollama::adapt(&request, &origin, is_blob, &mut response);
+    let is_network_only = response.extensions().get::<NetworkOnly>().is_some();
     let response_headers = response.headers_mut();
     response_headers.insert(
         headers::API_VERSION,
@@ -113,7 +114,7 @@ async fn serve(
     ]
     .contains(&&*log_entry.account);
     let is_immutable = is_blob && log_entry.status.as_u16() < 400;
-    if let Some(directives) = cache_control(is_private, is_immutable) {
+    if let Some(directives) = cache_control(is_private || is_network_only, is_immutable) {
         let entry = response_headers.entry(header::CACHE_CONTROL);
         entry.or_insert(HeaderValue::from_static(directives));
     }

@@ -3,6 +3,8 @@
 //!
 //! GET follows the distribution token specification. POST follows OAuth 2.0 (RFC 6749, RFC 8693).
 
+use std::net::IpAddr;
+
 use axum::response::Response;
 use http::request::Parts;
 use http::{StatusCode, header};
@@ -59,6 +61,7 @@ struct TokenRequest {
     scopes: Vec<Scope>,
     /// Whether the client wants a refresh token, as `docker login` does.
     offline: bool,
+    client: Option<IpAddr>,
 }
 
 /// Handles `GET /token`. A request without credentials gets a token for public repositories.
@@ -75,6 +78,7 @@ pub async fn get(
     let token_request = TokenRequest {
         scopes: parse_scopes(query.values("scope")),
         offline: query.get("offline_token") == Some("true"),
+        client: origin.client,
     };
     match caller.map(|caller| caller.principal) {
         Ok(principal) if principal.scopes.is_some() => {
@@ -123,7 +127,12 @@ fn issue(
     token_request: TokenRequest,
 ) -> Result<IssuedTokens, Failure> {
     login
-        .issue(principal, token_request.scopes, token_request.offline)
+        .issue_to(
+            principal,
+            token_request.client,
+            token_request.scopes,
+            token_request.offline,
+        )
         .map_err(auth::unavailable)
 }
 
@@ -184,7 +193,12 @@ pub async fn post(
         }
         Some("refresh_token") => {
             let token = secret("refresh_token")?;
-            (None, login.authenticate_refresh_token(&token).await)
+            (
+                None,
+                login
+                    .authenticate_refresh_token(&token, origin.client)
+                    .await,
+            )
         }
         Some(TOKEN_EXCHANGE_GRANT) => {
             let token = secret("subject_token")?;
@@ -201,6 +215,7 @@ pub async fn post(
     let token_request = TokenRequest {
         scopes: parse_scopes(form.values("scope")),
         offline: form.get("access_type") == Some("offline"),
+        client: origin.client,
     };
     match principal {
         Ok(principal) => {

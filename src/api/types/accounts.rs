@@ -87,6 +87,45 @@ pub struct NewAccount {
     pub ci: Option<Ci>,
 }
 
+/// Request body of `PUT /api/v1/accounts/NAME`. The request fails with 409 if the name is already in use.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "NewAccount")]
+pub(crate) struct NewLimitedAccount {
+    #[serde(flatten)]
+    pub account: NewAccount,
+    /// The networks from which the account may be used, in CIDR notation; empty or `any` for no limit. If omitted, a
+    /// robot account or access key gets the networks of its creator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<Vec<String>>,
+}
+
+/// The accounts visible to the caller. Response of `GET /api/v1/accounts`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Accounts")]
+pub(crate) struct LimitedAccounts {
+    pub accounts: Vec<LimitedAccount>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Account")]
+pub(crate) struct LimitedAccount {
+    #[serde(flatten)]
+    pub account: Account,
+    /// The networks from which the account may be used; empty for no limit. An access key is also limited to
+    /// those of its owner.
+    #[serde(default)]
+    pub from: Vec<String>,
+}
+
+/// Request body of `PUT /api/v1/accounts/NAME/networks`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccountNetworks {
+    /// The networks from which the account may be used, in CIDR notation; empty or `any` for no limit.
+    pub from: Vec<String>,
+}
+
 /// A permission to grant, such as `team/*:pull,push`, with an optional expiration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -123,7 +162,7 @@ pub struct Made {
 pub(crate) struct CreatedAccount {
     #[serde(flatten)]
     pub made: Made,
-    /// Warnings about the effects of the new account on other accounts.
+    /// Warnings about the new account's networks, and its effects on other accounts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub effects: Vec<String>,
 }

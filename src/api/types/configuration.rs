@@ -44,8 +44,8 @@ sparse_structs! {
     #[schemars(rename = "Configuration")]
     pub(crate) struct Declared {
         groups: BTreeMap<String, GroupSpec>,
-        users: BTreeMap<String, UserSpec>,
-        robots: BTreeMap<String, RobotSpec>,
+        users: BTreeMap<String, DeclaredUser>,
+        robots: BTreeMap<String, DeclaredRobot>,
         /// CI identities.
         ci: BTreeMap<String, CiSpec>,
         /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
@@ -84,6 +84,38 @@ sparse_structs! {
         grants: Vec<String>,
         /// The expiration time in RFC 3339 format.
         expires: Option<String>,
+        /// The networks from which the account may be used, in CIDR notation, or `[any]`. If omitted, an existing
+        /// account keeps its networks.
+        from: Option<Vec<String>>,
+    }
+
+    /// A user account.
+    #[schemars(rename = "UserSpec")]
+    pub(crate) struct DeclaredUser {
+        /// The user's password. Required for a new user.
+        password: Option<SecretRef>,
+        groups: Vec<String>,
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+        /// The expiration time in RFC 3339 format. Cannot be set for a user of an identity provider.
+        expires: Option<String>,
+        /// The networks from which the account may be used, in CIDR notation, or `[any]`. If omitted, an existing
+        /// account keeps its networks.
+        from: Option<Vec<String>>,
+    }
+
+    /// A robot account.
+    #[schemars(rename = "RobotSpec")]
+    pub(crate) struct DeclaredRobot {
+        /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
+        secret: Option<SecretRef>,
+        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
+        grants: Vec<String>,
+        /// The expiration time in RFC 3339 format.
+        expires: Option<String>,
+        /// The networks from which the account may be used, in CIDR notation, or `[any]`. If omitted, an existing
+        /// account keeps its networks.
+        from: Option<Vec<String>>,
     }
 
     /// A group of users.
@@ -92,7 +124,7 @@ sparse_structs! {
         grants: Vec<String>,
     }
 
-    /// A user account.
+    /// A user account in release 0.3.0.
     pub struct UserSpec {
         /// The user's password. Required for a new user.
         password: Option<SecretRef>,
@@ -103,7 +135,7 @@ sparse_structs! {
         expires: Option<String>,
     }
 
-    /// A robot account.
+    /// A robot account in release 0.3.0.
     pub struct RobotSpec {
         /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
         secret: Option<SecretRef>,
@@ -345,8 +377,7 @@ impl JsonSchema for PolicySpec {
 
     fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
         let mut properties = Map::new();
-        for key in Key::all() {
-            let help = key.help();
+        for (key, help) in Key::documented() {
             let description = format!("{}. Values: {}", help.description, help.values);
             let schema =
                 json!({"type": ["string", "integer", "boolean"], "description": description});

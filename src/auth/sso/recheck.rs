@@ -3,6 +3,8 @@
 //! Each node checks on its own and writes nothing, so the check needs no other region. While the
 //! directory is unavailable, the previous result stays in effect.
 
+use std::net::IpAddr;
+
 use secrecy::SecretString;
 
 use crate::auth::error::Denied;
@@ -20,16 +22,20 @@ impl Login {
     pub(crate) async fn authenticate_refresh_token(
         &self,
         token: &SecretString,
+        client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
-        self.recheck(self.by_refresh_token(token)?).await
+        self.recheck(self.check_network(self.by_refresh_token(token)?, client)?)
+            .await
     }
 
     /// Verifies a console session, including its user's status in the directory.
     pub(crate) async fn authenticate_session(
         &self,
         token: &SecretString,
+        client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
-        self.recheck(self.by_session(token)?).await
+        self.recheck(self.check_network(self.by_session(token)?, client)?)
+            .await
     }
 
     /// Returns `principal` unless the directory no longer allows the user. Principals without an

@@ -21,7 +21,7 @@ Permissions:
   admin       All of the above, and manage robot accounts, grants and visibility for the pattern
   report      Report images as in use (`roadstead in-use`); only `*:admin` can grant it";
 
-/// The grants and expiry of a new account or access key.
+/// The grants, expiry and networks of a new account or access key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct NewAccountArgs {
     /// Grant permissions, as PATTERN:PERMISSION[,PERMISSION…] (repeatable)
@@ -30,6 +30,19 @@ pub struct NewAccountArgs {
     /// Set the time until expiry, for example 30d
     #[arg(long, value_name = "TIME", value_parser = output::duration)]
     pub expires: Option<Duration>,
+    /// Allow use only from these networks, for example 10.0.0.0/8,2001:db8::/32. If omitted, a robot account or
+    /// access key is limited like its creator
+    #[arg(long, value_name = "CIDR,…", value_delimiter = ',')]
+    pub from: Option<Vec<String>>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct LimitArgs {
+    /// Account name
+    pub name: String,
+    /// Allow use only from these networks, for example 10.0.0.0/8,2001:db8::/32, or from `any`
+    #[arg(long, value_name = "CIDR,…", value_delimiter = ',', required = true)]
+    pub from: Vec<String>,
 }
 
 #[derive(Debug, clap::Args)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::api::types::{Ci, Made, NewAccount};
-use crate::cli::accounts::arguments::{GRANTS_HELP, NewAccountArgs};
+use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::input;
@@ -38,6 +38,11 @@ pub enum Command {
         #[command(flatten)]
         new: NewAccountArgs,
     },
+    /// Limit a CI identity to networks
+    #[command(
+        after_help = "Examples:\n  roadstead ci limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead ci limit NAME --from any"
+    )]
+    Limit(LimitArgs),
     /// List CI identities
     List,
     /// Delete a CI identity
@@ -70,16 +75,18 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 claims: parse_claims(&claims)?,
                 jwks,
             };
-            let body = NewAccount {
+            let rest = NewAccount {
                 ci: Some(ci),
-                ..new_account("ci", new)
+                ..NewAccount::default()
             };
+            let body = new_account("ci", new, rest);
             let path = account_path(&name)?;
             let message = format!(
                 "Jobs of {name} can now log in as user oidc with their token as the password."
             );
             session.put::<Made>(&path, &body, &message).await
         }
+        Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("ci").await,
         Command::Remove { name } => session.remove(&name, "is no longer trusted").await,
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use reqwest::Method;
 
-use crate::api::types::{Accounts, Made, NewAccount};
+use crate::api::types::{Accounts, Made, NewAccount, NewLimitedAccount};
 use crate::auth::is_bcrypt;
 use crate::cli::accounts::arguments::NewAccountArgs;
 use crate::cli::accounts::session::{Session, account_path, new_account};
@@ -46,7 +46,11 @@ fn parse_users(text: &str) -> Vec<HtpasswdEntry> {
     pairs.map(user).collect()
 }
 
-async fn create_user(session: &Session, name: &str, body: &NewAccount) -> Result<(), Failure> {
+async fn create_user(
+    session: &Session,
+    name: &str,
+    body: &NewLimitedAccount,
+) -> Result<(), Failure> {
     // `Made` is the API's response to an account change: the name, and any generated secret.
     let result: Result<Made, Failure> = session.send(Method::PUT, &account_path(name)?, body).await;
     result.map(drop)
@@ -75,10 +79,11 @@ pub async fn import(
         if accounts.any(|account| account.name == user.name) {
             user.state = "already exists; not changed".to_owned();
         } else if !is_dry_run {
-            let body = NewAccount {
+            let rest = NewAccount {
                 password_hash: Some(user.hash.clone()),
-                ..new_account("user", account_args.clone())
+                ..NewAccount::default()
             };
+            let body = new_account("user", account_args.clone(), rest);
             user.state = match create_user(session, &user.name, &body).await {
                 Ok(()) => "imported with the existing password".to_owned(),
                 Err(failure) => format!("skipped: {}", failure.body().error.message),

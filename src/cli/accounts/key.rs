@@ -3,7 +3,7 @@
 use reqwest::Method;
 
 use crate::api::types::NewAccount;
-use crate::cli::accounts::arguments::{GRANTS_HELP, NewAccountArgs, RotateArgs};
+use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::output::{Failure, Format};
@@ -34,6 +34,11 @@ pub enum Command {
     /// Replace the secret of an access key
     #[command(after_help = "Examples:\n  roadstead key rotate ann-cluster --keep-old 24h")]
     Rotate(RotateArgs),
+    /// Limit an access key to networks
+    #[command(
+        after_help = "Examples:\n  roadstead key limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead key limit NAME --from any"
+    )]
+    Limit(LimitArgs),
     /// List access keys and their owners
     List,
     /// Delete an access key
@@ -57,15 +62,17 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         } => {
             let name =
                 name.unwrap_or_else(|| format!("key-{}", hex::encode(rand::random::<[u8; 6]>())));
-            let body = NewAccount {
+            let rest = NewAccount {
                 owner,
-                ..new_account("key", new)
+                ..NewAccount::default()
             };
+            let body = new_account("key", new, rest);
             session
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
                 .await
         }
         Command::Rotate(rotate) => session.rotate(&rotate).await,
+        Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("key").await,
         Command::Revoke { name } => {
             session

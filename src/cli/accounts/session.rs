@@ -13,8 +13,11 @@ use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::types::{Account, Accounts, Changed, GrantOf, Made, NewAccount, Rotation};
-use crate::cli::accounts::arguments::{GrantArgs, NewAccountArgs, RotateArgs};
+use crate::api::types::{
+    Account, AccountNetworks, Changed, GrantOf, LimitedAccount, LimitedAccounts, Made, NewAccount,
+    NewLimitedAccount, Rotation,
+};
+use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::connection::{Client, Connection, docker_config};
 use crate::cli::login::grants;
 use crate::cli::output;
@@ -122,6 +125,17 @@ impl Session {
             .await
     }
 
+    /// Replaces the networks from which an account may be used.
+    pub async fn limit(&self, LimitArgs { name, from }: LimitArgs) -> Result<(), Failure> {
+        let message = match from.join(", ").as_str() {
+            "any" => format!("Removed the network limit of {name}."),
+            networks => format!("{name} can now be used only from {networks}, in all regions."),
+        };
+        let path = format!("{}/networks", account_path(&name)?);
+        self.put::<Changed>(&path, &AccountNetworks { from }, &message)
+            .await
+    }
+
     /// Deletes an account, and prints its name followed by `message`.
     pub async fn remove(&self, name: &str, message: &str) -> Result<(), Failure> {
         let path = account_path(name)?;
@@ -155,13 +169,13 @@ impl Session {
     /// Prints the accounts of one kind: `user`, `token` (robot account), `key` (access key) or `ci`
     /// (CI identity).
     pub async fn list(&self, kind: &str) -> Result<(), Failure> {
-        let mut list: Accounts = self.get("/api/v1/accounts").await?;
-        list.accounts.retain(|account| account.kind == kind);
+        let mut list: LimitedAccounts = self.get("/api/v1/accounts").await?;
+        list.accounts.retain(|row| row.account.kind == kind);
         self.format.show(&list, |list| render(list, kind))
     }
 }
 
-fn render(list: &Accounts, kind: &str) -> String {
+fn render(list: &LimitedAccounts, kind: &str) -> String {
     if list.accounts.is_empty() {
         return EMPTY_LIST.to_owned();
     }
@@ -188,13 +202,17 @@ fn render(list: &Accounts, kind: &str) -> String {
         }
     };
     let time = |at_ms: Option<u64>| at_ms.map_or("never".to_owned(), output::time);
-    output::Columns::of(&list.accounts)
-        .column("NAME", |account| &account.name)
-        .column("GRANTS", granted)
-        .column(detail_header, detail)
-        .column("EXPIRES", |account| time(account.expires_at_ms))
-        .column("LAST USED", |account| time(account.used_at_ms))
-        .render()
+    let table = output::Columns::of(&list.accounts)
+        .column("NAME", |row| &row.account.name)
+        .column("GRANTS", |row| granted(&row.account))
+        .column(detail_header, |row| detail(&row.account))
+        .column("EXPIRES", |row| time(row.account.expires_at_ms))
+        .column("LAST USED", |row| time(row.account.used_at_ms));
+    if list.accounts.iter().all(|row| row.from.is_empty()) {
+        return table.render();
+    }
+    let networks = |row: &LimitedAccount| (!row.from.is_empty()).then(|| row.from.join(","));
+    table.optional("FROM", networks).render()
 }
 
 fn seconds(time: Option<Duration>) -> Option<u64> {
@@ -209,13 +227,17 @@ pub fn permanent_grant(grant: String) -> GrantOf {
     }
 }
 
-/// Builds the request that creates an account of the given kind.
-pub fn new_account(kind: &str, args: NewAccountArgs) -> NewAccount {
-    NewAccount {
+/// Builds the request that creates an account of the given kind, with the other fields of `rest`.
+pub fn new_account(kind: &str, args: NewAccountArgs, rest: NewAccount) -> NewLimitedAccount {
+    let account = NewAccount {
         kind: kind.to_owned(),
         grants: args.grants.into_iter().map(permanent_grant).collect(),
         expires_in_seconds: seconds(args.expires),
-        ..NewAccount::default()
+        ..rest
+    };
+    NewLimitedAccount {
+        account,
+        from: args.from,
     }
 }
 

@@ -2,7 +2,9 @@
 
 use reqwest::Method;
 
-use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs, NewAccountArgs, RotateArgs};
+use crate::cli::accounts::arguments::{
+    GRANTS_HELP, GrantArgs, LimitArgs, NewAccountArgs, RotateArgs,
+};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::output::{Failure, Format};
@@ -29,6 +31,11 @@ pub enum Command {
     /// Replace the secret of a robot account
     #[command(after_help = "Examples:\n  roadstead token rotate ci --keep-old 24h --expires 90d")]
     Rotate(RotateArgs),
+    /// Limit a robot account to networks
+    #[command(
+        after_help = "Examples:\n  roadstead token limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead token limit NAME --from any"
+    )]
+    Limit(LimitArgs),
     /// List robot accounts with their grants and last use
     List,
     /// Delete a robot account
@@ -66,12 +73,13 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             new,
             docker_config,
         } => {
-            let body = new_account("token", new);
+            let body = new_account("token", new, Default::default());
             session
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
                 .await
         }
         Command::Rotate(rotate) => session.rotate(&rotate).await,
+        Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("token").await,
         Command::Revoke { name } => {
             session

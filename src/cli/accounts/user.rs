@@ -10,7 +10,7 @@ use reqwest::Method;
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::api::types::{Changed, Made, NewAccount, NewPassword, ProviderOfAccount};
-use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs, NewAccountArgs};
+use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs, LimitArgs, NewAccountArgs};
 use crate::cli::accounts::htpasswd;
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::{Connection, password_from_stdin, prompt_password};
@@ -47,6 +47,11 @@ pub enum Command {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Limit a user to networks
+    #[command(
+        after_help = "Examples:\n  roadstead user limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead user limit NAME --from any"
+    )]
+    Limit(LimitArgs),
     /// List users and their grants
     List,
     /// Delete a user
@@ -117,11 +122,12 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             new_password_stdin,
         } => {
             let password = read_new_password(new_password_stdin)?;
-            let body = NewAccount {
+            let rest = NewAccount {
                 password: Some(password.expose_secret().to_owned()),
                 groups,
-                ..new_account("user", new)
+                ..NewAccount::default()
             };
+            let body = new_account("user", new, rest);
             let path = account_path(&name)?;
             let message = format!("User {name} was created and can log in to all regions.");
             session.put::<Made>(&path, &body, &message).await
@@ -129,6 +135,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Import { file, new, dry_run } => {
             htpasswd::import(&session, &file, &new, dry_run).await
         }
+        Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("user").await,
         Command::Remove { name } => {
             session

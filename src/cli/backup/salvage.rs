@@ -36,7 +36,7 @@ fn render(report: &Report) -> String {
     }
     if !report.made_private.is_empty() {
         text += &format!(
-            "warning: a policy may be lost, so these prefixes are no longer public: {}; review them, then run `roadstead policy set PREFIX visibility=public`\n",
+            "warning: a policy may be lost, so these prefixes no longer allow anonymous pulls: {}; review them, then run `roadstead policy set PREFIX` with `visibility=public` or `anonymous-from`\n",
             report.made_private.join(", ")
         );
     }

@@ -10,6 +10,7 @@ mod ci_login;
 mod effect;
 mod ldap_name;
 mod name;
+pub(crate) mod networks;
 mod pattern;
 mod principal;
 mod provider;

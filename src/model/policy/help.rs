@@ -1,5 +1,6 @@
 //! Descriptions of the policy keys. The CLI help, the console and the docs all use this table.
 
+use crate::model::access::networks::NO_NETWORKS;
 use crate::model::policy::key::Key;
 
 /// The user documentation of one policy key.
@@ -12,6 +13,20 @@ pub struct KeyHelp {
 }
 
 impl Key {
+    /// A further key, which is stored apart from the others because this enum is released.
+    pub(crate) const ANONYMOUS_FROM: &'static str = "anonymous-from";
+
+    /// Returns the name and documentation of every key, including [`Self::ANONYMOUS_FROM`].
+    pub(crate) fn documented() -> impl Iterator<Item = (&'static str, KeyHelp)> {
+        let help = KeyHelp {
+            values: "networks such as 10.0.0.0/8,2001:db8::/32, or none",
+            default: NO_NETWORKS,
+            description: "Networks from which private repositories can be pulled without credentials",
+        };
+        let keys = Key::all().map(|key| (key.as_str(), key.help()));
+        keys.chain([(Key::ANONYMOUS_FROM, help)])
+    }
+
     /// Returns the key's accepted values, default and purpose.
     pub fn help(self) -> KeyHelp {
         let (values, default, description) = match self {

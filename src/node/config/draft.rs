@@ -10,9 +10,9 @@ use reqwest::Url;
 
 use crate::blobs::Backend;
 use crate::consensus::Profile;
+use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
 use crate::node::config::extended::Extended;
-use crate::node::config::networks::Networks;
 use crate::node::config::node::JoinTokenSource;
 
 /// The settings collected so far. `None` means unset; [`Draft::check`] applies the defaults.

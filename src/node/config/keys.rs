@@ -4,11 +4,11 @@
 //! values and report the same errors. The sample file and the reference page are generated from it.
 
 use crate::blobs::Backend;
+use crate::model::access::networks::Networks;
 use crate::model::spelling::nearest;
 use crate::model::topology::RegionName;
 use crate::node::config::draft::Draft;
 use crate::node::config::extended::listed_nodes;
-use crate::node::config::networks::Networks;
 use crate::node::config::values::*;
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;

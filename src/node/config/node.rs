@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::blobs::{Access, Backend};
 use crate::consensus::Profile;
+use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
 use crate::net::certs::{CertFiles, PeerFiles};
-use crate::node::config::networks::Networks;
 
 /// A node's configuration, with defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! Invariant: a `Repository` exists only for a request that this node or a peer has authorized.
 
 use std::io;
+use std::net::IpAddr;
 
 use crate::model::access::{AccountName, Action, CredentialId, Principal, Rights, Who};
 use crate::model::oci::RepositoryName;
@@ -45,6 +46,20 @@ impl Registry {
             return Err(Error::NotAllowed { action, repository });
         }
         Ok(self.repository(repository, principal.clone(), rights))
+    }
+
+    /// Returns the repository if `action` is a pull that `anonymous-from` allows to `client`.
+    pub(crate) fn authorize_by_network(
+        &self,
+        principal: &Principal,
+        action: Action,
+        repository: &RepositoryName,
+        client: Option<IpAddr>,
+    ) -> Result<Option<Repository>, Error> {
+        let is_allowed = action == Action::Pull
+            && principal.scope_limit(repository).has(Rights::PULL)
+            && self.view().is_open_to(repository, client)?;
+        Ok(is_allowed.then(|| self.repository(repository, principal.clone(), Rights::PULL)))
     }
 
     fn repository(

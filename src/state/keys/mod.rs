@@ -70,6 +70,8 @@
 //! # REPOSITORY 0 REF           the names of the reports that list the image, separated by commas
 //! + ACCOUNT                    empty: the CI identity is combined with other matching identities
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
+//! & ACCOUNT                    the networks from which the account may be used, as text
+//! ~ PREFIX                     the policy `anonymous-from`, as text. `s PREFIX` exists too
 //! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
@@ -124,7 +126,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -596,6 +598,17 @@ pub(crate) fn issuer(account: &str, group: &str) -> Vec<u8> {
 
 pub(crate) fn combining_identity(account: &str) -> Vec<u8> {
     with_name(b"+", account.as_bytes())
+}
+
+pub(crate) const ACCOUNT_NETWORKS: &[u8] = b"&";
+pub(crate) const ANONYMOUS_NETWORKS: &[u8] = b"~";
+
+pub(crate) fn account_networks(account: &str) -> Vec<u8> {
+    with_name(ACCOUNT_NETWORKS, account.as_bytes())
+}
+
+pub(crate) fn anonymous_networks(prefix: &str) -> Vec<u8> {
+    with_name(ANONYMOUS_NETWORKS, prefix.as_bytes())
 }
 
 pub(crate) fn issuer_keys(issuer: &str) -> Vec<u8> {

@@ -167,7 +167,7 @@ impl Apply<'_> {
 
     /// Returns the account if the caller may change it. Otherwise reports it as unknown, so that
     /// the refusal does not reveal whether it exists.
-    fn manageable_account(
+    pub(super) fn manageable_account(
         &self,
         name: &str,
         authority: Option<&pb::Authority>,
@@ -311,6 +311,7 @@ impl Apply<'_> {
         self.tx.delete(keys::account(name));
         self.tx.delete(keys::used(name));
         self.tx.delete(keys::combining_identity(name));
+        self.tx.delete(keys::account_networks(name));
         Ok(())
     }
 

@@ -46,8 +46,17 @@ pub(super) fn last_administrator() -> Refusal {
 impl Apply<'_> {
     /// Returns the highest level of any account.
     pub(super) fn admin_level(&self, now_ms: u64) -> io::Result<AdminLevel> {
+        self.admin_level_among(now_ms, |_| Ok(true))
+    }
+
+    /// Returns the highest level of the accounts whose names pass `is_included`.
+    pub(super) fn admin_level_among(
+        &self,
+        now_ms: u64,
+        is_included: impl Fn(&str) -> io::Result<bool>,
+    ) -> io::Result<AdminLevel> {
         let mut highest = AdminLevel::Nobody;
-        for (_, value) in self.tx.scan(keys::ACCOUNTS)? {
+        for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
             let account: pb::AccountRecord = decode("account", &value)?;
             // An access key has no more permissions than its owner.
             if account.kind() == pb::AccountKind::Key || has_expired(account.expires_at_ms, now_ms)
@@ -62,7 +71,9 @@ impl Apply<'_> {
             if account.password.is_empty() || account.expires_at_ms != 0 {
                 level = level.min(AdminLevel::Conditional);
             }
-            highest = highest.max(level);
+            if level > highest && is_included(&String::from_utf8_lossy(&key[1..]))? {
+                highest = level;
+            }
         }
         Ok(highest)
     }

@@ -140,7 +140,7 @@ impl Apply<'_> {
         Ok(excess.map_or(Ok(decision), Err))
     }
 
-    fn run_access_change(&mut self, body: &Body) -> Decision {
+    pub(super) fn run_access_change(&mut self, body: &Body) -> Decision {
         match body {
             Body::PutAccount(put) => self.put_account(put),
             Body::RemoveAccount(remove) => self.remove_account(remove),

@@ -115,6 +115,7 @@ impl Apply<'_> {
             | Body::LinkAccount(_)
             | Body::PutProvider(_)
             | Body::RemoveProvider(_) => self.change_access(body),
+            Body::SetNetworks(set) => self.set_networks(set),
             Body::PutGroup(put) => self.put_group(put),
             Body::PutSigningKey(put) => self.put_signing_key(put),
             Body::PutIssuerKeys(put) => self.put_issuer_keys(put),

@@ -27,6 +27,8 @@ fn object_key(step: &Step) -> Vec<u8> {
         Step::PutAccount(put) => keys::account(&put.name),
         Step::UpdateAccount(update) => keys::account(&update.name),
         Step::RemoveAccount(remove) => keys::account(&remove.name),
+        Step::SetNetworks(set) if set.prefix.is_empty() => keys::account(&set.account),
+        Step::SetNetworks(set) => keys::policy(&set.prefix),
         Step::ReplaceGroup(put) => keys::group(&put.name),
         Step::RemoveGroup(remove) => keys::group(&remove.name),
         Step::ReplacePolicy(set) => keys::policy(&set.prefix),
@@ -89,6 +91,7 @@ impl Apply<'_> {
             Body::RemoveGroup(remove) => keys::group(&remove.name),
             Body::UnsetPolicy(unset) => keys::policy(&unset.prefix),
             Body::ChangeDelegatedPolicy(change) => keys::policy(&change.prefix),
+            Body::SetNetworks(set) => keys::policy(&set.prefix),
             Body::RemoveUpstream(remove) => keys::upstream(&remove.name),
             Body::RemoveWebhook(remove) => keys::webhook(&remove.name),
             Body::RemoveScanner(remove) => keys::scanner(&remove.name),
@@ -117,6 +120,7 @@ impl Apply<'_> {
             Step::PutAccount(put) => self.put_account(put),
             Step::UpdateAccount(update) => self.update_account(update),
             Step::RemoveAccount(remove) => self.remove_account(remove),
+            Step::SetNetworks(set) => self.set_networks(set),
             Step::ReplaceGroup(put) => {
                 // Memberships are stored with the accounts, so they remain.
                 self.tx.delete(key.clone());

@@ -36,6 +36,7 @@ pub(crate) mod lineage;
 mod links;
 pub(crate) mod maintenance;
 mod manifests;
+pub(crate) mod networks;
 pub(crate) mod node_info;
 mod nodes;
 pub(crate) mod placements;

@@ -106,7 +106,7 @@ impl Apply<'_> {
         if checks_ack {
             return self.change_policy(prefix, &before, settings);
         }
-        self.put_policy(prefix, &before, settings);
+        self.put_policy(prefix, &before, settings)?;
         Ok(Ok(DONE))
     }
 
@@ -149,7 +149,7 @@ impl Apply<'_> {
         {
             return Ok(Err(refusal));
         }
-        self.put_policy(prefix, before, settings);
+        self.put_policy(prefix, before, settings)?;
         Ok(Ok(DONE))
     }
 
@@ -233,7 +233,12 @@ impl Apply<'_> {
     }
 
     /// Stores the settings, and starts a recount if the prefix's replication settings changed.
-    fn put_policy(&mut self, prefix: &Prefix, before: &Settings, settings: &Settings) {
+    fn put_policy(
+        &mut self,
+        prefix: &Prefix,
+        before: &Settings,
+        settings: &Settings,
+    ) -> io::Result<()> {
         if let Prefix::Under(name) = prefix
             && (&before.copies, &before.regions) != (&settings.copies, &settings.regions)
         {
@@ -242,11 +247,12 @@ impl Apply<'_> {
                 .put_message(keys::copies_walk(name.as_str()), &start);
         }
         let key = keys::policy(prefix.as_str());
-        if settings.is_empty() {
+        if settings.is_empty() && !self.tx.has(&keys::anonymous_networks(prefix.as_str()))? {
             self.tx.delete(key);
         } else {
             self.tx.put_message(key, &pb::PolicyRecord::from(settings));
         }
+        Ok(())
     }
 
     /// Runs one step of the recount under a prefix whose `copies` or `regions` changed. Each step

@@ -188,14 +188,17 @@ pub(crate) fn finish(tree: &Tree, last: pb::LogId, survivor: &Survivor) -> io::R
     })
 }
 
-/// Makes every public prefix private, because a lost policy may have hidden a part of it. Returns
-/// those prefixes.
+/// Makes every prefix private that allows anonymous pulls, because a lost policy may have hidden a
+/// part of it. Returns those prefixes.
 pub(crate) fn make_private(tree: &Tree) -> io::Result<Vec<String>> {
     change(tree, |apply| {
         let mut prefixes = Vec::new();
         for (key, value) in apply.tx.scan(keys::POLICIES)? {
             let mut policy: pb::PolicyRecord = decode("policy", &value)?;
-            if policy.public.replace(false) == Some(true) {
+            let rule = keys::anonymous_networks(&String::from_utf8_lossy(&key[1..]));
+            let had_rule = apply.tx.has(&rule)?;
+            apply.tx.delete(rule);
+            if policy.public.replace(false) == Some(true) || had_rule {
                 prefixes.push(String::from_utf8_lossy(&key[1..]).into_owned());
                 apply.tx.put_message(key, &policy);
             }

@@ -84,6 +84,8 @@ pub(crate) const VERSION_WITH_BASE_CHANGES: u32 = 14;
 pub(crate) const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
 pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
+/// Adds network rules for accounts and anonymous pulls.
+const VERSION_WITH_NETWORK_RULES: u32 = 14;
 /// Adds the encryption of secrets.
 pub(crate) const VERSION_WITH_ENCRYPTION: u32 = 14;
 
@@ -147,6 +149,17 @@ fn is_admission_key(key: &str) -> bool {
     keys.map(Key::as_str).contains(&key)
 }
 
+/// Returns whether `body` sets or removes a network rule.
+pub(crate) fn sets_networks(body: &Body) -> bool {
+    match body {
+        Body::ApplyConfiguration(apply) => apply
+            .steps
+            .iter()
+            .any(|step| matches!(step.body, Some(Step::SetNetworks(_)))),
+        body => matches!(body, Body::SetNetworks(_)),
+    }
+}
+
 fn grants_separate_rights(body: &Body) -> bool {
     let any = |grants: &[pb::GrantRecord]| {
         grants
@@ -195,6 +208,7 @@ pub fn of_command(body: &Body) -> u32 {
         Body::RaiseVersion(raise) => raise.to,
         _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
+        body if sets_networks(body) => VERSION_WITH_NETWORK_RULES,
         Body::EncryptSecrets(_) => VERSION_WITH_ENCRYPTION,
         Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
         Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,

@@ -23,6 +23,7 @@ pub(crate) mod issuers;
 mod join_tokens;
 mod maintenance;
 mod manifests;
+mod networks;
 mod nodes;
 mod policies;
 mod pulls;

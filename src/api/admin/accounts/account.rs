@@ -12,6 +12,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use secrecy::{ExposeSecret, SecretString};
 
+use crate::api::admin::accounts::networks;
 use crate::api::admin::accounts::records::{
     describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
 };
@@ -19,8 +20,8 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Ro
 use crate::api::admin::configuration::{parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
-    Accounts, Changed, Ci, CreatedAccount, Made, NewAccount, NewPassword, ProviderOfAccount,
-    Rotation,
+    Changed, Ci, CreatedAccount, LimitedAccount, LimitedAccounts, Made, NewLimitedAccount,
+    NewPassword, ProviderOfAccount, Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
@@ -47,17 +48,17 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/accounts", list, Access::Authenticated)
             .summary("List accounts")
-            .response::<Accounts>(),
+            .response::<LimitedAccounts>(),
         Route::get(ACCOUNT_PATH, show, Access::Authenticated)
             .summary("Get an account")
-            .response::<types::Account>()
+            .response::<LimitedAccount>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
         Route::put(ACCOUNT_PATH, create, MANAGE_ACCOUNT)
             .summary("Create an account")
             .response::<CreatedAccount>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<NewAccount>()
+            .body::<NewLimitedAccount>()
             .errors(&[409]),
         Route::delete(ACCOUNT_PATH, remove, MANAGE_ACCOUNT)
             .summary("Delete an account")
@@ -112,7 +113,7 @@ fn describe_account(
     api: &Api,
     caller: &Caller,
     account: &Account,
-) -> Result<Option<types::Account>, ApiError> {
+) -> Result<Option<LimitedAccount>, ApiError> {
     let record = &account.record;
     let is_own = caller.principal.account().is_some_and(|own| {
         *own == account.name || record.kind() == AccountKind::Key && own.as_str() == record.owner
@@ -129,7 +130,11 @@ fn describe_account(
         claims: ci.claims,
         jwks: None,
     });
-    Ok(Some(types::Account {
+    let networks = api
+        .metadata
+        .view()
+        .account_networks(account.name.as_str())?;
+    let account = types::Account {
         name: account.name.to_string(),
         kind: kind_name(record.kind()).to_owned(),
         grants: describe_grants(&grants),
@@ -146,22 +151,29 @@ fn describe_account(
         used_at_ms: api.login.used_at_ms(&account.name)?,
         secrets: record.secrets.len(),
         ci,
+    };
+    Ok(Some(LimitedAccount {
+        account,
+        from: networks.unwrap_or_default().items(),
     }))
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Accounts> {
+async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<LimitedAccounts> {
     let mut accounts = Vec::new();
     for account in api.metadata.view().accounts()? {
         accounts.extend(describe_account(&api, &caller, &account)?);
     }
-    Ok(Json(Accounts { accounts }))
+    Ok(Json(LimitedAccounts { accounts }))
 }
 
 async fn create(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(request): Body<NewAccount>,
+    Body(NewLimitedAccount {
+        account: request,
+        from,
+    }): Body<NewLimitedAccount>,
 ) -> ApiResult<CreatedAccount> {
     let name: AccountName = name.parse().map_err(invalid)?;
     let (kind, now_ms) = (parse_kind(&request.kind)?, caller.now_ms());
@@ -232,22 +244,49 @@ async fn create(
         Some(trust) => api.metadata.view().identity_overlap(name.as_str(), trust)?,
         None => None,
     };
-    let grants: Vec<String> = grants.iter().map(Grant::to_string).collect();
-    let command = Command::PutAccount(pb::PutAccount {
-        name: name.to_string(),
-        record: Some(record),
-        authority: Some(caller.authority()),
-        only_first: false,
-    });
     let action = format!("{}-add", kind_name(kind));
+    // A user's own access key follows the networks of that user.
+    let is_own_key = kind == AccountKind::Key && record.owner == caller.principal.as_str();
+    let is_inherited = from.is_none();
+    let limit = match from {
+        Some(from) => networks::parse(&from)?,
+        None => caller
+            .networks
+            .clone()
+            .filter(|_| secret.is_some() && !is_own_key),
+    };
+    if !is_own_key {
+        networks::require_within_own(&caller, &action, name.as_str(), limit.as_ref())?;
+    }
+    let mut detail: Vec<String> = grants.iter().map(Grant::to_string).collect();
+    let mut effects = Vec::from_iter(overlap);
+    let command = match &limit {
+        Some(limit) => {
+            let (set, text) = networks::command(&caller, name.as_str(), Some(limit));
+            detail.push(text);
+            effects.extend(caller.proxy_warnings(limit));
+            effects.extend(
+                is_inherited.then(|| format!("like you, {name} is limited to {}", limit.rule())),
+            );
+            Command::SetNetworks(pb::SetNetworks {
+                create: Some(record),
+                ..set
+            })
+        }
+        None => Command::PutAccount(pb::PutAccount {
+            name: name.to_string(),
+            record: Some(record),
+            authority: Some(caller.authority()),
+            only_first: false,
+        }),
+    };
     caller
-        .commit(&action, &name, grants.join(" "), command)
+        .commit(&action, &name, detail.join(" "), command)
         .await?;
     let made = Made {
         name: name.to_string(),
         secret: secret.map(|s| s.expose_secret().to_owned()),
     };
-    let effects = Vec::from_iter(overlap);
     Ok(Json(CreatedAccount { made, effects }))
 }
 
@@ -255,7 +294,7 @@ async fn show(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<types::Account> {
+) -> ApiResult<LimitedAccount> {
     if let Ok(parsed) = name.parse::<AccountName>()
         && let Some(account) = api.metadata.view().account(&parsed)?
         && let Some(response) = describe_account(&api, &caller, &account)?
@@ -341,6 +380,19 @@ async fn rotate(
     Body(rotation): Body<Rotation>,
 ) -> ApiResult<Made> {
     caller.guard_exempt_account(&name, "token-rotate")?;
+    let view = api.metadata.view();
+    if let Ok(parsed) = name.parse()
+        && let Some(account) = view.account(&parsed)?
+        && account.kind() == AccountKind::Token
+        && describe_account(&api, &caller, &account)?.is_some()
+    {
+        networks::require_within_own(
+            &caller,
+            "token-rotate",
+            &name,
+            view.account_networks(&name)?.as_ref(),
+        )?;
+    }
     let (secret, now_ms) = (new_secret(), caller.now_ms());
     let keep_old_until_ms = match rotation.keep_old_seconds {
         // A time in the past, so the old secret stops working immediately.

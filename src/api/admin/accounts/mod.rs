@@ -5,6 +5,7 @@ pub mod account;
 pub mod audit;
 mod audit_scope;
 pub mod groups;
+pub mod networks;
 pub mod providers;
 mod records;
 pub mod session;

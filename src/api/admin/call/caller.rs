@@ -19,12 +19,14 @@ use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
 use crate::api::admin::call::error::{ApiError, login_unavailable, node_stalled, unavailable};
 use crate::auth::{Credentials, Denied};
 use crate::consensus::WriteError;
+use crate::model::access::networks::Networks;
 use crate::model::access::{AccountName, Grant, Pattern, Principal, Who};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::topology::AdminSocket;
+use crate::model::topology::{AdminSocket, Client};
 use crate::state::View;
 use crate::state::machine::authority::changes_access;
+use crate::state::machine::version::sets_networks;
 use crate::state::query::accounts::Account;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
@@ -45,6 +47,10 @@ pub struct Caller {
     pub(super) stale_permissions_reason: Option<&'static str>,
     /// The client's address, for the audit log.
     client_ip: Option<IpAddr>,
+    /// The networks to which the caller is limited, if any.
+    pub networks: Option<Networks>,
+    /// The address of a proxy that has forwarded the request, but is not trusted.
+    untrusted_proxy: Option<IpAddr>,
     /// Whether the request carries a console session instead of credentials.
     pub is_session: bool,
 }
@@ -103,7 +109,16 @@ impl Caller {
             Some(name) => view.account(name)?,
             None => None,
         };
+        let is_untrusted = |ip: &IpAddr| {
+            request.headers.contains_key("x-forwarded-for")
+                && request
+                    .extensions
+                    .get()
+                    .is_some_and(|Client(direct)| direct.ip().to_canonical() == *ip)
+        };
         Ok(Caller {
+            networks: view.networks_of(&principal.who)?,
+            untrusted_proxy: login.rule_address(client_ip).filter(is_untrusted),
             administers: view.administers(&principal, now_ms)?,
             api: api.clone(),
             principal,
@@ -125,7 +140,7 @@ async fn principal(
     if login.has_accounts()
         && let Some(token) = session_token(&request.headers)
     {
-        return match login.authenticate_session(&token).await {
+        return match login.authenticate_session(&token, client_ip).await {
             Err(Denied::Io(error)) => Err(error.into()),
             principal => principal.map_err(unauthorized),
         };
@@ -299,15 +314,47 @@ impl Caller {
         }
     }
 
+    /// Refuses a change of access after which no administrator can log in from the caller's address.
+    pub fn lockout(&self, view: &View, command: &Command) -> io::Result<Option<pb::Refused>> {
+        let client = self.api.login.rule_address(self.client_ip);
+        let is_locked_out = self.account.is_some()
+            && self.is_global_admin()
+            && view.locks_out(command, client, self.now_ms())?;
+        Ok(is_locked_out.then(|| pb::Refused {
+            reason: pb::Reason::Invalid.into(),
+            message: format!(
+                "the change would lock out the last administrator who can log in from {}; include that \
+                 address, or run the command from the new network or with `--data-dir`",
+                client.map_or("behind a proxy that forwards no address".to_owned(), |client| client.to_string())
+            ),
+        }))
+    }
+
+    /// Warns about the proxies that a network rule contains.
+    pub fn proxy_warnings(&self, rule: &Networks) -> Vec<String> {
+        let untrusted = self.untrusted_proxy.filter(|proxy| rule.contains(*proxy)).map(|proxy| {
+            format!("the rule contains {proxy}, a proxy that is not in registry.trusted_proxies, so all of its clients match")
+        });
+        self.api
+            .login
+            .proxy_warning(rule)
+            .into_iter()
+            .chain(untrusted)
+            .collect()
+    }
+
     /// Commits a command, unless a guard refuses it that the cluster version may not have yet.
     async fn write(&self, command: Command) -> Result<u64, WriteError> {
         let (metadata, budget) = (&self.api.metadata, Budget::default());
-        if changes_access(&command) {
+        if changes_access(&command) || sets_networks(&command) {
             let check = |view: &View| {
-                Ok((
-                    view.check_access_change(&command, self.now_ms())?,
-                    view.applied_index()?,
-                ))
+                let guarded = changes_access(&command)
+                    .then(|| view.check_access_change(&command, self.now_ms()));
+                let refused = guarded
+                    .transpose()?
+                    .flatten()
+                    .or(self.lockout(view, &command)?);
+                Ok((refused, view.applied_index()?))
             };
             if let (Some(refused), index) = metadata
                 .confirm(budget, check)

@@ -6,12 +6,13 @@ use secrecy::{ExposeSecret, SecretString};
 
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
-    format_grants, format_time, parse_grants, parse_time, sorted,
+    format_grants, format_time, parse_grants, parse_networks, parse_time, sorted,
 };
-use crate::api::types::{GroupSpec, RobotSpec, UserSpec};
+use crate::api::types::{DeclaredRobot, DeclaredUser, GroupSpec};
 use crate::auth::{
     SECRET_PREFIX, check_supplied_secret, hash_password, new_secret, secret_hash, verify_password,
 };
+use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::query::issuers::widens;
@@ -112,15 +113,51 @@ fn name_accounts(
     Ok((!names.is_empty()).then(|| format!("{intro}: {}", names.join(", "))))
 }
 
-pub(super) fn accounts_of(
-    view: &View,
-    kind: pb::AccountKind,
-) -> io::Result<Vec<(String, pb::AccountRecord)>> {
-    let accounts = view.accounts()?.into_iter();
-    Ok(accounts
-        .filter(|account| account.kind() == kind)
-        .map(|account| (account.name.to_string(), account.record))
-        .collect())
+/// An account, and the networks to which it is limited.
+pub struct Stored {
+    pub record: pb::AccountRecord,
+    pub networks: Option<Networks>,
+}
+
+pub(super) fn accounts_of(view: &View, kind: pb::AccountKind) -> io::Result<Vec<(String, Stored)>> {
+    let mut rules = view.network_rules(keys::ACCOUNT_NETWORKS)?;
+    let accounts = view
+        .accounts()?
+        .into_iter()
+        .filter(|account| account.kind() == kind);
+    let stored = accounts.map(|account| {
+        let (record, networks) = (account.record, rules.remove(account.name.as_str()));
+        (account.name.to_string(), Stored { record, networks })
+    });
+    Ok(stored.collect())
+}
+
+/// Adds the step that sets the account's networks. Unless they are `declared`, an account keeps
+/// them, and a new robot account gets those of the caller.
+pub(super) fn with_networks(
+    object: &Object,
+    declared: Option<&[String]>,
+    old: Option<&Stored>,
+    (record, mut steps): (pb::AccountRecord, Vec<Step>),
+) -> Result<(Stored, Vec<Step>), Error> {
+    let networks = match (declared, old) {
+        (Some(items), _) => parse_networks(items).map_err(|error| invalid("from", error))?,
+        (None, Some(old)) => old.networks.clone(),
+        (None, None) => object
+            .context
+            .networks
+            .clone()
+            .filter(|_| record.kind() == pb::AccountKind::Token),
+    };
+    if networks.is_some() || old.is_some_and(|old| old.networks.is_some()) {
+        steps.push(Step::SetNetworks(pb::SetNetworks {
+            account: object.name.to_owned(),
+            networks: networks.as_ref().map(Networks::rule),
+            authority: Some(object.context.authority.clone()),
+            ..Default::default()
+        }));
+    }
+    Ok((Stored { record, networks }, steps))
 }
 
 /// Returns the record that `update` leads to, and the step that creates or updates the account.
@@ -158,12 +195,12 @@ pub fn remove_account(context: &Context, name: String) -> Step {
     Step::RemoveAccount(pb::RemoveAccount { name, authority })
 }
 
-impl Kind for UserSpec {
+impl Kind for DeclaredUser {
     const SECTION: &'static str = "users";
     const AUDIT_ACTIONS: [&'static str; 3] = ["user-add", "user-update", "account-remove"];
-    type Record = pb::AccountRecord;
+    type Record = Stored;
 
-    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+    fn stored(view: &View) -> io::Result<Vec<(String, Stored)>> {
         accounts_of(view, pb::AccountKind::User)
     }
 
@@ -178,24 +215,26 @@ impl Kind for UserSpec {
     }
 
     /// Only a sign-in can create a user without a password.
-    fn is_dumped(record: &pb::AccountRecord) -> bool {
+    fn is_dumped(Stored { record, .. }: &Stored) -> bool {
         !record.password.is_empty()
     }
 
-    fn describe(record: &pb::AccountRecord, placeholders: &Placeholders) -> UserSpec {
-        UserSpec {
+    fn describe(Stored { record, networks }: &Stored, placeholders: &Placeholders) -> DeclaredUser {
+        DeclaredUser {
             password: placeholders.reference("PASSWORD", true),
             groups: sorted(record.groups.clone()),
             grants: format_grants(&record.grants),
             expires: format_time(record.expires_at_ms).filter(|_| record.identity.is_none()),
+            from: networks.as_ref().map(Networks::items),
         }
     }
 
     fn put(
         &self,
         object: &mut Object,
-        old: Option<&pb::AccountRecord>,
-    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        stored: Option<&Stored>,
+    ) -> Result<(Stored, Vec<Step>), Error> {
+        let old = stored.map(|stored| &stored.record);
         for group in &self.groups {
             object.check_group(group)?;
         }
@@ -210,8 +249,8 @@ impl Kind for UserSpec {
             expires_at_ms: parse_time("expires", self.expires.as_deref())?,
             ..pb::UpdateAccount::default()
         };
-        let stored = old.map_or("", |old| old.password.as_str());
-        let is_stored = !stored.is_empty();
+        let hash = old.map_or("", |old| old.password.as_str());
+        let is_stored = !hash.is_empty();
         match object.supplied_secret("password", self.password.as_ref(), is_stored)? {
             None if old.is_none() => {
                 return Err(invalid("password", "a new user requires a password"));
@@ -219,7 +258,7 @@ impl Kind for UserSpec {
             None => {}
             Some(password) => {
                 let password = SecretString::from(password);
-                if !verify_password(stored, &password) {
+                if !verify_password(hash, &password) {
                     validate_password(password.expose_secret())
                         .map_err(|error| invalid("password", error))?;
                     update.password = hash_password(&password)?;
@@ -227,25 +266,21 @@ impl Kind for UserSpec {
                 }
             }
         }
-        Ok(put_account(
-            object.context,
-            pb::AccountKind::User,
-            old,
-            update,
-        ))
+        let put = put_account(object.context, pb::AccountKind::User, old, update);
+        with_networks(object, self.from.as_deref(), stored, put)
     }
 
-    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+    fn remove(context: &Context, name: String, _: &Stored) -> io::Result<Vec<Step>> {
         Ok(vec![remove_account(context, name)])
     }
 }
 
-impl Kind for RobotSpec {
+impl Kind for DeclaredRobot {
     const SECTION: &'static str = "robots";
     const AUDIT_ACTIONS: [&'static str; 3] = ["token-add", "token-update", "account-remove"];
-    type Record = pb::AccountRecord;
+    type Record = Stored;
 
-    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+    fn stored(view: &View) -> io::Result<Vec<(String, Stored)>> {
         let mut robots = accounts_of(view, pb::AccountKind::Token)?;
         for scanner in view.scanners()? {
             robots.retain(|(name, _)| *name != scanner.settings.account);
@@ -257,19 +292,24 @@ impl Kind for RobotSpec {
         keys::account(name)
     }
 
-    fn describe(record: &pb::AccountRecord, placeholders: &Placeholders) -> RobotSpec {
-        RobotSpec {
+    fn describe(
+        Stored { record, networks }: &Stored,
+        placeholders: &Placeholders,
+    ) -> DeclaredRobot {
+        DeclaredRobot {
             secret: placeholders.reference("SECRET", true),
             grants: format_grants(&record.grants),
             expires: format_time(record.expires_at_ms),
+            from: networks.as_ref().map(Networks::items),
         }
     }
 
     fn put(
         &self,
         object: &mut Object,
-        old: Option<&pb::AccountRecord>,
-    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        stored: Option<&Stored>,
+    ) -> Result<(Stored, Vec<Step>), Error> {
+        let old = stored.map(|stored| &stored.record);
         let hash = match object.supplied_secret("secret", self.secret.as_ref(), old.is_some())? {
             Some(secret) => {
                 check_supplied_secret(&secret).map_err(|message| invalid("secret", message))?;
@@ -312,15 +352,11 @@ impl Kind for RobotSpec {
             let message = "a prefix administrator issued this account's secret, and would gain the new access too; supply a new `secret`, or choose another name";
             return Err(invalid("", message));
         }
-        Ok(put_account(
-            object.context,
-            pb::AccountKind::Token,
-            old,
-            update,
-        ))
+        let put = put_account(object.context, pb::AccountKind::Token, old, update);
+        with_networks(object, self.from.as_deref(), stored, put)
     }
 
-    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+    fn remove(context: &Context, name: String, _: &Stored) -> io::Result<Vec<Step>> {
         Ok(vec![remove_account(context, name)])
     }
 }

@@ -2,12 +2,15 @@
 
 use std::io;
 
-use crate::api::admin::configuration::accounts::{accounts_of, remove_account};
+use crate::api::admin::configuration::accounts::{
+    Stored, accounts_of, remove_account, with_networks,
+};
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
     format_grants, format_time, parse_grants, parse_time,
 };
 use crate::api::types::{Ci, CiSpec};
+use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::{View, keys};
@@ -38,9 +41,9 @@ pub fn parse_ci_trust(ci: Ci) -> Result<pb::CiTrust, &'static str> {
 impl Kind for CiSpec {
     const SECTION: &'static str = "ci";
     const AUDIT_ACTIONS: [&'static str; 3] = ["ci-add", "ci-update", "account-remove"];
-    type Record = pb::AccountRecord;
+    type Record = Stored;
 
-    fn stored(view: &View) -> io::Result<Vec<(String, pb::AccountRecord)>> {
+    fn stored(view: &View) -> io::Result<Vec<(String, Stored)>> {
         accounts_of(view, pb::AccountKind::Ci)
     }
 
@@ -48,7 +51,7 @@ impl Kind for CiSpec {
         keys::account(name)
     }
 
-    fn describe(record: &pb::AccountRecord, _: &Placeholders) -> CiSpec {
+    fn describe(Stored { record, networks }: &Stored, _: &Placeholders) -> CiSpec {
         let trust = record.ci.clone().unwrap_or_default();
         CiSpec {
             issuer: trust.issuer,
@@ -57,14 +60,16 @@ impl Kind for CiSpec {
             jwks: trust.jwks,
             grants: format_grants(&record.grants),
             expires: format_time(record.expires_at_ms),
+            from: networks.as_ref().map(Networks::items),
         }
     }
 
     fn put(
         &self,
         object: &mut Object,
-        old: Option<&pb::AccountRecord>,
-    ) -> Result<(pb::AccountRecord, Vec<Step>), Error> {
+        stored: Option<&Stored>,
+    ) -> Result<(Stored, Vec<Step>), Error> {
+        let old = stored.map(|stored| &stored.record);
         let (context, name) = (object.context, object.name.to_owned());
         let trust = parse_ci_trust(Ci {
             issuer: self.issuer.clone(),
@@ -93,10 +98,10 @@ impl Kind for CiSpec {
             authority: Some(context.authority.clone()),
             only_first: false,
         }));
-        Ok((record, steps))
+        with_networks(object, self.from.as_deref(), stored, (record, steps))
     }
 
-    fn remove(context: &Context, name: String, _: &pb::AccountRecord) -> io::Result<Vec<Step>> {
+    fn remove(context: &Context, name: String, _: &Stored) -> io::Result<Vec<Step>> {
         Ok(vec![remove_account(context, name)])
     }
 }

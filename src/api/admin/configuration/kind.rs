@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
 use crate::api::types::{FieldChange, SecretRef};
+use crate::model::access::networks::Networks;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
@@ -106,6 +107,8 @@ pub struct Context {
     pub view: View,
     pub registry: Option<Registry>,
     pub authority: pb::Authority,
+    /// The networks to which the caller is limited, if any.
+    pub networks: Option<Networks>,
     pub now_ms: u64,
     /// The URL at which the client reached this registry.
     pub origin: String,
@@ -127,6 +130,7 @@ impl Context {
             view: api.metadata.view(),
             registry: api.registry.clone(),
             authority: caller.authority(),
+            networks: caller.networks.clone(),
             now_ms: caller.now_ms(),
             origin,
             has_accounts: api.login.has_accounts(),

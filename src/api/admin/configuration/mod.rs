@@ -20,6 +20,7 @@ mod values;
 
 pub use accounts::validate_password;
 pub use ci::parse_ci_trust;
-pub use policies::{check_new_values, policy_step};
+pub use policies::{check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step};
 pub use replication::remote;
 pub use single::{Edit, respond};
+pub use values::parse_networks;

@@ -9,10 +9,12 @@ use crate::api::admin::configuration::kind::{
     Context, Error, Kind, Object, Placeholders, invalid, is_prunable,
 };
 use crate::api::types::PolicySpec;
+use crate::model::access::networks::Networks;
 use crate::model::policy::Immutable;
 use crate::model::policy::{Delegate, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::spelling;
 use crate::state::{View, keys};
 
 /// Returns the declared prefixes whose own administrators manage retention once the configuration
@@ -48,6 +50,35 @@ pub fn policy_step(prefix: &Prefix, settings: &Settings) -> Step {
     })
 }
 
+/// Returns the step that sets or removes the `anonymous-from` of `prefix`.
+pub fn networks_step(prefix: &str, networks: Option<&Networks>) -> pb::SetNetworks {
+    pb::SetNetworks {
+        prefix: prefix.to_owned(),
+        networks: networks.map(Networks::rule),
+        ..Default::default()
+    }
+}
+
+/// Parses a policy key. Returns `None` for [`Key::ANONYMOUS_FROM`].
+pub fn parse_key(text: &str) -> Result<Option<Key>, String> {
+    match (
+        text.parse(),
+        spelling::nearest(text, [Key::ANONYMOUS_FROM].into_iter()),
+    ) {
+        _ if text == Key::ANONYMOUS_FROM => Ok(None),
+        (Ok(key), _) => Ok(Some(key)),
+        (Err(_), Some(key)) => Err(format!("{text:?} is not a policy key: did you mean {key}?")),
+        (Err(error), None) => Err(error.to_string()),
+    }
+}
+
+pub fn parse_anonymous_from(text: &str) -> Result<Networks, String> {
+    Networks::parse_rule(text).map_err(|error| format!("{} {error}", Key::ANONYMOUS_FROM))
+}
+
+/// The keys that a prefix sets, and its `anonymous-from`.
+type Stored = (Settings, Option<Networks>);
+
 /// Rejects the values of `new` that are valid in a stored policy, but surely a mistake in a new one.
 pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, String)> {
     let words = [
@@ -73,17 +104,22 @@ pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, Stri
 impl Kind for PolicySpec {
     const SECTION: &'static str = "policies";
     const AUDIT_ACTIONS: [&'static str; 3] = ["policy-set", "policy-set", "policy-unset"];
-    type Record = Settings;
+    type Record = Stored;
 
-    fn stored(view: &View) -> io::Result<Vec<(String, Settings)>> {
-        view.policies()
+    fn stored(view: &View) -> io::Result<Vec<(String, Stored)>> {
+        let mut rules = view.network_rules(keys::ANONYMOUS_NETWORKS)?;
+        let stored = view.policies()?.into_iter().map(|(prefix, settings)| {
+            let networks = rules.remove(&prefix);
+            (prefix, (settings, networks))
+        });
+        Ok(stored.collect())
     }
 
     fn key(name: &str) -> Vec<u8> {
         keys::policy(name)
     }
 
-    fn describe(settings: &Settings, _: &Placeholders) -> PolicySpec {
+    fn describe((settings, networks): &Stored, _: &Placeholders) -> PolicySpec {
         let entry = |key: Key| {
             let text = settings.get(key)?;
             let value = match text.parse::<u64>() {
@@ -92,19 +128,28 @@ impl Kind for PolicySpec {
             };
             Some((key.to_string(), value))
         };
-        PolicySpec(Key::all().filter_map(entry).collect())
+        let rule = networks
+            .iter()
+            .map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into()));
+        PolicySpec(Key::all().filter_map(entry).chain(rule).collect())
     }
 
     fn put(
         &self,
         object: &mut Object,
-        old: Option<&Settings>,
-    ) -> Result<(Settings, Vec<Step>), Error> {
+        stored: Option<&Stored>,
+    ) -> Result<(Stored, Vec<Step>), Error> {
+        let (old, old_networks) = (
+            stored.map(|stored| &stored.0),
+            stored.and_then(|stored| stored.1.clone()),
+        );
+        // Removing `none` would open the prefix to the networks of a shorter one.
+        let mut networks = old_networks.clone().filter(Networks::is_empty);
         let prefix = object.name.parse::<Prefix>();
         let prefix = prefix.map_err(|error| invalid("", error))?;
         let mut settings = Settings::default();
         for (name, value) in &self.0 {
-            let key = name.parse::<Key>().map_err(|error| invalid(name, error))?;
+            let key = parse_key(name).map_err(|error| invalid(name, error))?;
             let text = match value {
                 Value::String(text) => text.clone(),
                 Value::Bool(flag) => flag.to_string(),
@@ -120,10 +165,17 @@ impl Kind for PolicySpec {
                     ));
                 }
             };
-            let result = settings.set(key, &text);
-            result.map_err(|error| invalid(name, error))?;
+            match key {
+                Some(key) => settings
+                    .set(key, &text)
+                    .map_err(|error| invalid(name, error))?,
+                None => {
+                    networks =
+                        Some(parse_anonymous_from(&text).map_err(|error| invalid(name, error))?)
+                }
+            }
         }
-        if settings.is_empty() {
+        if settings.is_empty() && networks.is_none() {
             return Err(invalid("", "a policy must set at least one key"));
         }
         let checked = check_new_values(&settings, &old.cloned().unwrap_or_default());
@@ -137,14 +189,23 @@ impl Kind for PolicySpec {
                 }
             }
         }
-        let step = policy_step(&prefix, &settings);
-        Ok((settings, vec![step]))
+        let mut steps = vec![policy_step(&prefix, &settings)];
+        if networks != old_networks {
+            // The policy must not be empty in between, which would end its management.
+            let position = usize::from(networks.is_none());
+            steps.insert(
+                position,
+                Step::SetNetworks(networks_step(object.name, networks.as_ref())),
+            );
+        }
+        Ok(((settings, networks), steps))
     }
 
-    fn remove(_: &Context, prefix: String, _: &Settings) -> io::Result<Vec<Step>> {
-        Ok(vec![Step::ReplacePolicy(pb::SetPolicy {
-            prefix,
-            set: None,
-        })])
+    fn remove(_: &Context, prefix: String, (_, networks): &Stored) -> io::Result<Vec<Step>> {
+        let rule = networks
+            .as_ref()
+            .map(|_| Step::SetNetworks(networks_step(&prefix, None)));
+        let policy = Step::ReplacePolicy(pb::SetPolicy { prefix, set: None });
+        Ok([policy].into_iter().chain(rule).collect())
     }
 }

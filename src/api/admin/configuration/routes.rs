@@ -9,7 +9,9 @@ use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
 use crate::api::admin::effects::Transition;
 use crate::api::types::MAX_CONFIGURATION_BYTES;
-use crate::api::types::{ApplyRequest, ConfigurationChange, ConfigurationPlan, Declared};
+use crate::api::types::{
+    ApplyRequest, ConfigurationChange, ConfigurationPlan, ConfigurationProblem, Declared,
+};
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::util::audit::Outcome;
@@ -84,7 +86,21 @@ async fn plan_request(
     }
     let context = Context::new(api, caller, origin, request.secrets, request.prune);
     let configuration = request.configuration;
-    let planned = api.walk(move |_| plan(&context, configuration)).await?;
+    let caller = caller.clone();
+    let planned = api.walk(move |view| {
+        let mut planned = plan(&context, configuration)?;
+        let lockout =
+            caller.lockout(view, &Command::ApplyConfiguration(planned.command.clone()))?;
+        planned
+            .plan
+            .problems
+            .extend(lockout.map(|refused| ConfigurationProblem {
+                path: Vec::new(),
+                message: refused.message,
+            }));
+        Ok(planned)
+    });
+    let planned = planned.await?;
     Ok((planned, request.plan))
 }
 

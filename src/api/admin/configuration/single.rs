@@ -185,6 +185,7 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
             view: crate::state::machine::tests::replica::Replica::new().view(),
             registry: None,
             authority: Default::default(),
+            networks: None,
             now_ms: 0,
             origin: String::new(),
             has_accounts: false,

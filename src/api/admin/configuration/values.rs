@@ -7,6 +7,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::api::admin::configuration::kind::{Error, invalid};
 use crate::model::access::Grant;
+use crate::model::access::networks::{NO_NETWORKS, Networks};
 use crate::model::proto::state::v1 as pb;
 use crate::model::units;
 
@@ -108,6 +109,16 @@ pub fn sorted(mut texts: Vec<String>) -> Vec<String> {
 /// Returns the declared value, or `default` if there is none.
 pub fn or_default(value: Option<&String>, default: &str) -> String {
     value.map_or(default, String::as_str).to_owned()
+}
+
+/// Parses the networks of an account. Returns `None` for no limit.
+pub fn parse_networks(items: &[String]) -> Result<Option<Networks>, String> {
+    match items.join(",").as_str() {
+        _ if items.is_empty() => Ok(None),
+        "any" => Ok(None),
+        NO_NETWORKS => Err("must list networks, or be `any` for no limit".to_owned()),
+        text => Networks::parse_rule(text).map(Some),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 mod deletions;
 mod exposure;
+mod networks;
 mod policy_values;
 mod report;
 mod transition;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
 use crate::api::admin::effects::transition::Transition;
-use crate::api::admin::effects::{deletions, exposure, policy_values};
+use crate::api::admin::effects::{deletions, exposure, networks, policy_values};
 use crate::api::types::DeletionPreview;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -77,6 +77,16 @@ impl Transition {
         for (name, covered) in api.walk(move |_| exposure::rescanned(&shared)).await? {
             let warnings = pulls.newly_blocked(&change, &covered).await?;
             all.entry(("scanners", name)).or_default().warnings = warnings;
+        }
+        let (shared, caller) = (change.clone(), caller.clone());
+        for (section, name, warning) in api
+            .walk(move |_| networks::warnings(&shared, &caller))
+            .await?
+        {
+            all.entry((section, name))
+                .or_default()
+                .warnings
+                .push(warning);
         }
         for old in change.before.upstreams()? {
             let warnings = deletions::evictions(&old, change.after.upstream(&old.name)?.as_ref());

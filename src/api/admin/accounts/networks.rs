@@ -1,0 +1,97 @@
+//! The route that limits an account to networks, and the rule that only a registry administrator
+//! can give access from beyond their own networks.
+
+use axum::Json;
+use axum::extract::Path;
+
+use crate::api::admin::accounts::records::invalid;
+use crate::api::admin::call::{Access, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::configuration::parse_networks;
+use crate::api::types::{AccountNetworks, Changed, WithEffects};
+use crate::model::access::networks::Networks;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::util::audit::Outcome;
+
+const ACTION: &str = "account-limit";
+const ACCESS: Access = Access::Custom(
+    "Requires the permission to manage the account. Without `*:admin`, the networks must lie within \
+     those of the caller.",
+);
+
+pub fn routes() -> Vec<Route> {
+    vec![
+        Route::put("/api/v1/accounts/{name}/networks", limit, ACCESS)
+            .summary("Set the networks from which an account may be used")
+            .response::<WithEffects<Changed>>()
+            .path_param("name", "Account name", "robot")
+            .body::<AccountNetworks>()
+            .errors(&[404]),
+    ]
+}
+
+pub(super) fn parse(items: &[String]) -> Result<Option<Networks>, ApiError> {
+    parse_networks(items).map_err(|error| invalid(format!("`from` {error}")))
+}
+
+/// Fails if the account `name`, limited to `networks`, would let the caller leave their own.
+pub(super) fn require_within_own(
+    caller: &Caller,
+    action: &str,
+    name: &str,
+    networks: Option<&Networks>,
+) -> Result<(), ApiError> {
+    let own = caller
+        .networks
+        .as_ref()
+        .filter(|_| !caller.is_global_admin());
+    let Some(own) = own.filter(|own| !networks.is_some_and(|networks| own.covers(networks))) else {
+        return Ok(());
+    };
+    let message = format!(
+        "you are limited to {}, so {name} must be limited to networks within these",
+        own.rule()
+    );
+    caller.audit(
+        caller
+            .event(action, name, Outcome::Denied)
+            .with_detail(&message),
+    );
+    Err(ApiError::denied(message))
+}
+
+/// Returns the command that limits the account `name`, and its text for the audit log.
+pub(super) fn command(
+    caller: &Caller,
+    name: &str,
+    networks: Option<&Networks>,
+) -> (pb::SetNetworks, String) {
+    let set = pb::SetNetworks {
+        account: name.to_owned(),
+        networks: networks.map(Networks::rule),
+        authority: Some(caller.authority()),
+        ..Default::default()
+    };
+    let detail = format!("from={}", set.networks.as_deref().unwrap_or("any"));
+    (set, detail)
+}
+
+async fn limit(
+    caller: Caller,
+    Path(name): Path<String>,
+    Body(request): Body<AccountNetworks>,
+) -> ApiResult<WithEffects<Changed>> {
+    let networks = parse(&request.from)?;
+    caller.guard_exempt_account(&name, ACTION)?;
+    require_within_own(&caller, ACTION, &name, networks.as_ref())?;
+    let (set, detail) = command(&caller, &name, networks.as_ref());
+    let index = caller
+        .commit(ACTION, &name, detail, Command::SetNetworks(set))
+        .await?;
+    Ok(Json(WithEffects {
+        value: Changed { name, index },
+        effects: networks
+            .map(|networks| caller.proxy_warnings(&networks))
+            .unwrap_or_default(),
+    }))
+}

@@ -1,0 +1,114 @@
+//! Applies network rules: the networks from which an account may be used, and those from which a
+//! prefix may be pulled without credentials.
+
+use std::io;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+
+use crate::db::decode;
+use crate::model::access::networks::Networks;
+use crate::model::policy::Prefix;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
+use crate::state::keys;
+use crate::state::machine::accounts::invalid;
+use crate::state::machine::administrators::AdminLevel;
+use crate::state::machine::context::{Apply, DONE, Decision};
+
+/// Parses a stored rule.
+pub(crate) fn parse_rule(value: Bytes) -> io::Result<Networks> {
+    Networks::parse_rule(&String::from_utf8_lossy(&value)).map_err(decode::invalid)
+}
+
+/// Returns whether an account with `limit` may be used by `client`, whose address may be unknown.
+pub(crate) fn is_within(limit: Option<&Networks>, client: Option<IpAddr>) -> bool {
+    limit.is_none_or(|limit| client.is_some_and(|client| limit.contains(client)))
+}
+
+impl Apply<'_> {
+    pub(super) fn set_networks(&mut self, set: &pb::SetNetworks) -> Decision {
+        if let Some(Err(error)) = set.networks.as_deref().map(Networks::parse_rule) {
+            return Ok(Err(
+                invalid("invalid networks").shown_as(format!("the rule {error}"))
+            ));
+        }
+        self.atomically(|apply| match set.prefix.parse() {
+            _ if set.prefix.is_empty() => apply.limit_account(set),
+            Ok(prefix) => apply.set_anonymous_from(&prefix, set),
+            Err(_) => Ok(Err(invalid("invalid prefix"))),
+        })
+    }
+
+    fn store_rule(&mut self, key: Vec<u8>, set: &pb::SetNetworks) {
+        match &set.networks {
+            Some(networks) => self.tx.put(key, networks.clone()),
+            None => self.tx.delete(key),
+        }
+    }
+
+    fn limit_account(&mut self, set: &pb::SetNetworks) -> Decision {
+        let allowed = if set.create.is_some() {
+            let put = pb::PutAccount {
+                name: set.account.clone(),
+                record: set.create.clone(),
+                authority: set.authority.clone(),
+                only_first: false,
+            };
+            self.change_access(&Body::PutAccount(put))?
+        } else {
+            self.manageable_account(&set.account, set.authority.as_ref())?
+                .map(|_| DONE)
+        };
+        self.store_rule(keys::account_networks(&set.account), set);
+        Ok(allowed)
+    }
+
+    fn set_anonymous_from(&mut self, prefix: &Prefix, set: &pb::SetNetworks) -> Decision {
+        self.store_rule(keys::anonymous_networks(prefix.as_str()), set);
+        let prefix_name = set.prefix.clone();
+        if set.set.is_some() {
+            self.set_policy(&pb::SetPolicy {
+                prefix: prefix_name,
+                set: set.set.clone(),
+            })
+        } else if set.networks.is_none() {
+            self.unset_policy(&pb::UnsetPolicy {
+                prefix: prefix_name,
+                keys: set.unset.clone(),
+            })
+        } else {
+            let settings = self.settings_of(prefix.as_str())?.unwrap_or_default();
+            self.replace_policy(prefix, None, &settings)
+        }
+    }
+
+    fn has_admin_at(&self, client: Option<IpAddr>, now_ms: u64) -> io::Result<bool> {
+        let level = self.admin_level_among(now_ms, |name| {
+            let limit = self
+                .tx
+                .get(&keys::account_networks(name))?
+                .map(parse_rule)
+                .transpose()?;
+            Ok(is_within(limit.as_ref(), client))
+        });
+        Ok(level? > AdminLevel::Nobody)
+    }
+
+    /// Runs `body`, and returns whether it has left `client` without a usable administrator. Only a
+    /// proposer can check this, because commands do not have the client's address.
+    pub(crate) fn locks_out(
+        &mut self,
+        body: &Body,
+        client: Option<IpAddr>,
+        now_ms: u64,
+    ) -> io::Result<bool> {
+        let had_admin = self.has_admin_at(client, now_ms)?;
+        let decision = match body {
+            Body::SetNetworks(set) => self.set_networks(set),
+            Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
+            body => self.run_access_change(body),
+        }?;
+        Ok(had_admin && decision.is_ok() && !self.has_admin_at(client, now_ms)?)
+    }
+}
