@@ -80,6 +80,14 @@ export function adminTests({ current, go, row, button, act, remember }) {
       assert.ok(await log.evaluate(it => it.scrollWidth <= it.clientWidth), 'the audit log is wider than the page');
     });
 
+    testAs(user, 'a robot account is limited to networks, and the limit is removed', async () => {
+      await go('access');
+      for (const [from, shown] of [['10.0.0.0/8, 2001:db8::/32', '10.0.0.0/8, 2001:db8::/32'], ['', 'any']]) {
+        await act('Networks …', { 'Allowed networks': from }, row('Accounts', 'lab-ci'));
+        await row('Accounts', 'lab-ci').getByRole('cell', { name: shown, exact: true }).waitFor();
+      }
+    });
+
     testAs(user, 'permissions are granted, edited and revoked', async (page, cluster) => {
       const dialog = page.getByRole('dialog'), pattern = `lab/${user}/*`;
       await go('access');

@@ -2,6 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { LimitNetworks, NetworksField, fromFlag, fromField, warnings } from './networks.js';
 import { ChangePassword } from './password.js';
 import { AddGrant, Grants, LockoutWarning, MemberActions, covers, findOwnAccess } from './permissions.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
@@ -36,40 +37,41 @@ function WhoMay({ accounts, groups }) {
     <div role="status">${name && (found.length ? html`<${Table} of="Accounts with ${right} access to ${name}" rows=${found} columns=${[
       ['Account', row => row.account.name], ['Type', row => typeOf(row.account)], ['Granted by', row => row.by.join('; ')]]} />`
       : html`<p>No accounts visible to you have ${right} access to <strong>${name}</strong>.</p>`)}
-      ${name && right === 'pull' && html`<p class="quiet">Anyone can pull from repositories with the policy visibility=public.</p>`}</div>`;
+      ${name && right === 'pull' && html`<p class="quiet">Anyone can pull from repositories with the policy visibility=public, or from the networks in their policy anonymous-from.</p>`}</div>`;
 }
 
 const Grant = () => html`<label>Permissions (for example, <code>team/*:pull,push</code>)
   <input name="grant" required placeholder="team/*:pull,push" /></label>`;
 
-const Secret = ({ name, secret }) => html`<p>Copy the secret for <strong>${name}</strong> now. It will not be shown again.</p><${Command} text=${secret} />
+const Secret = ({ name, secret, effects }) => html`${warnings({ effects })}<p>Copy the secret for <strong>${name}</strong> now. It will not be shown again.</p><${Command} text=${secret} />
   <${Command} text="docker login ${location.host} --username ${name}" />`;
 
 const AddToken = ({ done }) => html`<${Action} label="New robot account …" submitLabel="Create" title="Create robot account" done=${done}
-  command=${it => `roadstead token create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}`}
+  command=${it => `roadstead token create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'token', grants: [{ grant: it.grant }],
-    expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
+    expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required /></label><${Grant} />
-  <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" value="365" /></label><//>`;
+  <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" value="365" /></label><${NetworksField} /><//>`;
 
 const AddKey = ({ me, done }) => html`<${Action} label="New access key …" submitLabel="Create"
   title="Create access key for Docker, Podman or Kubernetes" done=${done}
-  command=${it => `roadstead key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}`}
+  command=${it => `roadstead key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'key', grants: it.grant ? [{ grant: it.grant }] : [],
-    expires_in_seconds: it.days ? it.days * 86400 : null })} />`}>
+    expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required placeholder="${me.name}-laptop" autocomplete="off" /></label>
   <label>Limit permissions (optional)<input name="grant" placeholder="team/*:pull" /></label>
-  <label>Expiration in days (leave empty to match your account)<input name="days" type="number" min="1" max="3650" /></label><//>`;
+  <label>Expiration in days (leave empty to match your account)<input name="days" type="number" min="1" max="3650" /></label><${NetworksField} /><//>`;
 
 const AddUser = ({ done }) => html`<${Action} label="New user …" submitLabel="Create" title="Create user" done=${done}
-  command=${it => `roadstead user add ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}`}
-  run=${it => call('PUT', `/accounts/${named(it.name)}`, { kind: 'user', password: it.password, grants: [{ grant: it.grant }] }).then(() => null)}>
+  command=${it => `roadstead user add ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${fromFlag(it.from)}`}
+  run=${it => call('PUT', `/accounts/${named(it.name)}`, { kind: 'user', password: it.password, grants: [{ grant: it.grant }], ...fromField(it.from) }).then(warnings)}>
   <label>Name<input name="name" required autocomplete="off" /></label><${Grant} />
-  <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><//>`;
+  <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><${NetworksField} /><//>`;
 
 const END = { user: 'remove', ci: 'remove', token: 'revoke', key: 'revoke' };
 const mayManage = ({ kind, owner }, me) => me.administers.includes('*') || (kind === 'key' ? owner === me.name : kind === 'token' && me.administers.length > 0);
-const Change = ({ account: { name, kind }, me, done }) => html`<div class="buttons left">
+const Change = ({ account: { name, kind, from }, me, done }) => html`<div class="buttons left">
+  <${LimitNetworks} name=${name} kind=${kind} from=${from} done=${done} />
   ${(kind === 'token' || kind === 'key') && html`<${Action} label="Rotate secret …" title="Rotate the secret for ${name}" done=${done}
     command="roadstead ${kind} rotate ${name}" run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
     <p>The old secret stops working immediately.</p><//>`}
@@ -106,6 +108,7 @@ export default function AccessPage({ me: session, reloadMe, isAdmin }) {
   const columns = [
     ['Account', row => row.name], ['Type', typeOf],
     ['Permissions', row => grants(row, row.kind)], ['Groups', row => row.groups.join(', ') || '–'],
+    ['Networks', row => row.from?.join(', ') || (row.owner ? `same as ${row.owner}` : 'any')],
     ['Last used', row => html`<${Time} at=${row.used_at_ms} />`],
     ['Expires', row => row.expires_at_ms ? html`<${Time} at=${row.expires_at_ms} />` : 'never'],
     ...(accounts.data?.accounts.some(row => mayManage(row, me)) ? [['Actions', row => mayManage(row, me) && html`<${Change} account=${row} me=${me} done=${accounts.again} />`]] : []),

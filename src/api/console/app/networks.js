@@ -1,0 +1,39 @@
+// The form field and dialog that limit an account to networks.
+
+import { html } from './vendor/preact-htm.js';
+import { call, named } from './api.js';
+import { Action } from './ui.js';
+import { shellWord } from './words.js';
+
+/** @param {string} [text] */
+const split = (text = '') => text.split(/[\s,]+/).filter(Boolean);
+
+/**
+ * Returns the `from` field of a new account, which is omitted to use the default.
+ * @param {string} [text]
+ */
+export const fromField = text => split(text).length ? { from: split(text) } : {};
+
+/** @param {string} [text] */
+export const fromFlag = text => split(text).length ? ` --from ${shellWord(split(text).join(','))}` : '';
+
+/**
+ * Renders the warnings in a response, or returns null if it has none.
+ * @param {{effects?: string[]}} response
+ */
+export const warnings = ({ effects = [] }) => effects.length ? html`${effects.map(text => html`<p role="alert">Warning: ${text}</p>`)}` : null;
+
+/** @param {{value?: string}} props */
+export const NetworksField = ({ value }) => html`<label>Allowed networks (optional)
+  <input name="from" defaultValue=${value} placeholder="10.0.0.0/8, 2001:db8::/32" autocomplete="off" /></label>`;
+
+/** @param {{name: string, kind: string, from?: string[], done: () => void}} props */
+export function LimitNetworks({ name, kind, from = [], done }) {
+  /** @param {{from?: string}} fields */
+  const command = fields => `roadstead ${kind} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`;
+  /** @param {{from?: string}} fields */
+  const run = async fields => warnings(await call('PUT', `/accounts/${named(name)}/networks`, { from: split(fields.from) }));
+  return html`<${Action} label="Networks …" submitLabel="Save" title="Limit ${name} to networks" done=${done} command=${command} run=${run}>
+    <p>The limit applies to the next request in every region. Leave the field empty to remove it.</p>
+    <${NetworksField} value=${from.join(', ')} /><//>`;
+}
