@@ -241,14 +241,18 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
     } = added;
     let JoinInvitation { region, role, .. } = invitation;
     let mut text = match role {
-        Role::Standby => format!("a standby node will join {region}\n"),
+        Role::Standby => {
+            let warnings = invitation.tolerance.warnings.iter();
+            let warnings = String::from_iter(warnings.map(|text| format!("warning: {text}\n")));
+            format!("a standby node will join {region}\n{warnings}")
+        }
         _ => format!(
             "{region} will join as a {role}\n{}",
             render_tolerance(&invitation.tolerance)
         ),
     };
     let mut warnings = invitation.tolerance.warnings.iter();
-    let no_tokens = warnings.find(|warning| warning.starts_with(NO_JOIN_TOKENS));
+    let has_no_tokens = warnings.any(|warning| warning.starts_with(NO_JOIN_TOKENS));
     match command {
         None if !dry_run => {
             text + &format!(
@@ -256,12 +260,7 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
                  start the new node with `cluster.join`, or undo this with `roadstead region cancel-add {region}`\n"
             )
         }
-        None if no_tokens.is_some() => {
-            // For other roles, the text already includes the warnings.
-            let warning = no_tokens.filter(|_| *role == Role::Standby);
-            let warning = warning.map_or(String::new(), |text| format!("warning: {text}\n"));
-            text + &warning + "\nnothing was changed\n"
-        }
+        None if has_no_tokens => text + "\nnothing was changed\n",
         None => {
             text + &format!(
                 "\nnothing was changed; run again without `--dry-run` to create a join token for {region}\n"

@@ -85,6 +85,12 @@ async fn create(
     }
     api.metadata.refresh().await;
     let mut invitation = plan_join(&api, &region, role)?;
+    if let Some(encryption) = api.metadata.view().encryption()? {
+        invitation.tolerance.warnings.push(format!(
+            "the new node needs key {}: copy the key file, and set secrets.key_file or ROADSTEAD_SECRETS__KEY_FILE",
+            encryption.key_id
+        ));
+    }
     if request.dry_run {
         if signing_ca(&api.metadata)?.is_none() {
             let mut warning = format!("{NO_JOIN_TOKENS}; {}", own_certificate_steps(&region));
