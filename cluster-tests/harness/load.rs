@@ -110,7 +110,11 @@ impl Load {
 
     /// Starts sending requests to `region`.
     pub fn put_in_service(&self, cluster: &Cluster, region: usize) {
-        let (client, registry) = (cluster.client(region), cluster.registry(region));
+        self.send_to(region, cluster.client(region), cluster.registry(region));
+    }
+
+    /// Like [`Self::put_in_service`], for a region at the address `registry`.
+    pub fn send_to(&self, region: usize, client: Client, registry: String) {
         let in_flight = Arc::new(());
         let mut regions = self.inner.in_service.lock().expect("no panic while held");
         let region_in_service = Region {

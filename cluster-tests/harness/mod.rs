@@ -19,6 +19,7 @@ pub mod distribution;
 pub mod faults;
 pub mod files;
 pub mod flaky;
+pub mod fleet;
 pub mod freeze;
 pub mod harbor;
 pub mod hosted;
