@@ -301,6 +301,8 @@ all    DELETE /garbage/pause
 all    GET    /scrub
 all    POST   /scrub/run
 all    GET    /audit
+all    GET    /secrets
+all    POST   /secrets/encrypt
 all    GET    /signing-keys
 all    POST   /signing-keys
 login  GET    /maintenance
@@ -323,6 +325,7 @@ prefix DELETE /policies/{*prefix}                    /policies/acme?key=visibili
 prefix GET    /accounts/{name}                       /accounts/victim
 prefix PUT    /accounts/{name}                       /accounts/made
 prefix POST   /accounts/{name}/rotate                /accounts/victim/rotate
+prefix PUT    /accounts/{name}/networks              /accounts/victim/networks
 prefix PUT    /accounts/{name}/grants                /accounts/person/grants
 prefix DELETE /accounts/{name}/grants                /accounts/person/grants?pattern=acme/x
 prefix DELETE /accounts/{name}                       /accounts/made
@@ -419,6 +422,7 @@ fn body(method: &str, path: &str) -> Value {
         ("PUT", "/api/v1/scanners/trivy") => json!({"url": "http://127.0.0.1:9"}),
         ("PUT", "/api/v1/webhooks/ci") => json!({"url": "http://127.0.0.1:9"}),
         ("POST", "/api/v1/webhooks/ci/replay") => json!({"from": 1}),
+        ("PUT", path) if path.ends_with("/networks") => json!({"from": ["127.0.0.0/8"]}),
         ("PUT", path) if path.ends_with("/grants") => json!({"grant": "acme/x:pull"}),
         ("PUT", path) if path.ends_with("/password") => json!({"password": "another-password"}),
         ("POST", "/api/v1/configuration" | "/api/v1/configuration/plan") => {
@@ -550,6 +554,8 @@ async fn admin_routes_enforce_permissions() {
                 }
                 // The webhook has no events.
                 true if path.ends_with("/replay/1") => assert_eq!(status, 404, "{context}"),
+                // The node has no key file.
+                true if path.ends_with("/encrypt") => assert_eq!(status, 409, "{context}"),
                 // Nothing was deleted.
                 true if path.ends_with("/restore") => assert_eq!(status, 404, "{context}"),
                 // A drill cannot take down the only region.

@@ -25,7 +25,7 @@ use crate::harness::ports::free_port;
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const TRUSTED: [(&str, &str); 1] = [("ROADSTEAD_REGISTRY__TRUSTED_PROXIES", "127.0.0.1/32")];
+pub const TRUSTED: [(&str, &str); 1] = [("ROADSTEAD_REGISTRY__TRUSTED_PROXIES", "127.0.0.1/32")];
 const CLIENT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 77));
 
 pub struct Balancer {

@@ -212,6 +212,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
         ApplyConfiguration ConfigurationStep UpdateAccount ChangeDelegatedPolicy
         RecordBucket BucketRecord BucketClaim BlockRegion PutIssuerKeys UpdateInUse InUseRecord
+        SetNetworks EncryptSecrets EncryptionRecord
         NoteScan NoteInspection ScanRecord ScanFailure
         Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord
         RejectEvent ForgetRejections ResolvePendingTags ResolvedTag RejectedEventRecord

@@ -243,6 +243,7 @@ async fn policies_replicate_and_survive_full_restart() {
         "excepted": {"value": "none", "from": null},
         "unsigned": {"value": "allow", "from": null},
         "delegate": {"value": "none", "from": null},
+        "anonymous-from": {"value": "none", "from": null},
     });
     let assert_policies_everywhere = |cluster: &Cluster| {
         for i in 0..3 {
@@ -280,7 +281,7 @@ async fn policies_replicate_and_survive_full_restart() {
     assert_eq!(run(&mut verify).status.code(), Some(0));
     let listing = set(&cluster, follower, &["show", "team/app"]);
     assert!(
-        listing.contains("sparse      allow    team/app"),
+        listing.contains("sparse          allow    team/app"),
         "{listing}"
     );
     let listing = set(&cluster, follower, &["show"]);

@@ -192,11 +192,11 @@ async fn rejects_policy_with_fewer_regions_than_ack() {
     assert_rejected(&["unset", "eu", "ack"], &["ack=2", "only 1"]);
     assert_rejected(&["set", "eu/x", "ack=3"], &["apply to eu/x"]);
     let text = set(&cluster, 1, &["show", "eu/app"]);
-    assert!(text.contains("regions     r1       eu"), "{text}");
-    assert!(text.contains("on-unmet    hold     default"), "{text}");
+    assert!(text.contains("regions         r1       eu"), "{text}");
+    assert!(text.contains("on-unmet        hold     default"), "{text}");
     set(&cluster, 0, &["unset", "eu", "regions", "ack"]);
     let text = set(&cluster, 1, &["show", "eu/app"]);
-    assert!(text.contains("regions     *        default"), "{text}");
+    assert!(text.contains("regions         *        default"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,6 +65,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
     PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
     RecordBucket BucketRecord BucketClaim BlockRegion NoteInspection PutIssuerKeys UpdateInUse InUseRecord
+    SetNetworks EncryptSecrets EncryptionRecord
     ApplyConfiguration ConfigurationStep UpdateAccount
     NoteScan ScanRecord ScanFailure
     Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord

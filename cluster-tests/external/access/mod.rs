@@ -2,4 +2,5 @@
 
 mod keycloak;
 mod ldap;
+mod networks;
 mod proxied;

@@ -41,7 +41,20 @@ fn webhook(u: &mut Unstructured) -> Result<pb::WebhookRecord> {
 
 pub fn body(u: &mut Unstructured) -> Result<Body> {
     let name = text(u)?;
-    Ok(match u.int_in_range(0..=13)? {
+    Ok(match u.int_in_range(0..=15)? {
+        15 => Body::EncryptSecrets(pb::EncryptSecrets {
+            key_id: name,
+            erased_up_to: u.int_in_range(0..=9)?,
+            ..pb::EncryptSecrets::default()
+        }),
+        14 => Body::SetNetworks(pb::SetNetworks {
+            account: name,
+            prefix: text(u)?,
+            networks: u
+                .choose(&[None, Some("10.0.0.0/8"), Some("bad")])?
+                .map(str::to_owned),
+            ..pb::SetNetworks::default()
+        }),
         13 => Body::UpdateInUse(pb::UpdateInUse {
             name,
             revision: u.int_in_range(0..=40)?,

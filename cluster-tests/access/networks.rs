@@ -1,0 +1,182 @@
+//! Who may set network rules, and which credentials they limit. `external/access/networks.rs` tests
+//! them behind a proxy.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use crate::harness::admin::{
+    call, expect_ok, fetch_bearer_token, push_small_image, put_user, status_with_bearer,
+};
+use crate::harness::client::Client;
+use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
+use crate::harness::commands::{output_text, run_async};
+use crate::harness::issuer::Issuer;
+
+const PASSWORD: &str = "a-password-of-its-own";
+const TAGS: &str = "/v2/acme/app/tags/list";
+
+/// Returns an anonymous client at the address `127.0.NETWORK.1`.
+fn client_in(cluster: &Cluster, network: u8) -> Client {
+    let address = IpAddr::V4(Ipv4Addr::new(127, 0, network, 1));
+    let http = reqwest::Client::builder().no_proxy().local_address(address);
+    Client::with_http_client(
+        format!("http://{}", cluster.registry(0)),
+        http.build().unwrap(),
+    )
+}
+
+async fn put(client: &Client, path: &str, body: Value) -> (StatusCode, Value) {
+    call(client, Method::PUT, &format!("/api/v1/{path}"), &body).await
+}
+
+async fn limit(client: &Client, name: &str, from: &str) -> StatusCode {
+    put(
+        client,
+        &format!("accounts/{name}/networks"),
+        json!({"from": [from]}),
+    )
+    .await
+    .0
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limited_user_cannot_create_a_way_out() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let (admin, inside, outside) = (
+        cluster.client(0),
+        client_in(&cluster, 1),
+        client_in(&cluster, 2),
+    );
+    push_small_image(&cluster, "acme/app").await;
+    put_user(&admin, "ann", PASSWORD, &["acme/*:admin"]).await;
+    let robot = json!({"kind": "token", "grants": [{"grant": "acme/app:pull"}]});
+    expect_ok(put(&admin, "accounts/unlimited", robot.clone()).await);
+    assert_eq!(limit(&admin, "ann", "127.0.1.0/24").await, 200);
+    let ann = inside.logged_in("ann", PASSWORD);
+    for (name, body) in [
+        ("robot", robot.clone()),
+        ("key", json!({"kind": "key", "owner": "ann"})),
+    ] {
+        let created = expect_ok(put(&ann, &format!("accounts/{name}"), body).await);
+        let name = created["name"].as_str().unwrap();
+        for (client, expected) in [(&inside, 200), (&outside, 401)] {
+            let client = client.logged_in(name, created["secret"].as_str().unwrap());
+            assert_eq!(client.get(TAGS).await.unwrap().status(), expected, "{name}");
+        }
+    }
+    let mut wide = robot;
+    wide["from"] = json!(["127.0.0.0/8"]);
+    assert_eq!(put(&ann, "accounts/wide", wide).await.0, 403);
+    for name in ["ann", "robot"] {
+        assert_eq!(limit(&ann, name, "any").await, 403);
+    }
+    assert_eq!(limit(&ann, "robot", "127.0.1.0/25").await, 200);
+    let rotated = call(
+        &ann,
+        Method::POST,
+        "/api/v1/accounts/unlimited/rotate",
+        &json!({}),
+    )
+    .await;
+    assert_eq!(rotated.0, 403);
+    assert_eq!(
+        put(
+            &ann,
+            "policies/acme",
+            json!({"anonymous-from": "127.0.2.0/24"})
+        )
+        .await
+        .0,
+        403
+    );
+    for bad in ["127.0.1.1/24", "127.0.1.0/33", "office"] {
+        assert_eq!(limit(&admin, "ann", bad).await, 400, "{bad}");
+    }
+
+    // Only the admin socket may leave the caller without an administrator.
+    let (status, body) = put(
+        &admin,
+        "accounts/admin/networks",
+        json!({"from": ["2001:db8::/32"]}),
+    )
+    .await;
+    assert!(
+        status == 400 && body.to_string().contains("administrator"),
+        "{body}"
+    );
+    assert_eq!(
+        limit(&cluster.socket_client(0), "admin", "2001:db8::/32").await,
+        200
+    );
+    assert_eq!(admin.get(TAGS).await.unwrap().status(), 401);
+    assert_eq!(limit(&cluster.socket_client(0), "admin", "any").await, 200);
+    assert_eq!(admin.get(TAGS).await.unwrap().status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_limits_a_ci_identity_and_opens_a_prefix() {
+    let (cluster, issuer) = tokio::join!(Cluster::start_with_accounts(1, &[]), Issuer::start());
+    let (inside, outside) = (client_in(&cluster, 1), client_in(&cluster, 2));
+    push_small_image(&cluster, "acme/app").await;
+    let (file, login) = (
+        cluster.dir().join("registry.yaml"),
+        format!("admin:{ADMIN_PASSWORD}"),
+    );
+    let run = async |args: &[&str]| {
+        let output =
+            run_async(&[args, &["--server", &cluster.servers(), "--user", &login]].concat()).await;
+        assert!(output.status.success(), "{}", output_text(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let identity = json!({"issuer": issuer.url, "audience": "registry.acme", "claims": {"repository": "acme/*"},
+        "grants": ["acme/app:pull"], "from": ["127.0.1.0/24", "2001:db8::/32"]});
+    let declared = json!({"ci": {"forge": identity}, "policies": {"acme": {"anonymous-from": "127.0.3.0/24"}}});
+    std::fs::write(&file, declared.to_string()).unwrap();
+    run(&["apply", "--yes", "-f", file.to_str().unwrap()]).await;
+
+    let job = issuer.token(|_| {});
+    let token =
+        fetch_bearer_token(&inside.logged_in("oidc", &job), "repository:acme/app:pull").await;
+    assert_eq!(
+        status_with_bearer(&inside, Method::GET, TAGS, &token).await,
+        200
+    );
+    assert_eq!(
+        status_with_bearer(&outside, Method::GET, TAGS, &token).await,
+        401
+    );
+    assert_eq!(
+        outside
+            .logged_in("oidc", &job)
+            .get("/token")
+            .await
+            .unwrap()
+            .status(),
+        401
+    );
+    assert_eq!(
+        client_in(&cluster, 3).get(TAGS).await.unwrap().status(),
+        200
+    );
+
+    let dumped = run(&["dump"]).await;
+    assert!(
+        dumped.contains("2001:db8::/32") && dumped.contains("127.0.3.0/24"),
+        "{dumped}"
+    );
+    run(&["ci", "limit", "forge", "--from", "any"]).await;
+    run(&["policy", "unset", "acme", "anonymous-from"]).await;
+    assert_eq!(
+        status_with_bearer(&outside, Method::GET, TAGS, &token).await,
+        200
+    );
+    assert_eq!(
+        client_in(&cluster, 3).get(TAGS).await.unwrap().status(),
+        401
+    );
+    std::fs::write(&file, &dumped).unwrap();
+    run(&["apply", "--yes", "-f", file.to_str().unwrap()]).await;
+    assert_eq!(run(&["dump"]).await, dumped);
+}
