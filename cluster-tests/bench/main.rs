@@ -48,12 +48,13 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 35] = [
+const BENCHMARKS: [(&str, Bench); 36] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
     ("read", manifests::read),
     ("policies", policies::tag_reads),
+    ("networks", policies::protected_tag_reads),
     ("small", manifests::small_blob),
     ("write", manifests::write),
     ("blobs", manifests::small_uploads),

@@ -1,10 +1,12 @@
-//! The cost of the signature and vulnerability policies for tag reads.
+//! The cost of pull policies, network rules and encrypted secrets for tag reads.
 
 use reqwest::Method;
 use serde_json::json;
 
 use crate::connection::Endpoint;
-use crate::harness::admin::{call, expect_ok, fetch_bearer_token, put_policy, token};
+use crate::harness::admin::{
+    call, expect_ok, fetch_bearer_token, push_small_image, put_policy, token,
+};
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::scanner::{Adapter, SCAN_TIMEOUT, pull};
@@ -78,4 +80,57 @@ pub fn tag_reads(bed: &Testbed) {
     let row = Row::new("Manifest reads by tag, with both pull policies", with, "/s");
     let row = row.baseline("no policies", without);
     bed.report(row.target_ratio(TARGET_RATIO, "no policies"));
+}
+
+pub fn protected_tag_reads(bed: &Testbed) {
+    let key = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&key, format!("{}=", "A".repeat(43))).expect("write the key");
+    let env = [(
+        "ROADSTEAD_SECRETS__KEY_FILE",
+        key.path().to_str().expect("UTF-8"),
+    )];
+    // The client's network is the last of 20.
+    let rule = String::from_iter((1..20).map(|n| format!("10.{n}.0.0/16,"))) + "127.0.0.0/8";
+    let targets = [true, false].map(|is_protected| {
+        bed.run(async {
+            let env = if is_protected { &env[..] } else { &[] };
+            let cluster = Cluster::start_with_accounts_and_binary(bed.binary.clone(), 1, env).await;
+            let admin = cluster.client(0);
+            push_small_image(&cluster, REPOSITORIES[0]).await;
+            let secret = token(&admin, "deploy", &["*:pull"]).await;
+            if is_protected {
+                put_policy(&admin, "cache", json!({"anonymous-from": rule})).await;
+                expect_ok(
+                    call(
+                        &admin,
+                        Method::PUT,
+                        "/api/v1/accounts/deploy/networks",
+                        &json!({"from": [rule]}),
+                    )
+                    .await,
+                );
+            }
+            let scope = format!("repository:{}:pull", REPOSITORIES[0]);
+            let token = Some(fetch_bearer_token(&admin.logged_in("deploy", &secret), &scope).await);
+            (
+                Endpoint {
+                    token,
+                    ..Endpoint::from(registry(&cluster, 0))
+                },
+                cluster,
+            )
+        })
+    });
+    let path = format!("/v2/{}/manifests/v1", REPOSITORIES[0]);
+    let [with, without]: [f64; 2] =
+        measure_interleaved(9, |_, variant| wrk(&targets[variant].0, &path, &[]));
+    let row = Row::new(
+        "Manifest reads by tag, with encrypted secrets and network rules",
+        with,
+        "/s",
+    );
+    bed.report(
+        row.baseline("neither", without)
+            .target_ratio(0.95, "neither"),
+    );
 }
