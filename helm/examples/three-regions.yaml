@@ -12,6 +12,7 @@ cluster:
   # For round-trip times of up to 200 ms, as between Europe, America and Asia.
   profile: global
   joinSecret: roadstead
+  keyFileSecret: roadstead
   adminTokenSecret: roadstead
   adminPasswordSecret: roadstead
 peer:

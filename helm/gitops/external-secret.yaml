@@ -16,6 +16,9 @@ spec:
   data:
     - secretKey: join-secret
       remoteRef: {key: roadstead-join-secret}
+    # The keys that encrypt stored secrets. Never rotate this value automatically.
+    - secretKey: secrets-key
+      remoteRef: {key: roadstead-secrets-key}
     # The admin token: `rst_` followed by at least 32 random characters.
     - secretKey: token
       remoteRef: {key: roadstead-admin-token}

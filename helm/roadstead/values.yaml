@@ -37,6 +37,9 @@ cluster:
   # -- Secret that holds the secret of the robot account `installer` under the key `token`, the same in all regions: `rst_`
   # and at least 32 random characters. The nodes create the account with `*:admin`, and the jobs use it.
   adminTokenSecret: ""
+  # -- Secret with the keys that [encrypt stored secrets](../../docs/operate/secrets.md) under the key `secrets-key`, the same in
+  # all regions. Generate a key with `openssl rand -base64 32`. Never replace or delete a key that is still needed.
+  keyFileSecret: ""
   # -- `voter`, `learner` (serves clients but does not vote) or `witness` (votes but stores no blobs and serves no clients).
   # Applies only to the first start. To change the role later, use `roadstead region promote` or `roadstead region demote`.
   role: voter

@@ -35,6 +35,7 @@
 {{- /* YAML reads an unquoted `off` as false. */ -}}
 {{- $delta := dig "delta" "auto" (default dict .Values.replication) | default "off" -}}
 {{- if ne $delta "auto" }}{{ $_ := set $config "replication" (dict "delta" $delta) }}{{ end -}}
+{{- if .Values.cluster.keyFileSecret }}{{ $_ := set $config "secrets" (dict "key_file" "/etc/roadstead/secrets-key/secrets-key") }}{{ end -}}
 {{- with .Values.traces.collector }}{{ $_ := set $config "traces" (dict "collector" .) }}{{ end -}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy .Values.extraConfig) }}
 [{{ $section }}]

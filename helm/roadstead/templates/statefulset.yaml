@@ -2,7 +2,7 @@
 {{- $full := include "roadstead.fullname" . }}
 {{- $peerSecret := include "roadstead.peerSecret" . }}
 {{- $joinSecret := include "roadstead.joinSecret" . }}
-{{- $supplied := dict "join-secret" (list (include "roadstead.sharedSecret" .) "join-secret") "admin-token" (list .Values.cluster.adminTokenSecret "token") }}
+{{- $supplied := dict "join-secret" (list (include "roadstead.sharedSecret" .) "join-secret") "admin-token" (list .Values.cluster.adminTokenSecret "token") "secrets-key" (list .Values.cluster.keyFileSecret "secrets-key") }}
 {{- $recovery := .Values.recovery.enabled }}
 {{- /* A restore reads the backups, as the backup job does. */}}
 {{- $backupLabels := ternary (merge dict (.Values.backup.podLabels | default dict) (.Values.jobs.podLabels | default dict)) dict (eq true ($recovery | default false)) }}
@@ -103,6 +103,9 @@ spec:
           {{- $env := list (include "roadstead.nodeEnv" . | fromYamlArray) $trust.env .Values.extraEnv }}
           {{- if $recovery }}
           {{- $env = concat $env (list .Values.backup.extraEnv (list (dict "name" "PATH" "value" "/usr/local/bin:/tools"))) }}
+          {{- if .Values.cluster.keyFileSecret }}
+          {{- $env = append $env (list (dict "name" "ROADSTEAD_SECRETS__KEY_FILE" "value" "/etc/roadstead/secrets-key/secrets-key")) }}
+          {{- end }}
           {{- end }}
           {{- with include "roadstead.env" $env | fromYamlArray }}
           env: {{- toYaml . | nindent 12 }}
@@ -176,7 +179,7 @@ spec:
           secret: {secretName: {{ $joinSecret | quote }}, defaultMode: 0440, optional: true}
         {{- end }}
         {{- range $name, $source := $supplied }}{{ if first $source }}
-        # Optional, because a member must be able to restart without it.
+        # Optional, because the node checks for itself whether it needs the file, and a recovery must work without it.
         - name: {{ $name }}
           secret: {secretName: {{ first $source | quote }}, items: [{key: {{ last $source }}, path: {{ last $source }}}], defaultMode: 0440, optional: true}
         {{- end }}{{ end }}
