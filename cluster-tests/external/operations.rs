@@ -129,8 +129,13 @@ struct Scenario {
 
 impl Scenario {
     fn new() -> Scenario {
+        let machines = Machines::new(MACHINES, &[("ROADSTEAD_DRILLS__ENABLED", "true")]);
+        for i in 0..MACHINES {
+            let key_file = format!("{}-etc-secrets-key", machines.data_dir(i).display());
+            std::fs::write(key_file, format!("{}=", "A".repeat(43))).unwrap();
+        }
         Scenario {
-            machines: Machines::new(MACHINES, &[("ROADSTEAD_DRILLS__ENABLED", "true")]),
+            machines,
             printed: String::new(),
             command: Vec::new(),
             started_with: Default::default(),
@@ -194,7 +199,11 @@ impl Scenario {
     }
 
     async fn serve(&mut self, i: usize, words: &[String]) {
-        self.machines.start(i, words);
+        // A node without a configuration file gets the key as `region add` advises.
+        let key_file = self.localize(i, "/etc/roadstead/secrets-key");
+        let env = [("ROADSTEAD_SECRETS__KEY_FILE", key_file.as_str())];
+        self.machines
+            .start_with(i, words, if words[1] == "--config" { &[] } else { &env });
         self.started_with[i] = words.to_vec();
         eventually("the node is a cluster member", TIMEOUT, || async {
             let log = self.machines.log(i);

@@ -197,10 +197,13 @@ impl Deployment {
                     std::fs::copy(dir.join("key"), work_dir.join("registry.key")).unwrap();
                 }
             }
-            ["move", file, "from", from, "to", to] => {
+            [verb @ ("move" | "copy"), file, "from", from, "to", to] => {
                 let source: PathBuf = self.work_dir(machine_index(from)).join(file);
                 let target: PathBuf = self.work_dir(machine_index(to)).join(file);
-                std::fs::rename(source, target).unwrap();
+                std::fs::copy(&source, target).unwrap();
+                if verb == "move" {
+                    std::fs::remove_file(source).unwrap();
+                }
             }
             _ => panic!("{GUIDE} has an unknown test marker: {action:?}"),
         }

@@ -174,6 +174,11 @@ impl Machines {
 
     /// Starts `roadstead` on machine `i` in the background.
     pub fn start(&mut self, i: usize, args: &[String]) {
+        self.start_with(i, args, &[]);
+    }
+
+    /// Like [`Self::start`], with `env` in this node's environment.
+    pub fn start_with(&mut self, i: usize, args: &[String], env: &[(&str, &str)]) {
         let log = File::options()
             .create(true)
             .append(true)
@@ -181,6 +186,7 @@ impl Machines {
             .expect("open log file");
         let child = self
             .command(i, args)
+            .envs(env.iter().copied())
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("clone log file"))
             .stderr(log)
