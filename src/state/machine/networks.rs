@@ -83,32 +83,34 @@ impl Apply<'_> {
         }
     }
 
-    fn has_admin_at(&self, client: Option<IpAddr>, now_ms: u64) -> io::Result<bool> {
-        let level = self.admin_level_among(now_ms, |name| {
+    fn admin_level_at(&self, client: Option<IpAddr>, now_ms: u64) -> io::Result<AdminLevel> {
+        self.admin_level_among(now_ms, |name| {
             let limit = self
                 .tx
                 .get(&keys::account_networks(name))?
                 .map(parse_rule)
                 .transpose()?;
             Ok(is_within(limit.as_ref(), client))
-        });
-        Ok(level? > AdminLevel::Nobody)
+        })
     }
 
-    /// Runs `body`, and returns whether it has left `client` without a usable administrator. Only a
-    /// proposer can check this, because commands do not have the client's address.
+    /// Runs `body`, and returns whether it has left `client` without an administrator as reliable as
+    /// the account `caller`. Only a proposer can check this, because commands do not have the address.
     pub(crate) fn locks_out(
         &mut self,
         body: &Body,
+        caller: &str,
         client: Option<IpAddr>,
         now_ms: u64,
     ) -> io::Result<bool> {
-        let had_admin = self.has_admin_at(client, now_ms)?;
+        let own = self.admin_level_among(now_ms, |name| Ok(name == caller))?;
+        let needed = own.max(AdminLevel::Conditional);
+        let had_admin = self.admin_level_at(client, now_ms)? >= needed;
         let decision = match body {
             Body::SetNetworks(set) => self.set_networks(set),
             Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
             body => self.run_access_change(body),
         }?;
-        Ok(had_admin && decision.is_ok() && !self.has_admin_at(client, now_ms)?)
+        Ok(had_admin && decision.is_ok() && self.admin_level_at(client, now_ms)? < needed)
     }
 }

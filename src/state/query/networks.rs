@@ -131,6 +131,7 @@ impl View {
     pub(crate) fn locks_out(
         &self,
         body: &Body,
+        caller: &str,
         client: Option<IpAddr>,
         now_ms: u64,
     ) -> io::Result<bool> {
@@ -143,6 +144,6 @@ impl View {
         {
             return Ok(false);
         }
-        self.dry_run(|apply| apply.locks_out(body, client, now_ms))
+        self.dry_run(|apply| apply.locks_out(body, caller, client, now_ms))
     }
 }

@@ -319,7 +319,7 @@ impl Caller {
         let client = self.api.login.rule_address(self.client_ip);
         let is_locked_out = self.account.is_some()
             && self.is_global_admin()
-            && view.locks_out(command, client, self.now_ms())?;
+            && view.locks_out(command, self.principal.as_str(), client, self.now_ms())?;
         Ok(is_locked_out.then(|| pb::Refused {
             reason: pb::Reason::Invalid.into(),
             message: format!(

@@ -2,7 +2,9 @@
 
 use pb::command::Body;
 
-use crate::state::machine::tests::accounts::{admin_of, put_user, remove, root_authority};
+use crate::state::machine::tests::accounts::{
+    admin_of, put, put_user, record, remove, root_authority,
+};
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::version::of_command;
 
@@ -50,16 +52,25 @@ fn last_administrator_at_an_address_is_neither_limited_nor_removed() {
     for name in ["here", "there"] {
         replica.propose_ok(put_user(name, &["*:admin"]));
     }
+    let robot = record(pb::AccountKind::Token, 2, &["*:admin"]);
+    replica.propose_ok(put("robot", robot, root_authority()));
     let away = |name| limit(name, "2001:db8::/32", root_authority());
     let locks_out = |replica: &Replica, body: Body| {
         replica
             .view()
-            .locks_out(&body, "10.0.0.1".parse().ok(), 1)
+            .locks_out(&body, "here", "10.0.0.1".parse().ok(), 1)
             .unwrap()
     };
     assert!(!locks_out(&replica, away("there")));
     replica.propose_ok(away("there"));
     assert!(locks_out(&replica, away("here")));
+    let by_robot = replica
+        .view()
+        .locks_out(&away("here"), "robot", "10.0.0.1".parse().ok(), 1);
+    assert!(
+        !by_robot.unwrap(),
+        "a job may limit users to networks that it is not in"
+    );
     assert!(locks_out(&replica, remove("here", root_authority())));
     assert!(!locks_out(
         &replica,
