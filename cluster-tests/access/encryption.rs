@@ -346,12 +346,23 @@ async fn new_cluster_is_encrypted_and_a_node_without_its_key_changes_nothing() {
     site.assert_no_plain_text(&METADATA[..2]);
 
     // A running node survives a mistaken edit, but could not restart.
+    site.set_keys(0, &[1]);
     site.set_keys(1, &[2]);
     eventually("status reports the key file", TIMEOUT, || async {
         let shown = output_text(&site.fleet.run_as(TOKEN, 0, "status").await);
         shown
             .contains(status["key"].as_str().unwrap())
             .then_some(())
+    })
+    .await;
+    site.fails("secrets encrypt", "region r1 lacks key").await;
+    let url = format!("http://{}/metrics", site.fleet.ports[1].ops);
+    eventually("the metric reports the key file", TIMEOUT, || async {
+        let metrics = reqwest::get(&url).await.ok()?.text().await.ok()?;
+        let mut lines = metrics.lines();
+        lines
+            .find(|line| line.starts_with("roadstead_secrets_key_missing") && line.ends_with(" 1"))
+            .map(drop)
     })
     .await;
     site.uses_secrets(1).await;

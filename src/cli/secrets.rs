@@ -60,7 +60,9 @@ async fn encrypt(client: &Client) -> Result<Secrets, Failure> {
             ));
         }
         if !regions.is_empty() {
-            progress.update(&format!("erasing earlier copies in {regions}"));
+            progress.update(&format!(
+                "waiting until earlier copies are erased in {regions}"
+            ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -74,6 +76,16 @@ fn render(secrets: &Secrets) -> String {
     };
     if secrets.key.is_some() {
         text += &format!("needed keys: {}\n", secrets.needed_keys.join(", "));
+    }
+    for node in &secrets.nodes {
+        let lacks = |key: &&String| node.keys.as_ref().is_some_and(|keys| !keys.contains(key));
+        let missing = secrets.needed_keys.iter().filter(lacks);
+        text.extend(missing.map(|key| {
+            format!(
+                "warning: the key file in region {} lacks the needed key {key}\n",
+                node.region
+            )
+        }));
     }
     let keys = |node: &NodeKeys| match &node.keys {
         None => "no response".to_owned(),

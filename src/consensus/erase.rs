@@ -4,6 +4,7 @@
 //! The index needs no erasure, because such a node never writes a secret to it in plain text
 //! (`open.rs`).
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,8 +30,17 @@ pub(super) async fn reload_keys(node: Arc<RaftNode>) {
     while !node.sleep_or_stop(POLL_INTERVAL).await {
         let keyring = node.keyring.clone();
         let reloaded = blocking(move || Ok(keyring.reload()?)).await;
+        let reloaded = reloaded.and_then(|()| match node.view().encryption()? {
+            Some(record) if !node.keyring.ids().contains(&record.key_id) => Err(io::Error::other(
+                format!("the file lacks key {}", record.key_id),
+            )),
+            _ => Ok(()),
+        });
+        node.metrics
+            .secrets_key_missing
+            .set(reloaded.is_err().into());
         if let (Err(error), true) = (&reloaded, was_usable) {
-            tracing::error!(%error, "failed to reload secrets.key_file; this node cannot restart until it is fixed");
+            tracing::error!(%error, "secrets.key_file is unusable; this node cannot restart until it is fixed");
         }
         was_usable = reloaded.is_ok();
     }

@@ -61,7 +61,7 @@ fn read_keys(path: &Path) -> Result<Vec<(String, RandomizedNonceKey)>, String> {
         let bytes = STANDARD.decode(line).unwrap_or_default();
         let key = RandomizedNonceKey::new(&AES_256_GCM, &bytes).map_err(|_| {
             format!(
-                "key {} is not 32 bytes in base64; generate one with `openssl rand -base64 32`",
+                "key {} is not 32 bytes in base64, as `openssl rand -base64 32` prints them",
                 keys.len() + 1
             )
         })?;
@@ -69,7 +69,7 @@ fn read_keys(path: &Path) -> Result<Vec<(String, RandomizedNonceKey)>, String> {
         keys.push((hex::encode(&hash[..KEY_ID_BYTES]), key));
     }
     if keys.is_empty() {
-        return Err("it contains no key; generate one with `openssl rand -base64 32`".to_owned());
+        return Err("it contains no key".to_owned());
     }
     Ok(keys)
 }

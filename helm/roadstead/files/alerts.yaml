@@ -146,6 +146,13 @@ alerts:
     annotations:
       summary: The Raft log keeps growing without a new metadata snapshot
       description: The log fills the metadata volume, and a restart after a crash takes longer. Check the node's log and the volume's free space.
+  - alert: RoadsteadSecretsKeyMissing
+    expr: roadstead_secrets_key_missing == 1
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: This node's key file lacks the key of the cluster's secrets
+      description: The node works, but could not restart. Put the key back before you restart any node, and check with `roadstead secrets status`.
   - alert: RoadsteadCertificateEnds
     expr: 0 < roadstead_certificate_expires_timestamp_seconds < time() + 604800
     for: 1h

@@ -5,7 +5,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, node_statuses};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Caller, Route, node_statuses, unavailable,
+};
 use crate::api::admin::status::secrets::describe;
 use crate::api::types::{NodeKeys, Secrets, WithEffects};
 use crate::consensus;
@@ -20,8 +22,7 @@ const PATH: &str = "/api/v1/secrets";
 const ACTION: &str = "secrets-encrypt";
 /// Longer than the interval at which nodes reload their key files.
 const RELOAD_WAIT: Duration = Duration::from_secs(1);
-const KEY_HINT: &str =
-    "give every node the same secrets.key_file, and check with `roadstead secrets status`";
+const KEY_HINT: &str = "check with `roadstead secrets status` that every node responds and has the same secrets.key_file";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -56,12 +57,12 @@ async fn show(State(api): State<Api>) -> ApiResult<Secrets> {
     Ok(Json(read(&api).await?.0))
 }
 
-/// Lists the nodes that are not known to have `key`.
-fn obstacles(secrets: &Secrets, key: &String) -> Vec<String> {
+/// Lists the nodes that lack `key`, and for a new key also those that may lack it.
+fn obstacles(secrets: &Secrets, key: &String, is_new: bool) -> Vec<String> {
     let describe = |node: &NodeKeys| match &node.keys {
         Some(keys) if keys.contains(key) => None,
         Some(_) => Some(format!("region {} lacks key {key}", node.region)),
-        None => Some(format!("region {} is unreachable", node.region)),
+        None => is_new.then(|| format!("region {} is unreachable", node.region)),
     };
     secrets.nodes.iter().filter_map(describe).collect()
 }
@@ -89,18 +90,18 @@ async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffect
     }
     let key = first_key(&api).await?;
     let (mut secrets, erase_up_to) = read(&api).await?;
-    let command = if secrets.key.as_ref() != Some(&key) {
-        if !obstacles(&secrets, &key).is_empty() {
-            tokio::time::sleep(RELOAD_WAIT).await;
-            secrets = read(&api).await?.0;
-        }
-        let obstacles = obstacles(&secrets, &key).join("; ");
+    let is_new = secrets.key.as_ref() != Some(&key);
+    if !obstacles(&secrets, &key, is_new).is_empty() {
+        tokio::time::sleep(RELOAD_WAIT).await;
+        let obstacles = obstacles(&read(&api).await?.0, &key, is_new).join("; ");
         if !obstacles.is_empty() {
             return Err(ApiError::conflict(
                 format!("nothing was changed: {obstacles}"),
                 KEY_HINT,
             ));
         }
+    }
+    let command = if is_new {
         let planned = api.metadata.view().plan_encryption(&key);
         Some((
             planned.map_err(|error| ApiError::conflict(error, KEY_HINT))?,
@@ -116,9 +117,19 @@ async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffect
         None
     };
     if let Some((command, detail)) = command {
-        caller
+        let fingerprint = command.fingerprint.clone();
+        let committed = caller
             .commit(ACTION, &key, detail, Command::EncryptSecrets(command))
-            .await?;
+            .await;
+        let is_outdated = || {
+            let planned = api.metadata.view().plan_encryption(&key);
+            is_new && planned.is_ok_and(|planned| planned.fingerprint != fingerprint)
+        };
+        // A new cluster creates its keys in the background. The client repeats a 503.
+        if committed.is_err() && is_outdated() {
+            return Err(unavailable("a secret changed while it was being encrypted"));
+        }
+        committed?;
         secrets = read(&api).await?.0;
     }
     let disagrees = |node: &NodeKeys| {

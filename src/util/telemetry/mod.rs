@@ -374,6 +374,7 @@ metrics! {
 
     @private
     in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
+    secrets_key_missing: Gauge = "Whether secrets.key_file is unreadable or lacks the key of the cluster, so that the node could not restart";
     plain_transfers: Family<PlainReason, Counter> = "Number of blob transfers for which no delta was tried, by reason";
 }
 
