@@ -326,9 +326,12 @@ async fn new_cluster_is_encrypted_and_a_node_without_its_key_changes_nothing() {
     for seeds in [&[][..], &[2]] {
         site.restart(0, seeds);
         site.fleet.logs(0, &needed).await;
+        site.fleet.logs(0, "Lost key").await;
     }
     site.restart(0, &[2, 1]);
     site.fleet.has_regions(0, 1).await;
+    let log = std::fs::read_to_string(site.fleet.nodes[&0].path("log")).unwrap();
+    assert!(!log.contains("rebuilding"), "{log}");
     site.fleet
         .client(0)
         .pull("app", "v1", &image)

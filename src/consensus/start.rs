@@ -139,6 +139,7 @@ impl Metadata {
         // Only now does the state include the entries since the last snapshot.
         if let Err(error) = View::with_keyring(tree, keyring.clone()).check_secrets_key() {
             let _ = tokio::time::timeout(RAFT_SHUTDOWN_TIMEOUT, raft.shutdown()).await;
+            may_block(|| state.store().seal())?;
             return Err(error.into());
         }
 

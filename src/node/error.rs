@@ -194,6 +194,9 @@ impl NodeError {
                 "run `roadstead region add REGION` on a cluster node to get a token for this region, \
                  or `roadstead region add-node REGION` for a standby"
             }
+            NodeError::Join(error) if error.to_string().contains("secrets.key_file") => {
+                "compare the keys with `roadstead secrets status` on a cluster node"
+            }
             NodeError::Join(_) => {
                 "run `roadstead status` on a cluster node to list the regions; each region joins \
                  once and needs a unique name"

@@ -160,6 +160,10 @@ impl Node {
                 let _ = kv.close().await;
                 return Err(error);
             }
+            Err(error) if error.key_error().is_some() => {
+                let _ = kv.close().await;
+                return Err(error);
+            }
             member => member?,
         };
         drop(kv);
