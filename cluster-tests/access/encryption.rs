@@ -289,7 +289,8 @@ async fn encryption_leaves_no_plain_text_and_survives_rotation_and_a_lost_key() 
         assert!(lost.contains(name), "{lost}");
     }
     site.restart(0, &[3]);
-    site.fleet.run(0, "secrets encrypt").await;
+    site.fleet.run(0, "secrets status").await;
+    site.run("secrets encrypt").await;
     let client = site.fleet.client(0);
     assert_eq!(report.pull_all(&client).await, Vec::<String>::new());
     assert_eq!(site.run("policy show team").await["set"]["immutable"], "v*");
@@ -297,9 +298,15 @@ async fn encryption_leaves_no_plain_text_and_survives_rotation_and_a_lost_key() 
         status_with_bearer(&client, Method::GET, "/v2/", &token).await,
         401
     );
+    let lists_lost = async || {
+        let status = site.fleet.run_as(TOKEN, 0, "status").await;
+        output_text(&status).contains("enter again")
+    };
+    assert!(lists_lost().await);
     site.run(&format!("apply --yes -f {}", site.path("registry.yaml")))
         .await;
     site.uses_secrets(0).await;
+    assert!(!lists_lost().await);
     // The new CA admits a region.
     site.fleet.list(&[0, 3]);
     site.restart(3, &[3]);

@@ -35,7 +35,8 @@ pub struct Args {
     /// Read the key of an encrypted backup from this file, which the node needs as secrets.key_file
     #[arg(long, value_name = "FILE", env = "ROADSTEAD_SECRETS__KEY_FILE")]
     key_file: Option<PathBuf>,
-    /// Restore an encrypted backup whose key is lost: discard its secrets, and list those to enter again
+    /// Restore an encrypted backup whose key is lost: discard its secrets, and list those to enter again.
+    /// Has no effect if `--key-file` has the key
     #[arg(long)]
     without_key: bool,
 }

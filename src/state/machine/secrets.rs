@@ -68,6 +68,28 @@ pub(crate) fn has_plain_text(key: &[u8], value: &[u8]) -> bool {
     is_found || visited.is_err()
 }
 
+/// Names a secret of the record at `key` for an operator, as `COMMAND NAME: FIELD`.
+pub(crate) fn describe(key: &[u8], secret: &Secret) -> String {
+    let kind = KINDS.iter().find(|(prefix, ..)| key.starts_with(prefix));
+    let (command, name) = (
+        kind.map_or("", |kind| kind.1),
+        String::from_utf8_lossy(&key[1..]),
+    );
+    match (command, secret.field) {
+        ("scanner", "secret") => {
+            format!("scanner {name}: repeat `scanner add` to renew its account")
+        }
+        (_, field) => format!("{command} {name}: {field}"),
+    }
+}
+
+/// Returns whether `secret` has the value that replaces a discarded one.
+pub(crate) fn is_lost(secret: &Secret) -> bool {
+    [LOST_CREDENTIAL, LOST_URL]
+        .map(str::as_bytes)
+        .contains(&secret.get())
+}
+
 /// Returns whether [`of_command`] can find a secret in `body`.
 pub(crate) fn may_have_secrets(body: &Body) -> bool {
     matches!(
@@ -202,7 +224,7 @@ impl Apply<'_> {
     }
 
     /// Removes every secret and the encryption from the state of a stopped node. Returns the
-    /// credentials that an operator must enter again, as `COMMAND NAME: FIELD`, and [`LOST_CA`].
+    /// credentials that an operator must enter again, and [`LOST_CA`].
     pub(crate) fn discard_secrets(&mut self) -> io::Result<Vec<String>> {
         let mut lost = Vec::from_iter(self.tx.has(keys::CA)?.then(|| LOST_CA.to_owned()));
         for prefix in [keys::CA, keys::SIGNING_KEYS, keys::ENCRYPTION] {
@@ -211,12 +233,7 @@ impl Apply<'_> {
             }
         }
         self.rewrite_secrets(|key, mut secret| {
-            let kind = KINDS.iter().find(|(prefix, ..)| key.starts_with(prefix));
-            let (command, name) = (
-                kind.map_or("", |kind| kind.1),
-                String::from_utf8_lossy(&key[1..]),
-            );
-            lost.push(format!("{command} {name}: {}", secret.field));
+            lost.push(describe(key, &secret));
             secret.set(
                 if secret.field == "url" {
                     LOST_URL

@@ -77,6 +77,18 @@ impl View {
         Ok(found)
     }
 
+    /// Lists the credentials that a restore has discarded, and that have not been entered again.
+    pub(crate) fn lost_credentials(&self) -> io::Result<Vec<String>> {
+        let mut lost = Vec::new();
+        self.dry_run(|apply| {
+            apply.rewrite_secrets(|key, mut secret| {
+                let _ = self.keyring.decrypt(key, &mut secret);
+                lost.extend(secrets::is_lost(&secret).then(|| secrets::describe(key, &secret)));
+            })
+        })?;
+        Ok(lost)
+    }
+
     /// Returns the command that encrypts every stored secret with the key `key_id`.
     pub(crate) fn plan_encryption(&self, key_id: &str) -> io::Result<pb::EncryptSecrets> {
         let mut values: Vec<Result<String, KeyError>> = Vec::new();

@@ -64,6 +64,7 @@ pub struct StatusInputs {
     pub(crate) last_backups: LastBackups,
     pub maintenance: Option<MaintenanceRecord>,
     pub encryption: Option<EncryptionRecord>,
+    pub lost_credentials: Vec<String>,
     /// Each node's offset from the median clock, in milliseconds.
     pub clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The advertised peer address of this node.
@@ -142,6 +143,10 @@ impl StatusInputs {
         warnings.extend(broken_links.iter().map(links::warning));
         warnings.extend(findings.warnings);
         warnings.extend(secrets::warning(&secrets));
+        let lost = self.lost_credentials.iter().filter(|_| self.is_for_admin);
+        warnings.extend(lost.map(|lost| {
+            format!("a restore without the key discarded a credential; enter again: {lost}")
+        }));
         warnings.extend(self.learner_warnings());
         warnings.extend(
             logs::of_nodes(&self.nodes, &self.statuses)

@@ -113,6 +113,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         last_backups: Default::default(),
         maintenance: None,
         encryption: None,
+        lost_credentials: Vec::new(),
         clock_offsets_ms: BTreeMap::new(),
         peer_address: "127.0.0.1:5012".to_owned(),
         is_for_admin: true,
