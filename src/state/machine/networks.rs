@@ -1,6 +1,8 @@
 //! Applies network rules: the networks from which an account may be used, and those from which a
 //! prefix may be pulled without credentials.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
@@ -16,9 +18,26 @@ use crate::state::machine::accounts::invalid;
 use crate::state::machine::administrators::AdminLevel;
 use crate::state::machine::context::{Apply, DONE, Decision};
 
-/// Parses a stored rule.
+/// The number of parsed rules that a thread retains.
+const MAX_PARSED_RULES: usize = 256;
+
+/// Parses a stored rule. Every request of a limited account needs its rule, so the results are cached.
 pub(crate) fn parse_rule(value: Bytes) -> io::Result<Networks> {
-    Networks::parse_rule(&String::from_utf8_lossy(&value)).map_err(decode::invalid)
+    thread_local! {
+        static PARSED: RefCell<BTreeMap<Vec<u8>, Networks>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    PARSED.with_borrow_mut(|parsed| {
+        if let Some(networks) = parsed.get(&value[..]) {
+            return Ok(networks.clone());
+        }
+        let networks =
+            Networks::parse_rule(&String::from_utf8_lossy(&value)).map_err(decode::invalid)?;
+        if parsed.len() >= MAX_PARSED_RULES {
+            parsed.clear();
+        }
+        parsed.insert(value.to_vec(), networks.clone());
+        Ok(networks)
+    })
 }
 
 /// Returns whether an account with `limit` may be used by `client`, whose address may be unknown.
