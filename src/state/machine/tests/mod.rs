@@ -31,6 +31,7 @@ mod preferred_leader;
 mod properties;
 mod provenance;
 mod providers;
+mod recorded;
 mod recycle_bin;
 mod refusals;
 pub mod replica;
