@@ -17,6 +17,7 @@ use crate::auth::state::Login;
 use crate::auth::token_cache::CachedToken;
 use crate::model::access::{CredentialId, Principal, Rights, Scope, Who};
 use crate::model::proto::state::v1::{AccountKind, Identity};
+use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 use crate::state::query::accounts::{Account, password_id};
 
 const ACCESS_TOKEN_SECONDS: u64 = 300;
@@ -197,9 +198,9 @@ impl Login {
         usage: TokenUse,
         seconds: u64,
     ) -> Result<SecretString, Denied> {
-        // `is_at_least_v13` checks for cluster version 13 or later. Before that, nodes may store a
+        // At earlier cluster versions, nodes may store a
         // new hash at each login, which would look like a changed password.
-        let ldap_password = if self.view().is_at_least_v13()? {
+        let ldap_password = if self.view().supports(VERSION_WITH_STABLE_IDENTITIES)? {
             self.ldap_password_id(principal)?
         } else {
             None

@@ -11,6 +11,7 @@ use crate::consensus::Metadata;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::tasks::Tasks;
 
 /// The delay between pages of blob records, so that the job does not starve client requests.
@@ -51,8 +52,7 @@ async fn delete_expired_page(
     after: Option<&Digest>,
 ) -> Result<Option<Digest>, JobError> {
     let view = metadata.view();
-    // Garbage collection needs cluster version 5 or later (`is_at_least_v5`), and can be paused.
-    if !view.is_at_least_v5()? || view.collection_pause()?.is_some() {
+    if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? || view.collection_pause()?.is_some() {
         return Ok(None);
     }
     // Log time is the cluster's replicated clock.

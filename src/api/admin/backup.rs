@@ -22,6 +22,7 @@ use crate::api::types::{BackupReport, BackupState, RegionBlobStore};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Error;
+use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
@@ -78,7 +79,7 @@ async fn record(
 ) -> ApiResult<BackupState> {
     let view = api.metadata.view();
     // Earlier releases cannot apply `RecordBackup`.
-    if !view.is_at_least_v13()? {
+    if !view.supports(VERSION_WITH_BACKUP_RECORDS)? {
         let message = "recording backups requires cluster version 13";
         return Err(ApiError::conflict(
             message,
@@ -116,7 +117,7 @@ fn backup_state(api: &Api) -> io::Result<BackupState> {
         }
     }
     Ok(BackupState {
-        records_backups: view.is_at_least_v13()?,
+        records_backups: view.supports(VERSION_WITH_BACKUP_RECORDS)?,
         blob_stores,
     })
 }

@@ -9,6 +9,7 @@
 
 use crate::consensus::Metadata;
 use crate::model::topology::NodeId;
+use crate::state::machine::version::VERSION_WITH_JOBS_ON_THE_LEADER;
 use crate::state::query::NodeInfo;
 
 /// The assignment of a job to this node.
@@ -28,7 +29,7 @@ pub(super) fn current(metadata: &Metadata, needs_registry: bool) -> Option<Assig
         let view = metadata.view();
         let is_reachable = |node| node == this_node || metadata.peers().is_reachable(node);
         // If the state is unreadable, the leader runs the job and reports the error.
-        match (view.is_at_least_v13(), view.nodes()) {
+        match (view.supports(VERSION_WITH_JOBS_ON_THE_LEADER), view.nodes()) {
             (Ok(is_finalized), Ok(nodes)) => {
                 data_node(&nodes, is_finalized.then_some(leader), is_reachable)?
             }

@@ -16,6 +16,7 @@ use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_HISTORY_PRUNING;
 use crate::state::machine::{MAX_FORGOTTEN_TAGS, MAX_RECYCLED_PER_ENTRY};
 use crate::state::query::Binned;
 use crate::util::tasks::Tasks;
@@ -123,8 +124,7 @@ pub async fn prune_history(
     repository: &RepositoryName,
 ) -> io::Result<()> {
     let (view, name) = (metadata.view(), repository.clone());
-    // `ForgetHistory` needs cluster version 13 or later.
-    if !view.is_at_least_v13()? {
+    if !view.supports(VERSION_WITH_HISTORY_PRUNING)? {
         return Ok(());
     }
     let obsolete = tasks.spawn_blocking(move || view.obsolete_histories(&name));

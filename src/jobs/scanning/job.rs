@@ -19,6 +19,7 @@ use crate::model::proto::peer::v1::ScannerStatus;
 use crate::model::proto::state::v1::ScannerRecord;
 use crate::model::scanner::Scanner;
 use crate::registry::Registry;
+use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::util::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,7 +100,10 @@ impl Job for Scanning {
     async fn run(&mut self) -> Result<(), JobError> {
         let metadata = self.context.metadata.clone();
         let view = metadata.view();
-        let (scanners, is_legacy) = (view.scanners()?, !view.is_at_least_v13()?);
+        let (scanners, is_legacy) = (
+            view.scanners()?,
+            !view.supports(VERSION_WITH_SCANS_PER_SCANNER)?,
+        );
         if !scanners.is_empty() {
             self.discovery.refresh(&self.context.registry).await?;
         }

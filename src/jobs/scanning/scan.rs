@@ -1,7 +1,7 @@
 //! Scans one image for vulnerabilities: stores the result or the failure, and then attaches the
 //! report and the SBOM.
 //!
-//! From cluster version 13 on (`is_at_least_v13`), `NoteScan` stores a result or failure for each
+//! From cluster version 13 on, `NoteScan` stores a result or failure for each
 //! scanner. Below it, `NoteVerdict` stores a single *legacy* result per digest, and no failures.
 
 use std::error::Error;
@@ -21,6 +21,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::scanner::{MAX_UNGROUPED_FINDINGS, REPORT_ARTIFACT_TYPE, findings};
 use crate::registry::{Registry, Report};
 use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 
@@ -135,7 +136,7 @@ impl Scan {
         let result = blocking(move || Ok(findings(&text, &name, &database, now_ms))).await?;
         let result =
             result.map_err(|error| format!("the scanner returned an invalid report: {error}"))?;
-        let conflict = if metadata.view().is_at_least_v13()? {
+        let conflict = if metadata.view().supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             self.store(Some(result), None).await?;
             None
         } else {
@@ -179,7 +180,7 @@ impl Scan {
     async fn store_failure(&self, message: String) -> Result<(), ScanError> {
         let metadata = &self.context.metadata;
         // A scan of the same digest in another repository may have succeeded meanwhile.
-        if !metadata.view().is_at_least_v13()? || !self.is_due().await? {
+        if !metadata.view().supports(VERSION_WITH_SCANS_PER_SCANNER)? || !self.is_due().await? {
             return Ok(());
         }
         let failure = pb::ScanFailure {

@@ -16,6 +16,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::Registry;
 use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::util::tasks::blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +28,7 @@ pub async fn record(registry: Registry) {
     while !registry
         .metadata()
         .view()
-        .is_at_least_v13()
+        .supports(VERSION_WITH_SCANS_PER_SCANNER)
         .unwrap_or(false)
     {
         if let Err(error) = recorder.run(&registry).await {

@@ -21,6 +21,7 @@ use crate::jobs::webhooks::endpoint::Endpoint;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::webhook::{RequestBody, Webhook};
+use crate::state::machine::version::VERSION_WITH_REJECTED_EVENTS;
 use crate::util::backoff::Backoff;
 use crate::util::tasks::Tasks;
 
@@ -154,9 +155,13 @@ impl Sender<'_> {
             clear_rejection(self.metadata, name, number).await;
             return Ok(Duration::ZERO);
         };
-        // Below cluster version 13 (`is_at_least_v13` is false), a rejection cannot be recorded, so
+        // Below cluster version 13, a rejection cannot be recorded, so
         // it is retried like any other failure.
-        let is_rejection = attempt.is_rejection() && self.metadata.view().is_at_least_v13()?;
+        let is_rejection = attempt.is_rejection()
+            && self
+                .metadata
+                .view()
+                .supports(VERSION_WITH_REJECTED_EVENTS)?;
         let previous = self.progress.failure.take().unwrap_or_default();
         let failure = pb::Trouble {
             answer: error,

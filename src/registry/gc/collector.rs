@@ -29,6 +29,7 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::push::replicator::Replicator;
+use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::audit::{Audit, Event, Outcome};
 
 /// The delay after each deletion, which limits the deletion rate.
@@ -157,8 +158,7 @@ impl GarbageCollector {
     /// Returns the reason why this node may not delete garbage now, if any.
     fn obstacle(&self) -> io::Result<Option<String>> {
         let view = self.node.view();
-        // `is_at_least_v5` means cluster version 5 or later, which added pausing.
-        if !view.is_at_least_v5()? {
+        if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? {
             let reason = "the upgrade is not finalized, and nodes on the previous release cannot pause garbage collection";
             return Ok(Some(reason.to_owned()));
         }

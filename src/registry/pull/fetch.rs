@@ -28,6 +28,7 @@ use crate::registry::pull::fetcher::{
 use crate::registry::pull::parallel::read_in_parallel;
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
+use crate::state::machine::version::VERSION_WITH_RANGE_TRANSFERS;
 
 /// How long other regions read a blob from the node that claimed its upstream fetch.
 const CLAIM_TTL: Duration = Duration::from_secs(600);
@@ -284,7 +285,7 @@ impl BlobFetcher {
     /// Fetches from `nodes` until the blob is complete or each of them has failed.
     async fn transfer_from(&self, download: &Arc<Download>, nodes: &[NodeId]) -> Result<(), Error> {
         let (mut parallel, mut sequential) = (Vec::new(), Vec::new());
-        let is_upgraded = self.node.view().is_at_least_v13()?;
+        let is_upgraded = self.node.view().supports(VERSION_WITH_RANGE_TRANSFERS)?;
         for node in nodes {
             // The releases that report their health also serve bounded ranges. A node that has yet
             // to answer its first ping is assumed to, which at worst transfers some bytes twice.

@@ -23,6 +23,7 @@ use crate::registry::local::node::LocalNode;
 use crate::registry::push::receipts::{Ack, UnderReplicated, Wait};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::types::{ManifestPut, PutManifest};
+use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 
@@ -275,8 +276,8 @@ impl ManifestWriter {
             import: actor.import,
             internal: actor.is_internal,
         };
-        // Below cluster version 13 (`is_at_least_v13`), cached manifests follow the policy too.
-        let ack = if is_fetched && self.node.view().is_at_least_v13()? {
+        // Below cluster version 13, cached manifests follow the policy too.
+        let ack = if is_fetched && self.node.view().supports(VERSION_WITH_PROVENANCE)? {
             actor.ack
         } else {
             Ack::Policy

@@ -26,6 +26,9 @@ use crate::registry::push::transfer::MAX_OUTAGE;
 use crate::registry::push::transfer::{
     LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
 };
+use crate::state::machine::version::{
+    VERSION_WITH_EARLY_RECEIPT_REQUESTS, VERSION_WITH_RANGE_TRANSFERS,
+};
 use crate::util::budget::Budget;
 use crate::util::telemetry::CopyResult;
 
@@ -145,9 +148,14 @@ impl Replicator {
                 .await
         };
         let copy = async {
-            // Sending both requests concurrently saves a round trip. Below cluster version 5
-            // (`is_at_least_v5`), the receiver may run a release that does not wait for the data.
-            if self.node.view().is_at_least_v5().unwrap_or(false) {
+            // Sending both requests concurrently saves a round trip. Below cluster version 5,
+            // the receiver may run a release that does not wait for the data.
+            if self
+                .node
+                .view()
+                .supports(VERSION_WITH_EARLY_RECEIPT_REQUESTS)
+                .unwrap_or(false)
+            {
                 tokio::try_join!(sent, finished).map(|((), receipt)| receipt)
             } else {
                 sent.await?;
@@ -202,7 +210,11 @@ impl Replicator {
         let (peers, is_local) = (&self.node.peers, to == self.node.id());
         // The releases that support cluster version 13 accept ranges. Until the cluster has that
         // version, they are recognized by the health report in their ping responses.
-        let is_upgraded = self.node.view().is_at_least_v13().unwrap_or(false);
+        let is_upgraded = self
+            .node
+            .view()
+            .supports(VERSION_WITH_RANGE_TRANSFERS)
+            .unwrap_or(false);
         if !is_local && (is_upgraded || peers.health(to).is_some()) {
             let (pieces, delta) = self.encode(to, repository, bytes, flow).await;
             transfer.send_modify(|transfer| transfer.is_encoded = delta.is_some());

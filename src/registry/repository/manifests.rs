@@ -23,6 +23,7 @@ use crate::registry::types::{ManifestPut, Precondition, PutManifest};
 use crate::registry::upstream::completion::Platforms;
 use crate::registry::upstream::origin::{Origin, not_recorded};
 use crate::registry::upstream::tags::{Checked, Lookup};
+use crate::state::machine::version::{VERSION_WITH_BATCHED_DELETIONS, VERSION_WITH_PROVENANCE};
 use crate::state::machine::{MAX_DELETE_STEPS, is_precondition_met};
 use crate::state::query::{Referrer, StoredManifest};
 use crate::state::{Provenance, Scope, View};
@@ -82,8 +83,7 @@ impl Repository {
             self.fetch_references(&put, budget).await?;
         }
         let (writer, name) = (self.registry.manifest_writer(), self.name.clone());
-        // The state records that a manifest was imported only from cluster version 13.
-        let records_provenance = self.registry.view().is_at_least_v13()?;
+        let records_provenance = self.registry.view().supports(VERSION_WITH_PROVENANCE)?;
         let actor = Actor {
             name: self.principal.as_str().to_owned(),
             rights: self.rights,
@@ -146,8 +146,7 @@ impl Repository {
     async fn delete_excess_tags(&self, digest: &Digest) -> Result<(), Error> {
         let (node, view) = (self.registry.node(), self.registry.view());
         let tags = || view.manifest_tags(&self.name, digest, MAX_DELETE_STEPS + 1);
-        // Batched deletion needs cluster version 13.
-        if !view.is_at_least_v13()? || tags()?.len() <= MAX_DELETE_STEPS {
+        if !view.supports(VERSION_WITH_BATCHED_DELETIONS)? || tags()?.len() <= MAX_DELETE_STEPS {
             return Ok(());
         }
         let (name, scope) = (self.name.clone(), Scope::TagsOf(digest.clone()));

@@ -19,6 +19,7 @@ use crate::registry::push::manifest::Actor;
 use crate::registry::push::receipts::Ack;
 use crate::registry::repository::handle::Repository;
 use crate::registry::types::{Precondition, PutManifest};
+use crate::state::machine::version::VERSION_WITH_INTERNAL_MANIFESTS;
 use crate::util::budget::Budget;
 
 const EMPTY_CONFIG: &str = "application/vnd.oci.empty.v1+json";
@@ -48,8 +49,7 @@ impl Registry {
             return Ok(());
         };
         let earlier = view.scan_reports(name, image, report.artifact_type, report.scanner)?;
-        // Internal pushes need cluster version 13.
-        let is_internal = view.is_at_least_v13()?;
+        let is_internal = view.supports(VERSION_WITH_INTERNAL_MANIFESTS)?;
         // Below cluster version 13, deleting a report would send an event and fill the recycle bin.
         if !is_internal && !earlier.is_empty() {
             return Ok(());
@@ -97,7 +97,7 @@ impl Registry {
     ) -> Result<(), Error> {
         let (view, artifact_type) = (self.view(), REPORT_ARTIFACT_TYPE);
         // Below cluster version 13, a report cannot be told from one that a client pushed.
-        if !view.is_at_least_v13()? {
+        if !view.supports(VERSION_WITH_INTERNAL_MANIFESTS)? {
             return Ok(());
         }
         for scanner in view

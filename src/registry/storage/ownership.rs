@@ -21,6 +21,7 @@ use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::storage::backend::StorageBackend;
 use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_BUCKET_RECORDS;
 use crate::util::budget::Budget;
 
 /// How long one round may delay a shutdown.
@@ -45,7 +46,7 @@ pub(crate) fn region_state(view: &View, node: NodeId) -> io::Result<Option<Regio
         name: own.region.clone(),
         store,
         is_active: own.keeps_blobs(),
-        is_finalized: view.is_at_least_v13()?,
+        is_finalized: view.supports(VERSION_WITH_BUCKET_RECORDS)?,
         record: view.bucket_record(store)?,
         others: others
             .map(|node| (node.store, node.region.clone()))

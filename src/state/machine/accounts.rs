@@ -17,6 +17,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_ISSUED_SECRETS;
 
 /// Keeps the account list at a size that an operator can manage.
 pub(super) const MAX_ACCOUNTS: usize = 20_000;
@@ -261,7 +262,9 @@ impl Apply<'_> {
         }
         record.index = self.index;
         let is_admin = CallerAuthority::of(put.authority.as_ref()).is_registry_admin();
-        record.admin_issued = self.is_at_least_v13()?.then_some(is_admin);
+        record.admin_issued = self
+            .supports(VERSION_WITH_ISSUED_SECRETS)?
+            .then_some(is_admin);
         for secret in &record.secrets {
             let key = keys::secret(&secret.hash);
             if self.tx.has(&key)? {
@@ -270,7 +273,7 @@ impl Apply<'_> {
             self.tx.put(key, put.name.as_bytes().to_vec());
         }
         if record.kind() == pb::AccountKind::Ci
-            && version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_COMBINED_IDENTITIES
+            && self.supports(version::VERSION_WITH_COMBINED_IDENTITIES)?
         {
             self.tx.put(keys::combining_identity(&put.name), Vec::new());
         }
@@ -362,7 +365,7 @@ impl Apply<'_> {
             expires_at_ms: 0,
         });
         record.expires_at_ms = rotate.expires_at_ms;
-        if self.is_at_least_v13()?
+        if self.supports(VERSION_WITH_ISSUED_SECRETS)?
             && !CallerAuthority::of(rotate.authority.as_ref()).is_registry_admin()
         {
             record.admin_issued = Some(false);

@@ -60,16 +60,9 @@ fn prefix_admin(body: &Body) -> Option<&pb::Authority> {
 }
 
 impl Apply<'_> {
-    fn bounds_authority(&self) -> io::Result<bool> {
-        let cluster: Option<pb::ClusterRecord> = self.tx.message(keys::CLUSTER)?;
-        Ok(cluster.is_some_and(|cluster| {
-            version::of_cluster(&cluster) >= version::VERSION_WITH_BOUNDED_AUTHORITY
-        }))
-    }
-
     /// Applies a command for which [`changes_access`] holds.
     pub(super) fn change_access(&mut self, body: &Body) -> Decision {
-        if !self.bounds_authority()? {
+        if !self.supports(version::VERSION_WITH_BOUNDED_AUTHORITY)? {
             return self.run_access_change(body);
         }
         self.atomically(|apply| {
@@ -163,7 +156,7 @@ impl Apply<'_> {
         group: &str,
         until_ms: Option<u64>,
     ) -> io::Result<()> {
-        if self.bounds_authority()? {
+        if self.supports(version::VERSION_WITH_BOUNDED_AUTHORITY)? {
             let value = until_ms.map_or(Vec::new(), |until_ms| until_ms.to_be_bytes().to_vec());
             self.tx.put(keys::issuer(account, group), value);
         }

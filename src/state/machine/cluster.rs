@@ -10,6 +10,7 @@ use crate::model::topology::RegionName;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::version;
+use crate::state::machine::version::{VERSION_WITH_PROVENANCE, VERSION_WITH_USAGE};
 
 impl Apply<'_> {
     pub fn create_cluster(&mut self, create: &pb::CreateCluster) -> Decision {
@@ -54,15 +55,13 @@ impl Apply<'_> {
             return Ok(Err(refuse(pb::Reason::Invalid, message)));
         }
         // Version 11 counts storage usage, so existing data must be counted in the background.
-        if version::is_at_least_v11(raise.to)
-            && !version::is_at_least_v11(version::of_cluster(&record))
-        {
+        if raise.to >= VERSION_WITH_USAGE && version::of_cluster(&record) < VERSION_WITH_USAGE {
             let start = pb::UsageWalkRecord::default();
             self.tx.put_message(keys::USAGE_WALK.to_vec(), &start);
         }
         // Version 13 records whether each item was pushed, imported or cached (its provenance), so
         // existing records must be migrated.
-        if version::is_at_least_v13(raise.to) && !self.is_at_least_v13()? {
+        if raise.to >= VERSION_WITH_PROVENANCE && !self.supports(VERSION_WITH_PROVENANCE)? {
             self.tx.put(keys::PROVENANCE_MIGRATION.to_vec(), keys::TAGS);
         }
         record.version = raise.to;

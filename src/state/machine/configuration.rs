@@ -59,8 +59,7 @@ impl Apply<'_> {
         command: &pb::ApplyConfiguration,
     ) -> io::Result<Option<StepRefusal>> {
         let level_before = self.admin_level(command.now_ms)?;
-        let checks_end =
-            version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_END_STATE_CHECK;
+        let checks_end = self.supports(version::VERSION_WITH_END_STATE_CHECK)?;
         let previous = checks_end.then(|| self.all_requirements()).transpose()?;
         for (position, step) in command.steps.iter().enumerate() {
             if let Err(refusal) = self.configuration_step(step, !checks_end)? {

@@ -14,6 +14,7 @@ use crate::state::machine::guard::{Cause, Deletion};
 use crate::state::machine::removal::Request;
 use crate::state::machine::tags::is_precondition_met;
 use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_BATCHED_DELETIONS;
 
 /// The maximum number of tags and manifests that one log entry deletes, so that it applies quickly.
 pub const MAX_DELETE_STEPS: usize = 100;
@@ -80,7 +81,7 @@ impl Apply<'_> {
                 "manifest {digest} does not match the precondition"
             ))));
         }
-        if self.is_at_least_v13()?
+        if self.supports(VERSION_WITH_BATCHED_DELETIONS)?
             && self.tags_of(name, &digest, MAX_DELETE_STEPS + 1)?.len() > MAX_DELETE_STEPS
         {
             let message = format!(
@@ -167,7 +168,7 @@ impl Apply<'_> {
             && !self.is_internal(repository.as_str(), digest)?
             && self.has_manifest(repository.as_str(), digest)?
             && (self.tags_of(repository.as_str(), digest, 1)?.is_empty()
-                || version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_MANIFEST_EVENTS)
+                || self.supports(version::VERSION_WITH_MANIFEST_EVENTS)?)
         {
             self.event(pb::EventRecord {
                 kind: Kind::Delete.as_str().to_owned(),

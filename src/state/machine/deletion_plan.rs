@@ -14,7 +14,7 @@ use crate::state::machine::context::Apply;
 use crate::state::machine::deletes::MAX_DELETE_STEPS;
 use crate::state::machine::guard::{Cause, Deletion, Guarded, Protection};
 use crate::state::machine::removal::Request;
-use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_BATCHED_DELETIONS;
 
 /// The maximum number of blob references that one log entry releases, unless a single manifest has
 /// more. It keeps each entry quick to apply.
@@ -57,7 +57,7 @@ impl DeletionPlan {
             })
         };
         // Older cluster versions have no batch command, and need one command for each step.
-        if version::is_at_least_v13(cluster_version) {
+        if cluster_version >= VERSION_WITH_BATCHED_DELETIONS {
             let size = (MAX_BLOBS_PER_ENTRY / self.max_blobs.max(1)).clamp(1, MAX_DELETE_STEPS);
             return self.steps.chunks(size).map(batch).collect();
         }

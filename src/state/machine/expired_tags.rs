@@ -19,6 +19,7 @@ use crate::state::machine::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::links::RepositoryManifest;
 use crate::state::machine::removal::Request;
 use crate::state::machine::untagged::MAX_BLOBS_PER_ENTRY;
+use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
 
 /// The maximum number of tags, and of manifests, per log entry, so that it applies quickly.
 pub const MAX_EXPIRED_PER_ENTRY: usize = 100;
@@ -42,7 +43,7 @@ impl Apply<'_> {
         let policy = self.policy(&(&repository).into())?;
         let is_paused = self.cluster()?.collection_pause.is_some();
         // Older cluster versions skip silently where newer ones refuse.
-        let reports_refusals = self.is_at_least_v13()?;
+        let reports_refusals = self.supports(VERSION_WITH_DELETION_GUARD)?;
         if is_paused || policy.keep.value.as_str() != expire.keep {
             let message = if is_paused {
                 "retention is suspended while garbage collection is paused; run `roadstead gc resume`"
@@ -156,7 +157,7 @@ impl Apply<'_> {
             return Ok(0);
         }
         for (tag, artifact) in self.attached_tags(name, digest)? {
-            if !self.is_at_least_v13()?
+            if !self.supports(VERSION_WITH_DELETION_GUARD)?
                 || self
                     .delete(repository, Deletion::Tag(&tag), request)?
                     .is_err()

@@ -21,6 +21,7 @@ use crate::state::keys;
 use crate::state::machine::context::{Apply, Refusal, refuse};
 use crate::state::machine::provenance::Provenance;
 use crate::state::machine::tags::immutable_tag_refusal;
+use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
 
 /// The maximum number of related manifests that a check reads. A manifest with more is not deleted.
 const MAX_ANCESTORS: usize = 2000;
@@ -242,7 +243,9 @@ impl Apply<'_> {
 
     /// Protects a manifest in the recycle bin if it is a missing part of a held or pinned image.
     pub fn purge_protection(&self, repository: &RepositoryName, digest: &Digest) -> Check {
-        if !self.is_at_least_v13()? || self.has_manifest(repository.as_str(), digest)? {
+        if !self.supports(VERSION_WITH_DELETION_GUARD)?
+            || self.has_manifest(repository.as_str(), digest)?
+        {
             return Ok(None);
         }
         self.check_holds_and_pins(repository, Deletion::Manifest(digest), digest)

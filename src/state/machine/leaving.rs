@@ -22,6 +22,7 @@ use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::node_info::NodeInfo;
 use crate::state::machine::node_info::REMOTE_GRACE_MS;
 use crate::state::machine::placements::PlacementTable;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::machine::{placements, version};
 
 /// The maximum number of holder records that one `Forget` entry deletes, to keep it quick to apply.
@@ -142,7 +143,7 @@ impl Apply<'_> {
         }
         let node = NodeInfo::of(id, record.clone())?;
         if node.target_role() != Role::Standby
-            && version::of_cluster(&self.cluster()?) >= version::VERSION_WITH_BLOCKED_REGIONS
+            && self.supports(version::VERSION_WITH_BLOCKED_REGIONS)?
         {
             self.tx
                 .put(keys::blocked_region(node.region.as_str()), Vec::new());
@@ -261,7 +262,7 @@ impl Apply<'_> {
         let rows = PlacementTable {
             placements: stored_placements,
             policy: self.policy(&Prefix::All)?,
-            is_at_least_v5: self.is_at_least_v5()?,
+            ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
         };
         Ok(rows.under_replicated_without(nodes, id))
     }
@@ -272,7 +273,8 @@ impl Apply<'_> {
         id: NodeId,
         nodes: &[NodeInfo],
     ) -> io::Result<Result<(), Refusal>> {
-        let remaining = placements::data_regions(nodes, Some(id), self.is_at_least_v5()?);
+        let remaining =
+            placements::data_regions(nodes, Some(id), self.supports(VERSION_WITH_DRAINS)?);
         Ok(match self.first_unsatisfiable_policy(&remaining)? {
             None => Ok(()),
             Some((prefix, ack, regions)) => {

@@ -23,6 +23,7 @@ use crate::state::machine::links::{RepositoryManifest, set_demand};
 use crate::state::machine::provenance::Provenance;
 use crate::state::machine::tags::{immutable_tag_refusal, is_precondition_met};
 use crate::state::machine::usage::NewContent;
+use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 
 /// The maximum size of a manifest.
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
@@ -171,10 +172,10 @@ impl Apply<'_> {
             }
         }
         let policy = self.policy(&(&push.repository).into())?;
-        let is_at_least_v13 = self.is_at_least_v13()?;
+        let has_provenance = self.supports(VERSION_WITH_PROVENANCE)?;
         for tag in &push.tags {
             let current = self.tag_record(push.repository.as_str(), tag.as_str())?;
-            if is_at_least_v13
+            if has_provenance
                 && put.fetched
                 && current.as_ref().map(Provenance::of_tag) == Some(Provenance::Pushed)
             {
@@ -200,12 +201,12 @@ impl Apply<'_> {
         let validator = self.receipt_validator(&policy)?;
         // `unmet` says that the proposer could not reach enough regions. Even a policy that accepts
         // such under-replicated pushes requires one replica.
-        let min_regions =
-            if put.unmet && policy.accept_unmet.value || is_at_least_v13 && put.fetched {
-                1
-            } else {
-                validator.required_regions
-            };
+        let min_regions = if put.unmet && policy.accept_unmet.value || has_provenance && put.fetched
+        {
+            1
+        } else {
+            validator.required_regions
+        };
         let mut is_under_replicated = false;
         let mut holders = BTreeMap::new();
         let mut need_receipts = Vec::new();
@@ -236,7 +237,7 @@ impl Apply<'_> {
             ..Default::default()
         };
         let existed = self.tx.has(&repo_manifest)?;
-        if is_at_least_v13 {
+        if has_provenance {
             record.set_provenance(Provenance::of_put(put).into());
             record.internal = put.internal;
         }
@@ -248,7 +249,7 @@ impl Apply<'_> {
         self.set_under_replicated(&repo_manifest, is_under_replicated);
         let new_links = self.link_manifest(&repo_manifest, record, &push.absent)?;
         self.add_parent_records(&repo_manifest, &push.children);
-        if is_at_least_v13 && !put.fetched && !put.again && !put.internal {
+        if has_provenance && !put.fetched && !put.again && !put.internal {
             if existed {
                 self.clear_internal(repo_manifest.repository, repo_manifest.digest)?;
                 self.promote(
@@ -298,7 +299,7 @@ impl Apply<'_> {
         if provenance != Provenance::Pushed {
             record.checked_at_ms = put.pushed_at_ms;
         }
-        if !self.is_at_least_v13()? {
+        if !self.supports(VERSION_WITH_PROVENANCE)? {
             return Ok(record);
         }
         record.set_provenance(provenance.into());

@@ -18,7 +18,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::machine::node_info::{NodeInfo, store_owner};
-use crate::state::machine::version;
+use crate::state::machine::version::{VERSION_WITH_DRAINS, VERSION_WITH_SAFE_DRAINS};
 
 /// The totals of all referenced blobs with the same holders and replication requirements.
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub struct PlacementTable {
     /// The policy of the whole registry.
     pub policy: Effective,
     /// Whether the cluster version is 5 or later; see [`data_regions`] for the effect.
-    pub is_at_least_v5: bool,
+    pub ignores_unbooted: bool,
 }
 
 /// The totals of referenced blobs with fewer live replicas than required.
@@ -71,12 +71,12 @@ pub fn read<K: AsRef<[u8]>>(rows: &[(K, Bytes)], nodes: &[NodeInfo]) -> io::Resu
 pub fn data_regions(
     nodes: &[NodeInfo],
     without: Option<NodeId>,
-    is_at_least_v5: bool,
+    ignores_unbooted: bool,
 ) -> BTreeSet<RegionName> {
     let active = nodes
         .iter()
         .filter(|node| node.keeps_blobs() && !node.draining && Some(node.id) != without)
-        .filter(|node| node.boot > 0 || !is_at_least_v5);
+        .filter(|node| node.boot > 0 || !ignores_unbooted);
     active.map(|node| node.region.clone()).collect()
 }
 
@@ -86,8 +86,8 @@ pub fn data_regions(
 /// From cluster version 8 on, a draining region raises that cap until its removal starts, although
 /// its replicas do not count. A drain therefore never makes a push less durable.
 pub fn required_ack_regions(nodes: &[NodeInfo], ack: u32, within: &Regions, version: u32) -> usize {
-    let mut regions = data_regions(nodes, None, version::is_at_least_v5(version));
-    if version::is_at_least_v8(version) {
+    let mut regions = data_regions(nodes, None, version >= VERSION_WITH_DRAINS);
+    if version >= VERSION_WITH_SAFE_DRAINS {
         let draining = nodes.iter().filter(|node| node.is_leaving());
         let draining = draining.filter(|node| node.removing == 0 && node.boot > 0);
         let draining = draining.filter(|node| node.keeps_blobs());
@@ -102,12 +102,12 @@ pub fn rules(
     policy: &Effective,
     nodes: &[NodeInfo],
     without: Option<NodeId>,
-    is_at_least_v5: bool,
+    ignores_unbooted: bool,
 ) -> CopyRules {
     CopyRules {
         copies: policy.copies.value,
         regions: policy.regions.value.clone(),
-        data_regions: data_regions(nodes, without, is_at_least_v5),
+        data_regions: data_regions(nodes, without, ignores_unbooted),
     }
 }
 
@@ -140,7 +140,7 @@ impl PlacementTable {
         without: Option<NodeId>,
         max_required: impl Fn(&[NodeId]) -> u32,
     ) -> UnderReplicated {
-        let rules = rules(&self.policy, nodes, without, self.is_at_least_v5);
+        let rules = rules(&self.policy, nodes, without, self.ignores_unbooted);
         let mut totals = UnderReplicated::default();
         for placement in &self.placements {
             let holders = &placement.holders;

@@ -17,6 +17,7 @@ use crate::state::machine::context::Refusal;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::links::RepositoryManifest;
 use crate::state::machine::placements;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 
 /// The maximum number of prefixes with a policy. Keeps the list readable for an operator.
 const MAX_POLICIES: usize = 1000;
@@ -160,7 +161,8 @@ impl Apply<'_> {
         previous: &[AckRequirement],
         current: Vec<AckRequirement>,
     ) -> io::Result<Option<(String, Refusal)>> {
-        let data_regions = placements::data_regions(&self.nodes()?, None, self.is_at_least_v5()?);
+        let data_regions =
+            placements::data_regions(&self.nodes()?, None, self.supports(VERSION_WITH_DRAINS)?);
         for requirement in current {
             let (prefix, ack, regions) = &requirement;
             let within = within(&data_regions, regions);

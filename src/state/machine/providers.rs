@@ -14,6 +14,7 @@ use crate::state::machine::accounts::{
     CallerAuthority, MAX_ACCOUNTS, invalid, invalid_name, unknown,
 };
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 
 const MAX_PROVIDERS: usize = 50;
 /// The limit set by OpenID Connect Core, section 2.
@@ -66,7 +67,7 @@ impl Apply<'_> {
     /// permanent instead.
     fn expire_provider_accounts(&mut self, provider: &str, now_ms: u64) -> io::Result<()> {
         // Older cluster versions also reset the expiry of the accounts that are skipped below.
-        let keeps_expiry = self.is_at_least_v13()?;
+        let keeps_expiry = self.supports(VERSION_WITH_STABLE_IDENTITIES)?;
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
             let mut record: pb::AccountRecord = decode("account", &value)?;
             let Some(identity) = record
@@ -135,7 +136,7 @@ impl Apply<'_> {
     /// provider's groups that map to no local group, so that a new mapping applies without another
     /// sign-in.
     fn groups_to_store(&self, provider: &Provider, groups: &[String]) -> io::Result<Vec<String>> {
-        let stores_unmapped = self.is_at_least_v13()?;
+        let stores_unmapped = self.supports(VERSION_WITH_STABLE_IDENTITIES)?;
         let (mut stored, mut unmapped_bytes) = (Vec::new(), 0);
         for group in groups {
             if !provider.maps_literally(group) {

@@ -59,29 +59,9 @@ impl Apply<'_> {
             .now_ms)
     }
 
-    /// Returns whether the cluster version, which gates the features that all nodes must support,
-    /// is 5 or later. Version 5 adds node removal and garbage collection.
-    pub fn is_at_least_v5(&self) -> io::Result<bool> {
-        Ok(version::is_at_least_v5(version::of_cluster(
-            &self.cluster()?,
-        )))
-    }
-
-    /// Returns whether the cluster version is 11 or later, which adds recycle bins and usage
-    /// counters.
-    pub fn is_at_least_v11(&self) -> io::Result<bool> {
-        Ok(version::is_at_least_v11(version::of_cluster(
-            &self.cluster()?,
-        )))
-    }
-
-    /// Returns whether the cluster version is 13 or later. Among other changes, that version
-    /// records whether items were pushed, imported or cached, and protects more of them from
-    /// deletion.
-    pub fn is_at_least_v13(&self) -> io::Result<bool> {
-        Ok(version::is_at_least_v13(version::of_cluster(
-            &self.cluster()?,
-        )))
+    /// Returns whether the cluster version is at least `feature`, one of the constants in `version`.
+    pub fn supports(&self, feature: u32) -> io::Result<bool> {
+        Ok(version::of_cluster(&self.cluster()?) >= feature)
     }
 
     pub fn upstreams(&self) -> io::Result<Vec<Upstream>> {

@@ -23,6 +23,7 @@ use crate::state::machine::links::{RepositoryManifest, blobs, digests, set_deman
 use crate::state::machine::provenance::{Provenance, tagged_at_ms};
 use crate::state::machine::tags::immutable_tag_refusal;
 use crate::state::machine::usage::NewContent;
+use crate::state::machine::version::{VERSION_WITH_MERGED_BIN_ENTRIES, VERSION_WITH_RECYCLE_BIN};
 
 /// The maximum number of manifests, and of tags, per log entry, so that it applies quickly.
 pub const MAX_RECYCLED_PER_ENTRY: usize = 100;
@@ -69,11 +70,11 @@ impl Apply<'_> {
             .migrated_manifest(repo_manifest.repository, repo_manifest.digest)?
             .unwrap_or_default();
         let days = self.policy(&(&repository).into())?.bin_days.value;
-        if !self.is_at_least_v11()? || days == 0 {
+        if !self.supports(VERSION_WITH_RECYCLE_BIN)? || days == 0 {
             return Ok(());
         }
         // An earlier copy in the bin may have blobs that this one lacks, so the two are merged.
-        if !self.is_at_least_v13()? {
+        if !self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)? {
             self.purge_from_bin(repo_manifest)?;
         }
         let bin = keys::bin_of(repo_manifest.repository);
@@ -89,7 +90,7 @@ impl Apply<'_> {
             actor: actor.to_owned(),
             bytes: manifest.blobs.iter().map(|blob| blob.size).sum(),
             // A referrer that is deleted while its subject exists is not restored with the subject.
-            detached: self.is_at_least_v13()?
+            detached: self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)?
                 && self
                     .subject(repo_manifest.repository, repo_manifest.digest)?
                     .is_some(),
@@ -110,7 +111,7 @@ impl Apply<'_> {
         set_demand(&mut record, &self.policy(&repository.into())?.demand());
         let absent = digests(&record.absent);
         let links = self.link_manifest(repo_manifest, record.clone(), &absent)?;
-        if self.is_at_least_v13()?
+        if self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)?
             && let Some(mut merged) =
                 self.migrated_manifest(repo_manifest.repository, repo_manifest.digest)?
         {
@@ -158,7 +159,9 @@ impl Apply<'_> {
         for digest in &manifests {
             // A pull may have cached the manifest again without its blobs, which the bin still has.
             let is_binned = self.tx.has(&keys::binned(name, digest))?;
-            if self.has_manifest(name, digest)? && !(is_binned && self.is_at_least_v13()?) {
+            if self.has_manifest(name, digest)?
+                && !(is_binned && self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)?)
+            {
                 continue;
             }
             if !is_binned {
@@ -197,7 +200,7 @@ impl Apply<'_> {
                 how: restore.how.clone(),
                 ..Default::default()
             };
-            if self.is_at_least_v13()? {
+            if self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)? {
                 self.clear_internal(name, to)?;
                 self.restore_provenance(name, tag, &mut tag_record)?;
                 if Provenance::of_tag(&tag_record) != Provenance::Cached {
@@ -296,7 +299,7 @@ impl Apply<'_> {
         };
         let (pushed_at_ms, pulled_at_ms) = (record.pushed_at_ms, record.pulled_at_ms);
         self.copy_manifest_into(&repo_manifest, record, repository)?;
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)? {
             // The repository's record was deleted with its last manifest.
             let key = keys::repository(repo_manifest.repository);
             let mut times: pb::RepositoryRecord = self.tx.message(&key)?.unwrap_or_default();

@@ -15,6 +15,9 @@ use crate::state::machine::context::Apply;
 use crate::state::machine::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::links::RepositoryManifest;
 use crate::state::machine::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::version::{
+    VERSION_WITH_DELETION_GUARD, VERSION_WITH_PROVENANCE, VERSION_WITH_TAG_HISTORY_DETAILS,
+};
 
 /// The maximum number of a deleted manifest's referrers whose untagged time is restarted.
 const MAX_REFERRERS: usize = 4096;
@@ -37,7 +40,7 @@ impl Apply<'_> {
         deletion: Deletion,
         request: Request,
     ) -> Guarded<()> {
-        let protection = if self.is_at_least_v13()? {
+        let protection = if self.supports(VERSION_WITH_DELETION_GUARD)? {
             self.protection(repository, deletion, request.cause)?
         } else {
             self.legacy_protection(repository, deletion, request.cause)?
@@ -70,7 +73,7 @@ impl Apply<'_> {
         let mut tombstone = pb::TagRecord {
             index: self.index,
             actor: request.actor.to_owned(),
-            moved_at_ms: if self.is_at_least_v11()? {
+            moved_at_ms: if self.supports(VERSION_WITH_TAG_HISTORY_DETAILS)? {
                 request.at_ms
             } else {
                 0
@@ -78,7 +81,7 @@ impl Apply<'_> {
             how: request.history_action.to_owned(),
             ..Default::default()
         };
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_PROVENANCE)? {
             let before = self.migrated_tag(repository, before.clone())?;
             if let Ok(digest) = before.digest.parse() {
                 // A signature tag that is deleted while its image exists is not restored with it.
@@ -102,7 +105,7 @@ impl Apply<'_> {
     ) -> io::Result<()> {
         let RepositoryManifest { repository, digest } = *repo_manifest;
         for tag in self.tags_of(repository, digest, usize::MAX)? {
-            if self.is_at_least_v11()? {
+            if self.supports(VERSION_WITH_TAG_HISTORY_DETAILS)? {
                 self.delete_tag_with_history(repository, &tag, request)?;
             } else if let Some(record) = self.tag_record(repository, tag.as_str())? {
                 self.remove_tag(repository, tag.as_str(), &record)?;
@@ -129,7 +132,7 @@ impl Apply<'_> {
 
     /// Returns whether the manifest skips the recycle bin, because a pull fetches it again.
     fn is_disposable(&self, repo_manifest: &RepositoryManifest, cause: Cause) -> io::Result<bool> {
-        if !self.is_at_least_v13()? || Fault::KeepsImportsCached.is_injected() {
+        if !self.supports(VERSION_WITH_PROVENANCE)? || Fault::KeepsImportsCached.is_injected() {
             let record = self.migrated_manifest(repo_manifest.repository, repo_manifest.digest)?;
             return Ok(record.is_some_and(|record| record.fetched));
         }

@@ -24,6 +24,7 @@ use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::machine::{placements, version};
 
 /// A blob's sorted counted holders, replication requirements and size, or `None` if it is
@@ -120,7 +121,7 @@ impl Apply<'_> {
             &policy,
             &self.nodes()?,
             None,
-            self.is_at_least_v5()?,
+            self.supports(VERSION_WITH_DRAINS)?,
         ))
     }
 

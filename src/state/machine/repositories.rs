@@ -6,7 +6,7 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
-use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_CREATION_TIMES;
 
 /// The first cluster version that records more than the manifest count.
 const VERSION_WITH_REPOSITORY_DETAILS: u32 = 7;
@@ -54,17 +54,17 @@ impl Apply<'_> {
     pub fn record_push(&mut self, put: &pb::PutManifest) -> io::Result<()> {
         // Linking late blobs to an existing manifest (`again`) does not count as a push, and
         // neither does attaching a scan report (`internal`).
-        if version::of_cluster(&self.cluster()?) < VERSION_WITH_REPOSITORY_DETAILS
-            || put.again
-            || put.internal
-        {
+        if !self.supports(VERSION_WITH_REPOSITORY_DETAILS)? || put.again || put.internal {
             return Ok(());
         }
         let key = keys::repository(&put.repository);
         let Some(mut record) = self.tx.message::<pb::RepositoryRecord>(&key)? else {
             return Ok(());
         };
-        if record.pushed_at_ms == 0 && record.manifests == 1 && self.is_at_least_v13()? {
+        if record.pushed_at_ms == 0
+            && record.manifests == 1
+            && self.supports(VERSION_WITH_CREATION_TIMES)?
+        {
             record.created_at_ms = put.pushed_at_ms;
         }
         record.pushed_at_ms = record.pushed_at_ms.max(put.pushed_at_ms);

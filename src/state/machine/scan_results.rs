@@ -18,6 +18,9 @@ use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
 use crate::state::machine::accounts::{invalid, unknown};
 use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::version::{
+    VERSION_WITH_INTERNAL_MANIFESTS, VERSION_WITH_SCANS_PER_SCANNER,
+};
 
 const MAX_SCANNERS: usize = 10;
 const MAX_SIGNERS: usize = 32;
@@ -41,7 +44,7 @@ impl Apply<'_> {
                 "the limit of {MAX_SCANNERS} scanners is reached; remove one first"
             ))));
         }
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             let unchanged = old.filter(|old| old.prefix == new.settings.prefix);
             // `covers_from` is the log index since which the scanner has covered this prefix.
             new.settings.covers_from = unchanged.map_or(self.index, |old| old.covers_from);
@@ -147,7 +150,7 @@ impl Apply<'_> {
     /// Stores an image's results and, from cluster version 13 on, their summary for the search.
     fn put_scan_results(&mut self, digest: &Digest, record: &pb::VerdictRecord) -> io::Result<()> {
         self.tx.put_message(keys::scan_results(digest), record);
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             self.tx.put(keys::scan_summary(digest), summarize(record));
         }
         Ok(())
@@ -162,7 +165,7 @@ impl Apply<'_> {
         // Earlier versions did not mark their reports. No account can be named `local`.
         if record.provenance() == pb::Provenance::Unspecified
             && record.actor == "local"
-            && self.is_at_least_v13()?
+            && self.supports(VERSION_WITH_INTERNAL_MANIFESTS)?
         {
             let manifest = self.manifest_record(digest)?;
             return Ok(!manifest.subject.is_empty()

@@ -15,6 +15,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
 use crate::state::machine::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::version::{VERSION_WITH_PROVENANCE, VERSION_WITH_TAG_HISTORY_DETAILS};
 
 /// The number of history entries to retain per tag.
 const MAX_HISTORY_ENTRIES: usize = 100;
@@ -66,13 +67,13 @@ impl Apply<'_> {
     ) -> io::Result<()> {
         let before = self.tag_record(repository, tag.as_str())?;
         if let Some(mut unchanged) = before.clone().filter(|tag| tag.digest == new.digest) {
-            if self.is_at_least_v13()? {
+            if self.supports(VERSION_WITH_PROVENANCE)? {
                 return self.rewrite_tag(repository, tag, unchanged, &new);
             }
             // Pushing the same digest again restarts the tag's age for retention. A restore sets
             // `how`, and the cache sets `checked_at_ms`, so a push has neither.
             let is_push = new.how.is_empty() && new.checked_at_ms == 0;
-            if is_push && self.is_at_least_v11()? {
+            if is_push && self.supports(VERSION_WITH_TAG_HISTORY_DETAILS)? {
                 unchanged.moved_at_ms = unchanged.moved_at_ms.max(new.moved_at_ms);
                 unchanged.index = self.index;
                 self.tx
@@ -182,7 +183,7 @@ impl Apply<'_> {
         tag: &str,
         record: &mut pb::TagRecord,
     ) -> io::Result<()> {
-        if self.is_at_least_v11()? {
+        if self.supports(VERSION_WITH_TAG_HISTORY_DETAILS)? {
             record.region = self.proposer_region()?;
             let prefix = keys::tag_history(repository, tag);
             let entries = self.tx.first(&prefix, &prefix, MAX_HISTORY_ENTRIES + 1)?;

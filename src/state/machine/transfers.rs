@@ -7,6 +7,7 @@ use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::version::VERSION_WITH_FAIR_TRANSFER_REPORTS;
 
 /// The maximum number of stored reports.
 const MAX_REPORTS: usize = 50;
@@ -57,7 +58,7 @@ impl Apply<'_> {
         }
         let others = self.other_transfers(&command.name)?;
         if others.len() >= MAX_REPORTS {
-            let evicted = if self.is_at_least_v13()? {
+            let evicted = if self.supports(VERSION_WITH_FAIR_TRANSFER_REPORTS)? {
                 let ranked = others
                     .iter()
                     .filter_map(|(key, old)| Some((eviction_rank(&others, old, &record)?, key)));
@@ -81,7 +82,7 @@ impl Apply<'_> {
         name: &str,
         new: &pb::TransferRecord,
     ) -> io::Result<bool> {
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_FAIR_TRANSFER_REPORTS)? {
             return Ok(false);
         }
         let others = self.other_transfers(name)?;

@@ -13,6 +13,7 @@ use crate::model::upstream::Upstream;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::provenance::Provenance;
+use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 
 /// Bounds the upstream list, which every pull searches.
 const MAX_UPSTREAMS: usize = 100;
@@ -69,7 +70,8 @@ impl Apply<'_> {
         if let Some(mut record) = self.tag_record(&checked.repository, &checked.tag)?
             && record.digest == checked.digest
             && record.checked_at_ms < checked.at_ms
-            && !(self.is_at_least_v13()? && Provenance::of_tag(&record) == Provenance::Pushed)
+            && !(self.supports(VERSION_WITH_PROVENANCE)?
+                && Provenance::of_tag(&record) == Provenance::Pushed)
         {
             record.checked_at_ms = checked.at_ms;
             record.gone = checked.gone;

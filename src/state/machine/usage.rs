@@ -17,6 +17,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::units;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::version::VERSION_WITH_USAGE;
 
 /// Roughly the number of links or tags that one backfill step reads.
 const BACKFILL_BATCH_SIZE: usize = 500;
@@ -128,7 +129,7 @@ impl Apply<'_> {
         key: &[u8],
         cursor: impl Fn(&pb::UsageWalkRecord) -> &[u8],
     ) -> io::Result<bool> {
-        if !self.is_at_least_v11()? {
+        if !self.supports(VERSION_WITH_USAGE)? {
             return Ok(false);
         }
         let walk: Option<pb::UsageWalkRecord> = self.tx.message(keys::USAGE_WALK)?;

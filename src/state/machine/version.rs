@@ -4,8 +4,8 @@
 //! command version that may be proposed. An operator raises it once all nodes support the new
 //! version, and until then every node can be rolled back to the previous release.
 //!
-//! The `is_at_least_v…` functions test the cluster version, and the constants below say what each
-//! version adds. Command and field names are part of the stored log format and cannot change, so
+//! Each feature has a constant, which `supports` compares with the cluster version.
+//! Command and field names are part of the stored log format and cannot change, so
 //! the unclear ones are explained where they appear.
 
 use crate::model::access::Rights;
@@ -25,69 +25,121 @@ pub const COMMAND_VERSION: u32 = 14;
 /// The base version, which every release supports.
 const BASE_VERSION: u32 = 1;
 /// Adds pushes that omit blobs or link them later.
-const VERSION_WITH_ABSENT_BLOBS: u32 = 2;
+pub const VERSION_WITH_ABSENT_BLOBS: u32 = 2;
 /// Adds parent records for the children of an index.
-const VERSION_WITH_CHILDREN: u32 = 3;
+pub const VERSION_WITH_CHILDREN: u32 = 3;
 /// Adds per-push tag permissions and the visibility policy.
-const VERSION_WITH_RIGHTS: u32 = 4;
+pub const VERSION_WITH_RIGHTS: u32 = 4;
 
-/// Adds drains (which prepare a node for removal), removals, role changes, garbage collection
-/// commands and data residency. This is the first version that must be enabled explicitly.
-const VERSION_WITH_DRAINS: u32 = 5;
+/// Adds drains (which prepare a node for removal), removals, role changes and data residency. This
+/// is the first version that must be enabled explicitly.
+pub const VERSION_WITH_DRAINS: u32 = 5;
+pub const VERSION_WITH_GARBAGE_COLLECTION: u32 = 5;
+/// A node that is asked for a receipt waits for the blob's data to arrive.
+pub const VERSION_WITH_EARLY_RECEIPT_REQUESTS: u32 = 5;
 /// Adds the expiry of untagged manifests, and maintenance.
-const VERSION_WITH_UNTAGGED: u32 = 6;
+pub const VERSION_WITH_UNTAGGED: u32 = 6;
 /// Adds region locations and repository pull times.
-const VERSION_WITH_LOCATIONS: u32 = 7;
+pub const VERSION_WITH_LOCATIONS: u32 = 7;
 /// Draining a region no longer lowers the number of replicas that a push requires.
-const VERSION_WITH_SAFE_DRAINS: u32 = 8;
+pub const VERSION_WITH_SAFE_DRAINS: u32 = 8;
 /// Adds failover to standby nodes, which are spare nodes that share a region's bucket.
 pub const VERSION_WITH_STANDBYS: u32 = 9;
 /// Adds the pull-through cache.
-const VERSION_WITH_UPSTREAMS: u32 = 10;
-/// Adds the recycle bin, tag retention, usage accounting, cached tags that are never evicted
+pub const VERSION_WITH_UPSTREAMS: u32 = 10;
+/// Adds the recycle bin, tag retention, cached tags that are never evicted
 /// (pins), minimum age and signature checks for upstream images, and password hashes imported from
 /// other registries.
-const VERSION_WITH_RECYCLE_BIN: u32 = 11;
+pub const VERSION_WITH_RECYCLE_BIN: u32 = 11;
+/// Counts the storage that each prefix uses.
+pub const VERSION_WITH_USAGE: u32 = 11;
+/// The history of a tag has the time and region of each change, and deletions with the manifest.
+pub const VERSION_WITH_TAG_HISTORY_DETAILS: u32 = 11;
 /// Adds identity providers, webhooks, scanners and pull admission policies.
-const VERSION_WITH_PROVIDERS: u32 = 12;
-/// Adds provenance (whether an item was pushed, imported or cached), stricter protection against
-/// deletion, and the record of what imports and exports last synced.
-const VERSION_WITH_PROVENANCE: u32 = 13;
+pub const VERSION_WITH_PROVIDERS: u32 = 12;
+/// Adds provenance: whether an item was pushed, imported or cached.
+pub const VERSION_WITH_PROVENANCE: u32 = 13;
+/// Adds the removal of obsolete tag histories.
+pub const VERSION_WITH_HISTORY_PRUNING: u32 = 13;
+/// Stores a result or failure for each scanner, and a summary for the search.
+pub const VERSION_WITH_SCANS_PER_SCANNER: u32 = 13;
+/// Marks the vulnerability reports that the registry pushes itself.
+pub const VERSION_WITH_INTERNAL_MANIFESTS: u32 = 13;
+/// Records the events that a webhook's receiver rejects.
+pub const VERSION_WITH_REJECTED_EVENTS: u32 = 13;
+/// Adds the `pullable` event.
+pub const VERSION_WITH_PULLABLE_EVENTS: u32 = 13;
+/// A login stores all of the provider's groups, and keeps an unchanged password hash and expiry.
+pub const VERSION_WITH_STABLE_IDENTITIES: u32 = 13;
+/// A command can extend a legal hold without the right to shorten it.
+pub const VERSION_WITH_EXTENDED_HOLDS: u32 = 13;
+/// Records the time of the last backup.
+pub const VERSION_WITH_BACKUP_RECORDS: u32 = 13;
+/// Adds `ApplyConfiguration`.
+pub const VERSION_WITH_APPLY: u32 = 13;
+/// Adds the deletion of many items by one command.
+pub const VERSION_WITH_BATCHED_DELETIONS: u32 = 13;
+/// Every node sends and accepts ranges of blobs.
+pub const VERSION_WITH_RANGE_TRANSFERS: u32 = 13;
+/// Adds the rounds in which nodes report their pulls.
+pub const VERSION_WITH_PULL_COVERAGE: u32 = 13;
+/// Records each region's bucket and its ownership claims.
+pub const VERSION_WITH_BUCKET_RECORDS: u32 = 13;
+/// Every deletion passes through one set of rules, which also report their refusals.
+pub const VERSION_WITH_DELETION_GUARD: u32 = 13;
+/// The recycle bin merges the copies of a manifest, and restores their provenance.
+pub const VERSION_WITH_MERGED_BIN_ENTRIES: u32 = 13;
+/// An account cannot evict the recent transfer reports of other accounts.
+pub const VERSION_WITH_FAIR_TRANSFER_REPORTS: u32 = 13;
+/// Records whether a registry administrator issued the secret of an account.
+pub const VERSION_WITH_ISSUED_SECRETS: u32 = 13;
+/// Records when a repository was created.
+pub const VERSION_WITH_CREATION_TIMES: u32 = 13;
+/// Records what imports and exports last synced.
+pub const VERSION_WITH_SYNC_LEDGER: u32 = 13;
+/// Background jobs prefer to run on the leader.
+pub const VERSION_WITH_JOBS_ON_THE_LEADER: u32 = 13;
+/// Adds replication rules.
+pub const VERSION_WITH_REPLICATION_RULES: u32 = 13;
+/// Adds the `delegate` policy.
+pub const VERSION_WITH_DELEGATION: u32 = 13;
+/// Adds ECR upstreams, CLI clients of providers, P-521 signers, and more `keep` syntax.
+pub const VERSION_WITH_EXTENDED_SETTINGS: u32 = 13;
 /// A region that is down prevents maintenance only if the other voters would have no quorum.
-pub(super) const VERSION_WITH_QUORUM_MAINTENANCE: u32 = 14;
+pub const VERSION_WITH_QUORUM_MAINTENANCE: u32 = 14;
 /// Adds blocked region names, which certificates from the operator's CA cannot join.
-pub(crate) const VERSION_WITH_BLOCKED_REGIONS: u32 = 14;
+pub const VERSION_WITH_BLOCKED_REGIONS: u32 = 14;
 
 /// Deleting a manifest together with its tags sends an event for the manifest too.
-pub(super) const VERSION_WITH_MANIFEST_EVENTS: u32 = 14;
+pub const VERSION_WITH_MANIFEST_EVENTS: u32 = 14;
 
 /// Adds the record of what a manifest's blobs contain.
-pub(crate) const VERSION_WITH_INSPECTIONS: u32 = 14;
+pub const VERSION_WITH_INSPECTIONS: u32 = 14;
 
 /// Adds exclusions in `immutable`.
-const VERSION_WITH_IMMUTABLE_EXCLUSIONS: u32 = 14;
+pub const VERSION_WITH_IMMUTABLE_EXCLUSIONS: u32 = 14;
 /// `ApplyConfiguration` checks `ack` against `regions` only after its last step.
-pub(super) const VERSION_WITH_END_STATE_CHECK: u32 = 14;
+pub const VERSION_WITH_END_STATE_CHECK: u32 = 14;
 /// Apply guards the last administrator and the expiry of prefix administrators, and records the
 /// secrets and memberships that they issue.
-pub(super) const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
+pub const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 
 /// A token has the permissions of every matching CI identity that was created from this version on.
-pub(crate) const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
+pub const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 /// Adds the permissions that `admin` does not include.
-pub(crate) const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
+pub const VERSION_WITH_SEPARATE_RIGHTS: u32 = 14;
 /// Adds reports of the images that Kubernetes clusters use.
-pub(crate) const VERSION_WITH_IN_USE_REPORTS: u32 = 14;
+pub const VERSION_WITH_IN_USE_REPORTS: u32 = 14;
 /// The response with the frames of a delta can change its base.
-pub(crate) const VERSION_WITH_BASE_CHANGES: u32 = 14;
+pub const VERSION_WITH_BASE_CHANGES: u32 = 14;
 /// Adds remote learners, for which writes do not wait and whose copies are not replicas.
-pub(crate) const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
+pub const VERSION_WITH_REMOTE_LEARNERS: u32 = 14;
 /// Adds the record of the public keys of CI token issuers.
-pub(crate) const VERSION_WITH_ISSUER_KEYS: u32 = 14;
+pub const VERSION_WITH_ISSUER_KEYS: u32 = 14;
 /// Adds network rules for accounts and anonymous pulls.
-const VERSION_WITH_NETWORK_RULES: u32 = 14;
+pub const VERSION_WITH_NETWORK_RULES: u32 = 14;
 /// Adds the encryption of secrets.
-pub(crate) const VERSION_WITH_ENCRYPTION: u32 = 14;
+pub const VERSION_WITH_ENCRYPTION: u32 = 14;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -95,23 +147,6 @@ pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
         0 => IMPLIED_CLUSTER_VERSION,
         version => version,
     }
-}
-
-/// Returns whether the cluster version is above the implied version of the oldest clusters.
-pub fn is_at_least_v5(version: u32) -> bool {
-    version > IMPLIED_CLUSTER_VERSION
-}
-
-pub fn is_at_least_v8(version: u32) -> bool {
-    version >= VERSION_WITH_SAFE_DRAINS
-}
-
-pub fn is_at_least_v11(version: u32) -> bool {
-    version >= VERSION_WITH_RECYCLE_BIN
-}
-
-pub fn is_at_least_v13(version: u32) -> bool {
-    version >= VERSION_WITH_PROVENANCE
 }
 
 /// Returns whether the policy sets `regions`, `on-unmet` or `tag-reads`, which need version 5.
@@ -220,68 +255,67 @@ pub fn of_command(body: &Body) -> u32 {
         {
             VERSION_WITH_IMMUTABLE_EXCLUSIONS
         }
-        Body::DeleteImages(_)
-        | Body::CollectPulls(_)
-        | Body::PullsReported(_)
-        | Body::ForgetHistory(_)
-        | Body::MigrateProvenance(_)
-        | Body::RecordSync(_) => VERSION_WITH_PROVENANCE,
-        Body::RecordBucket(_) => VERSION_WITH_PROVENANCE,
-        Body::NoteScan(_) => VERSION_WITH_PROVENANCE,
+        Body::DeleteImages(_) => VERSION_WITH_BATCHED_DELETIONS,
+        Body::CollectPulls(_) | Body::PullsReported(_) => VERSION_WITH_PULL_COVERAGE,
+        Body::ForgetHistory(_) => VERSION_WITH_HISTORY_PRUNING,
+        Body::MigrateProvenance(_) => VERSION_WITH_PROVENANCE,
+        Body::RecordSync(_) => VERSION_WITH_SYNC_LEDGER,
+        Body::RecordBucket(_) => VERSION_WITH_BUCKET_RECORDS,
+        Body::NoteScan(_) => VERSION_WITH_SCANS_PER_SCANNER,
         // A scan result whose most severe findings (`worst`) group duplicates.
         Body::NoteVerdict(pb::NoteVerdict {
             findings: Some(found),
             ..
-        }) if found.worst.iter().any(|finding| finding.duplicates > 0) => VERSION_WITH_PROVENANCE,
+        }) if found.worst.iter().any(|finding| finding.duplicates > 0) => VERSION_WITH_SCANS_PER_SCANNER,
         Body::PutScanner(put) if put.scanner.as_ref().is_some_and(|new| new.registry_fixed) => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_SCANS_PER_SCANNER
         }
         Body::PutManifest(put) if put.import.is_some() || put.internal => VERSION_WITH_PROVENANCE,
-        Body::LinkAccount(link) if !link.subject.is_empty() => VERSION_WITH_PROVENANCE,
+        Body::LinkAccount(link) if !link.subject.is_empty() => VERSION_WITH_STABLE_IDENTITIES,
         Body::PutProvider(pb::PutProvider {
             provider: Some(provider),
             ..
         }) if !provider.cli_client_id.is_empty() || !provider.cli_client_secret.is_empty() => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_EXTENDED_SETTINGS
         }
         Body::PutReplicationRule(_)
         | Body::RemoveReplicationRule(_)
         | Body::RequestReplicationRun(_)
         | Body::AssignReplicationRun(_)
-        | Body::ReportReplicationRun(_) => VERSION_WITH_PROVENANCE,
-        Body::RecordBackup(_) => VERSION_WITH_PROVENANCE,
-        Body::ApplyConfiguration(_) => VERSION_WITH_PROVENANCE,
-        Body::ChangeDelegatedPolicy(_) => VERSION_WITH_PROVENANCE,
+        | Body::ReportReplicationRun(_) => VERSION_WITH_REPLICATION_RULES,
+        Body::RecordBackup(_) => VERSION_WITH_BACKUP_RECORDS,
+        Body::ApplyConfiguration(_) => VERSION_WITH_APPLY,
+        Body::ChangeDelegatedPolicy(_) => VERSION_WITH_DELEGATION,
         Body::SetPolicy(pb::SetPolicy { set: Some(set), .. }) if set.delegate.is_some() => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_DELEGATION
         }
         Body::UnsetPolicy(unset) if unset.keys.iter().any(|key| key == Key::Delegate.as_str()) => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_DELEGATION
         }
-        Body::SetHold(set) if set.extend_only => VERSION_WITH_PROVENANCE,
+        Body::SetHold(set) if set.extend_only => VERSION_WITH_EXTENDED_HOLDS,
         Body::PutUpstream(put) if put.upstream.as_ref().is_some_and(|new| new.ecr.is_some()) => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_EXTENDED_SETTINGS
         }
         Body::SetPolicy(pb::SetPolicy { set: Some(set), .. }) if sets_extended_keep(set) => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_EXTENDED_SETTINGS
         }
         Body::SetPolicy(pb::SetPolicy { set: Some(set), .. })
             if Signers::has_p521_key(&set.signers) =>
         {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_EXTENDED_SETTINGS
         }
         Body::RejectEvent(_) | Body::ForgetRejections(_) | Body::ResolvePendingTags(_) => {
-            VERSION_WITH_PROVENANCE
+            VERSION_WITH_REJECTED_EVENTS
         }
         // A webhook delivery whose last error (`trouble`) counts rejections.
         Body::NoteDelivery(pb::NoteDelivery {
             trouble: Some(trouble),
             ..
-        }) if trouble.rejections > 0 => VERSION_WITH_PROVENANCE,
+        }) if trouble.rejections > 0 => VERSION_WITH_REJECTED_EVENTS,
         Body::PutWebhook(pb::PutWebhook {
             webhook: Some(webhook),
             ..
-        }) if subscribes_to_pullable(webhook) => VERSION_WITH_PROVENANCE,
+        }) if subscribes_to_pullable(webhook) => VERSION_WITH_PULLABLE_EVENTS,
         // `Resume` cancels a drain. `Forget` deletes a leaving node's replica records.
         Body::Drain(_) | Body::Resume(_) | Body::Remove(_) | Body::Forget(_) | Body::SetRole(_) => {
             VERSION_WITH_DRAINS

@@ -17,6 +17,7 @@ use crate::model::webhook::{Kind, Webhook, awaits_pullable};
 use crate::state::keys;
 use crate::state::machine::accounts::{invalid, unknown};
 use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::version::{VERSION_WITH_PULLABLE_EVENTS, VERSION_WITH_REJECTED_EVENTS};
 
 /// Bounds the webhook list, which every push reads.
 const MAX_WEBHOOKS: usize = 50;
@@ -120,7 +121,7 @@ impl Apply<'_> {
             record.next = command.next;
         } else if command.replay != record.replay {
             return Ok(Ok(DONE));
-        } else if command.next < record.next && self.is_at_least_v13()? {
+        } else if command.next < record.next && self.supports(VERSION_WITH_REJECTED_EVENTS)? {
             // Ignore a stale update, because its rejections would count against a later event.
             return Ok(Ok(DONE));
         }
@@ -177,7 +178,7 @@ impl Apply<'_> {
         moved: &pb::TagRecord,
         before: &str,
     ) -> io::Result<()> {
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_PULLABLE_EVENTS)? {
             self.tx.delete(keys::pending_tag(repository, tag));
         }
         // The tag was cached or imported, not pushed.
@@ -212,7 +213,7 @@ impl Apply<'_> {
     fn needs_pullable_event(&self, push: &pb::EventRecord) -> io::Result<bool> {
         let is_attachment =
             subject_of_tag(&push.tag).is_some_and(|subject| subject.to_string() != push.digest);
-        if is_attachment || !self.is_at_least_v13()? {
+        if is_attachment || !self.supports(VERSION_WITH_PULLABLE_EVENTS)? {
             return Ok(false);
         }
         for (_, record) in self.tx.scan(keys::WEBHOOKS)? {

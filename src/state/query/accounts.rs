@@ -17,6 +17,7 @@ use crate::model::oci::RepositoryName;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
+use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 use crate::state::query::view::View;
 
 /// The length of the hash prefix that identifies a credential.
@@ -299,7 +300,7 @@ impl View {
         provider: &str,
         now_ms: u64,
     ) -> io::Result<Option<AccountName>> {
-        if self.is_at_least_v13()? {
+        if self.supports(VERSION_WITH_STABLE_IDENTITIES)? {
             return Ok(None);
         }
         let revived = self.accounts()?.into_iter().find(|account| {

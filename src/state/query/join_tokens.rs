@@ -83,7 +83,7 @@ impl View {
 
     /// Returns whether the cluster version supports blocked region names.
     pub(crate) fn can_block_regions(&self) -> io::Result<bool> {
-        Ok(self.cluster_version()? >= Some(VERSION_WITH_BLOCKED_REGIONS))
+        self.supports(VERSION_WITH_BLOCKED_REGIONS)
     }
 
     /// Returns whether certificates from the operator's CA are rejected for `region`, because it

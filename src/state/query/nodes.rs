@@ -9,6 +9,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::machine::{node_info, placements};
 use crate::state::query::view::View;
 
@@ -94,7 +95,7 @@ impl View {
         Ok(placements::data_regions(
             &self.nodes()?,
             None,
-            self.is_at_least_v5()?,
+            self.supports(VERSION_WITH_DRAINS)?,
         ))
     }
 

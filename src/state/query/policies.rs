@@ -17,6 +17,7 @@ use crate::state::keys;
 use crate::state::machine::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::placements;
 use crate::state::machine::reads::settings;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::view::View;
 
 /// What the policy of one prefix requires before a push is acknowledged.
@@ -181,7 +182,7 @@ impl View {
             &policy,
             &self.nodes()?,
             None,
-            self.is_at_least_v5()?,
+            self.supports(VERSION_WITH_DRAINS)?,
         ))
     }
 

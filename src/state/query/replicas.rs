@@ -14,6 +14,7 @@ use crate::state::keys;
 use crate::state::machine::node_info::NodeInfo;
 use crate::state::machine::placements;
 use crate::state::machine::placements::{Placement, PlacementTable, UnderReplicated};
+use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::blobs::Blob;
 use crate::state::query::view::View;
 
@@ -37,7 +38,7 @@ impl View {
         Ok(PlacementTable {
             placements: self.placements()?,
             policy: self.policy(&Prefix::All)?,
-            is_at_least_v5: self.is_at_least_v5()?,
+            ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
         })
     }
 

@@ -18,6 +18,9 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
 use crate::state::machine::version::VERSION_WITH_INSPECTIONS;
+use crate::state::machine::version::{
+    VERSION_WITH_INTERNAL_MANIFESTS, VERSION_WITH_SCANS_PER_SCANNER,
+};
 use crate::state::query::view::View;
 
 /// The results of one scanner for one image.
@@ -117,7 +120,7 @@ impl View {
     }
 
     pub(crate) fn records_inspections(&self) -> io::Result<bool> {
-        Ok(self.cluster_version()? >= Some(VERSION_WITH_INSPECTIONS))
+        self.supports(VERSION_WITH_INSPECTIONS)
     }
 
     pub fn scanners(&self) -> io::Result<Vec<Scanner>> {
@@ -208,7 +211,7 @@ impl View {
                     result.findings.is_none() && (is_legacy || repo_manifest.index < index);
             }
         }
-        if results.len() > 1 && !self.is_at_least_v13()? {
+        if results.len() > 1 && !self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             results.sort_by_key(|result| result.findings.is_none());
             results.truncate(1);
         }
@@ -242,7 +245,7 @@ impl View {
         for referrer in referrers {
             let digest = referrer.digest;
             // Below cluster version 13, reports are not marked and are never deleted.
-            if !self.is_at_least_v13()?
+            if !self.supports(VERSION_WITH_INTERNAL_MANIFESTS)?
                 || self.dry_run(|apply| apply.is_internal(repository.as_str(), &digest))?
             {
                 reports.push(digest);

@@ -18,6 +18,7 @@ use crate::model::sync::{Origin, SyncState, peer_name};
 use crate::model::upstream::Upstream;
 use crate::state::keys;
 use crate::state::machine::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::version::VERSION_WITH_SYNC_LEDGER;
 use crate::state::query::view::View;
 
 /// The maximum number of peers with private entries, per account and repository.
@@ -112,7 +113,8 @@ impl View {
         let history = self.tag_history(repository, tag)?;
         let last_move = history.first().map_or(0, |record| record.index);
         state.is_recorded = entry.as_ref().is_some_and(|(index, _)| *index > last_move);
-        state.can_record = self.is_at_least_v13()? && self.ledger_accepts(repository, peer)?;
+        state.can_record =
+            self.supports(VERSION_WITH_SYNC_LEDGER)? && self.ledger_accepts(repository, peer)?;
         let value = |record: &pb::TagRecord| (record.index, record.digest.clone());
         let agreement = match (&record, &history[..]) {
             // Fetching the tag from the peer was an agreement too.
@@ -137,7 +139,7 @@ impl View {
         if let Some(record) = record {
             state.origin = self.tag_origin(repository, &record, &history)?;
             let is_undated = state.origin == Origin::Imported && tagged_at_ms(&record).is_none();
-            state.needs_import = self.is_at_least_v13()?
+            state.needs_import = self.supports(VERSION_WITH_SYNC_LEDGER)?
                 && (state.origin == Origin::Cached || is_undated && !state.is_recorded);
             state.digest = Some(record.digest);
         }
@@ -231,7 +233,7 @@ impl View {
         root: Digest,
         state: &mut SyncState,
     ) -> io::Result<()> {
-        let can_promote = self.is_at_least_v13()?;
+        let can_promote = self.supports(VERSION_WITH_SYNC_LEDGER)?;
         let mut seen = BTreeSet::from([root.clone()]);
         let mut pending = VecDeque::from([(root, false)]);
         while let Some((digest, is_referrer)) = pending.pop_front() {

@@ -149,9 +149,7 @@ impl View {
     /// Returns whether the cluster version is 13 or later. Among other changes, that version
     /// records whether items were pushed, imported or cached (their provenance).
     pub fn is_at_least_v13(&self) -> io::Result<bool> {
-        Ok(self
-            .cluster_version()?
-            .is_some_and(version::is_at_least_v13))
+        self.supports(version::VERSION_WITH_PROVENANCE)
     }
 
     /// Returns whether records from before cluster version 13 are still being migrated.
@@ -162,6 +160,6 @@ impl View {
     /// Returns whether the cluster version is 5 or later, which excludes the releases that predate
     /// cluster versions.
     pub fn is_at_least_v5(&self) -> io::Result<bool> {
-        Ok(self.cluster_version()?.is_some_and(version::is_at_least_v5))
+        self.supports(version::VERSION_WITH_DRAINS)
     }
 }

@@ -17,6 +17,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::scanner::Scanner;
 use crate::model::upstream::{Upstream, parse_address};
 use crate::model::webhook::{Format, Webhook};
+use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::state::{View, keys};
 
 /// A segment of a URL path that is at least this long may be a token.
@@ -323,7 +324,8 @@ impl Kind for ScannerSpec {
             prefix: or_default(self.prefix.as_ref(), ALL),
             registry: or_default(declared, default_registry),
             // The flag forbids falling back to other regions. Older clusters cannot store it.
-            registry_fixed: declared.is_some() && context.view.is_at_least_v13()?,
+            registry_fixed: declared.is_some()
+                && context.view.supports(VERSION_WITH_SCANS_PER_SCANNER)?,
             ..old
         };
         let mut new =

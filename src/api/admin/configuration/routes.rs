@@ -14,6 +14,7 @@ use crate::api::types::{
 };
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
+use crate::state::machine::version::VERSION_WITH_APPLY;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
@@ -51,7 +52,7 @@ pub fn routes() -> Vec<Route> {
 /// Waits until this node has every acknowledged write. Returns whether the cluster version allows
 /// applying a configuration.
 async fn catch_up(api: &Api) -> Result<bool, ApiError> {
-    let read = |view: &View| view.is_at_least_v13();
+    let read = |view: &View| view.supports(VERSION_WITH_APPLY);
     Ok(api.metadata.confirm(Budget::default(), read).await?)
 }
 

@@ -12,6 +12,7 @@ use crate::api::types::{Hold, Holds, NewHold};
 use crate::model::access::Pattern;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::machine::version::VERSION_WITH_EXTENDED_HOLDS;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
@@ -126,8 +127,7 @@ async fn update_hold(
         until_ms,
         actor: actor.clone(),
         ends_at_ms,
-        // The state machine supports this flag from cluster version 13 (`is_at_least_v13`).
-        extend_only: extend_only && view.is_at_least_v13()?,
+        extend_only: extend_only && view.supports(VERSION_WITH_EXTENDED_HOLDS)?,
     });
     caller.commit("hold", &name, ends_at_ms, command).await?;
     Ok(Json(Hold {
