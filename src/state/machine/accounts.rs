@@ -172,36 +172,31 @@ impl Apply<'_> {
         &self,
         name: &str,
         authority: Option<&pb::Authority>,
-    ) -> io::Result<Result<pb::AccountRecord, Refusal>> {
+    ) -> Decision<pb::AccountRecord> {
         let caller = CallerAuthority::of(authority);
         let found = self
             .account(name)?
             .filter(|record| caller.can_manage(name, record));
-        Ok(found.ok_or_else(|| unknown("account", name)))
+        Ok(found.ok_or_else(|| unknown("account", name))?)
     }
 
     /// Validates a new account and the caller's permission to create it, and returns its record.
-    fn validate_new_account(
-        &self,
-        put: &pb::PutAccount,
-    ) -> io::Result<Result<pb::AccountRecord, Refusal>> {
+    fn validate_new_account(&self, put: &pb::PutAccount) -> Decision<pb::AccountRecord> {
         let Some(record) = put.record.clone() else {
-            return Ok(Err(invalid("an account without a record")));
+            return Err(invalid("an account without a record").into());
         };
         if let Err(error) = put.name.parse::<AccountName>() {
-            return Ok(Err(invalid_name("an account", &put.name, error)));
+            return Err(invalid_name("an account", &put.name, error).into());
         }
-        if let Err(refusal) = parse_grants(&record.grants) {
-            return Ok(Err(refusal));
-        }
+        parse_grants(&record.grants)?;
         if let Some(refusal) =
             namespace_refusal(&record.grants).filter(|_| record.kind() != pb::AccountKind::Ci)
         {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         for group in &record.groups {
             if group.parse::<GroupName>().is_err() || !self.tx.has(&keys::group(group))? {
-                return Ok(Err(unknown("group", group)));
+                return Err(unknown("group", group).into());
             }
         }
         let is_valid_for_kind = match record.kind() {
@@ -213,52 +208,50 @@ impl Apply<'_> {
             pb::AccountKind::Unspecified => false,
         };
         if !is_valid_for_kind || record.secrets.iter().any(|secret| secret.hash.len() != 32) {
-            return Ok(Err(invalid("an account without what its kind needs")
-                .shown_as(
-                    "the account's credentials or groups are not valid for its kind",
-                )));
+            return Err(invalid("an account without what its kind needs")
+                .shown_as("the account's credentials or groups are not valid for its kind")
+                .into());
         }
         if record.kind() == pb::AccountKind::Key {
             let owner = self.account(&record.owner)?;
             if owner.is_none_or(|owner| owner.kind() != pb::AccountKind::User) {
-                return Ok(Err(unknown("user", &record.owner)));
+                return Err(unknown("user", &record.owner).into());
             }
         }
         if !CallerAuthority::of(put.authority.as_ref()).can_manage(&put.name, &record) {
             let message = "you may make tokens for what you administer, and keys for yourself";
-            return Ok(Err(refuse(pb::Reason::NotAllowed, message).shown_as(
-                "you can only create tokens for repositories that you administer, and access \
+            return Err(refuse(pb::Reason::NotAllowed, message)
+                .shown_as(
+                    "you can only create tokens for repositories that you administer, and access \
                  keys for your own account",
-            )));
+                )
+                .into());
         }
-        Ok(Ok(record))
+        Ok(record)
     }
 
     pub fn put_account(&mut self, put: &pb::PutAccount) -> Decision {
-        let mut record = match self.validate_new_account(put)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.validate_new_account(put)?;
         if self.tx.has(&keys::account(&put.name))? {
             let message = format!("the name {:?} is taken; choose another one", put.name);
             let shown = format!("the name {:?} is already in use", put.name);
-            return Ok(Err(refuse(pb::Reason::NameTaken, message).shown_as(shown)));
+            return Err(refuse(pb::Reason::NameTaken, message)
+                .shown_as(shown)
+                .into());
         }
         let accounts = self.tx.scan(keys::ACCOUNTS)?;
         if accounts.len() >= MAX_ACCOUNTS {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
             ))
             .shown_as(format!(
                 "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
-            ))));
+            ))
+            .into());
         }
         // `only_first` asks to create the account only if the registry has none yet.
         if put.only_first && !accounts.is_empty() {
-            return Ok(Err(refuse(
-                pb::Reason::NameTaken,
-                "there are accounts already",
-            )));
+            return Err(refuse(pb::Reason::NameTaken, "there are accounts already").into());
         }
         record.index = self.index;
         let is_admin = CallerAuthority::of(put.authority.as_ref()).is_registry_admin();
@@ -268,7 +261,7 @@ impl Apply<'_> {
         for secret in &record.secrets {
             let key = keys::secret(&secret.hash);
             if self.tx.has(&key)? {
-                return Ok(Err(secret_in_use()));
+                return Err(secret_in_use().into());
             }
             self.tx.put(key, put.name.as_bytes().to_vec());
         }
@@ -278,15 +271,12 @@ impl Apply<'_> {
             self.tx.put(keys::combining_identity(&put.name), Vec::new());
         }
         self.store_account(&put.name, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Removes an account. Removing a user also removes its access keys.
     pub fn remove_account(&mut self, remove: &pb::RemoveAccount) -> Decision {
-        let record = match self.manageable_account(&remove.name, remove.authority.as_ref())? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let record = self.manageable_account(&remove.name, remove.authority.as_ref())?;
         self.delete_account_records(&remove.name, &record)?;
         if record.kind() == pb::AccountKind::User {
             for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
@@ -300,7 +290,7 @@ impl Apply<'_> {
                 }
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     fn delete_account_records(&mut self, name: &str, record: &pb::AccountRecord) -> io::Result<()> {
@@ -329,29 +319,27 @@ impl Apply<'_> {
         let found = self.account(&set.name)?;
         let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
         match found.filter(|record| is_user(record) && may_change(record)) {
-            Some(_) if set.password.is_empty() => Ok(Err(invalid("no password is given"))),
+            Some(_) if set.password.is_empty() => Err(invalid("no password is given").into()),
             Some(mut record) => {
                 record.password.clone_from(&set.password);
                 self.store_account(&set.name, &record);
-                Ok(Ok(DONE))
+                Ok(DONE)
             }
-            None => Ok(Err(unknown("user", &set.name))),
+            None => Err(unknown("user", &set.name).into()),
         }
     }
 
     /// Adds a secret to a token or access key. Older secrets expire by `keep_old_until_ms`.
     pub fn rotate_secret(&mut self, rotate: &pb::RotateSecret) -> Decision {
-        let mut record = match self.manageable_account(&rotate.name, rotate.authority.as_ref())? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.manageable_account(&rotate.name, rotate.authority.as_ref())?;
         let key = keys::secret(&rotate.hash);
         if rotate.hash.len() != 32 || self.tx.has(&key)? {
-            return Ok(Err(secret_in_use()));
+            return Err(secret_in_use().into());
         }
         if !matches!(record.kind(), pb::AccountKind::Token | pb::AccountKind::Key) {
-            return Ok(Err(invalid("only tokens and access keys are rotated")
-                .shown_as("only tokens and access keys can be rotated")));
+            return Err(invalid("only tokens and access keys are rotated")
+                .shown_as("only tokens and access keys can be rotated")
+                .into());
         }
         for secret in &mut record.secrets {
             secret.expires_at_ms = match secret.expires_at_ms {
@@ -385,21 +373,21 @@ impl Apply<'_> {
         }
         self.tx.put(key, rotate.name.as_bytes().to_vec());
         self.store_account(&rotate.name, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Adds a signing key, retires the previous one, and deletes keys that were retired long ago.
     pub fn put_signing_key(&mut self, put: &pb::PutSigningKey) -> Decision {
         let Some(record) = put.record.clone().filter(|r| !r.pkcs8.is_empty()) else {
-            return Ok(Err(invalid("a signing key without a key")));
+            return Err(invalid("a signing key without a key").into());
         };
         let stored = self.tx.scan(keys::SIGNING_KEYS)?;
         // `only_first` asks to add the key only if the registry has none yet.
         if put.only_first && !stored.is_empty() {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         if put.kid.is_empty() || put.kid.len() > 64 || self.tx.has(&keys::signing_key(&put.kid))? {
-            return Ok(Err(invalid("this key id is not one, or is taken")));
+            return Err(invalid("this key id is not one, or is taken").into());
         }
         for (key, value) in stored {
             let mut old: pb::SigningKeyRecord = decode("signing key", &value)?;
@@ -415,7 +403,7 @@ impl Apply<'_> {
             }
         }
         self.tx.put_message(keys::signing_key(&put.kid), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records last-use times. Ignores deleted accounts, and never moves a time backward.
@@ -431,6 +419,6 @@ impl Apply<'_> {
                     .put_message(key, &pb::UsedRecord { at_ms: used.at_ms });
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -18,7 +18,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::accounts::{CallerAuthority, invalid, unknown};
 use crate::state::machine::administrators::{AdminLevel, last_administrator};
-use crate::state::machine::context::{Apply, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, Decision, Refusal, catch_refusal, refuse};
 use crate::state::machine::version;
 
 /// Converts an expiry to a time that can be compared.
@@ -65,11 +65,7 @@ impl Apply<'_> {
         if !self.supports(version::VERSION_WITH_BOUNDED_AUTHORITY)? {
             return self.run_access_change(body);
         }
-        self.atomically(|apply| {
-            Ok(apply
-                .guard_access_change(body, None)?
-                .and_then(|decision| decision))
-        })
+        self.atomically(|apply| Ok(apply.guard_access_change(body, None)??))
     }
 
     /// Runs the command. The outer error is that of a guard, and requires the caller to discard the
@@ -79,7 +75,7 @@ impl Apply<'_> {
         &mut self,
         body: &Body,
         now_ms: Option<u64>,
-    ) -> io::Result<Result<Result<pb::outcome::Result, Refusal>, Refusal>> {
+    ) -> Decision<Result<pb::outcome::Result, Refusal>> {
         let level = |apply: &Self| {
             let level = apply.admin_level(now_ms.unwrap_or(0))?;
             io::Result::Ok(if now_ms.is_some() || level == AdminLevel::Permanent {
@@ -92,7 +88,7 @@ impl Apply<'_> {
         let may_remove_admin = caller.is_none() && !matches!(body, Body::PutAccount(_));
         let before = may_remove_admin.then(|| level(self)).transpose()?;
         let (issuer_until_ms, excess) = match caller
-            .map(|caller| self.bound_of(body, caller))
+            .map(|caller| catch_refusal(self.bound_of(body, caller)))
             .transpose()?
         {
             Some(Err(refusal)) => (None, Some(refusal)),
@@ -101,12 +97,12 @@ impl Apply<'_> {
                 self.extension_of_old_secret(body)?,
             ),
         };
-        let decision = self.run_access_change(body)?;
+        let decision = catch_refusal(self.run_access_change(body))?;
         if decision.is_err() {
-            return Ok(Ok(decision));
+            return Ok(decision);
         }
         if before.is_some() && Some(level(self)?) < before {
-            return Ok(Err(last_administrator()));
+            return Err(last_administrator().into());
         }
         match body {
             Body::PutAccount(put) if caller.is_some() => {
@@ -130,7 +126,7 @@ impl Apply<'_> {
             Body::SetMember(set) => self.tx.delete(keys::issuer(&set.account, &set.group)),
             _ => {}
         }
-        Ok(excess.map_or(Ok(decision), Err))
+        Ok(excess.map_or(Ok(decision), Err)?)
     }
 
     pub(super) fn run_access_change(&mut self, body: &Body) -> Decision {
@@ -144,7 +140,7 @@ impl Apply<'_> {
             Body::LinkAccount(link) => self.link_account(link),
             Body::PutProvider(put) => self.put_provider(put),
             Body::RemoveProvider(remove) => self.remove_provider(remove),
-            _ => Err(io::Error::other("the command does not change access")),
+            _ => Err(io::Error::other("the command does not change access").into()),
         }
     }
 
@@ -195,7 +191,7 @@ impl Apply<'_> {
 
     /// Returns until when the prefix administrator `caller` may give the access in `body`, or refuses
     /// a command that gives more.
-    fn bound_of(&self, body: &Body, caller: &pb::Authority) -> io::Result<Result<u64, Refusal>> {
+    fn bound_of(&self, body: &Body, caller: &pb::Authority) -> Decision<u64> {
         let group = |name: &str| {
             let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(name))?;
             io::Result::Ok(group.unwrap_or_default().grants)
@@ -224,7 +220,7 @@ impl Apply<'_> {
                 if !set.group.is_empty()
                     && !CallerAuthority::of(Some(caller)).covers_all(&group(&set.group)?)
                 {
-                    return Ok(Err(unknown("group", &set.group)));
+                    return Err(unknown("group", &set.group).into());
                 }
                 (
                     Vec::from_iter(set.grant.clone()),
@@ -251,12 +247,12 @@ impl Apply<'_> {
                     grant.pattern,
                     end.map_or("has ended".to_owned(), |end| format!("ends at {end}"))
                 );
-                return Ok(Err(
-                    refuse(pb::Reason::NotAllowed, "outlasts the issuer").shown_as(shown)
-                ));
+                return Err(refuse(pb::Reason::NotAllowed, "outlasts the issuer")
+                    .shown_as(shown)
+                    .into());
             }
         }
-        Ok(Ok(until_ms))
+        Ok(until_ms)
     }
 
     /// Returns when the account `name` stops administering `pattern`, or 0 if it does not.

@@ -10,13 +10,13 @@ impl Apply<'_> {
     pub fn record_backup(&mut self, backup: &pb::RecordBackup) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
             let message = "the cluster is not created yet";
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         };
         cluster.metadata_backup_at_ms = backup.taken_at_ms;
         if backup.with_blobs {
             cluster.full_backup_at_ms = backup.taken_at_ms;
         }
         self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -20,7 +20,7 @@ impl Apply<'_> {
         let active = || nodes.iter().filter(|node| node.keeps_blobs());
         let Some(proposer) = active().find(|node| node.id == self.proposer) else {
             let reason = "only the active node of a region can record its bucket";
-            return Ok(Err(refuse(pb::Reason::Membership, reason)));
+            return Err(refuse(pb::Reason::Membership, reason).into());
         };
         // Removed regions are cleaned up here, because their records are unused in the meantime.
         for (key, _) in self.tx.scan(keys::BUCKETS)? {
@@ -41,6 +41,6 @@ impl Apply<'_> {
         }
         record.claims.truncate(MAX_CLAIMS);
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -15,10 +15,7 @@ use crate::state::machine::version::{VERSION_WITH_PROVENANCE, VERSION_WITH_USAGE
 impl Apply<'_> {
     pub fn create_cluster(&mut self, create: &pb::CreateCluster) -> Decision {
         if self.tx.has(keys::CLUSTER)? {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "the cluster exists already",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "the cluster exists already").into());
         }
         let record = pb::ClusterRecord {
             cluster_id: create.cluster_id.clone(),
@@ -34,7 +31,7 @@ impl Apply<'_> {
             metadata_backup_at_ms: 0,
         };
         self.tx.put_message(keys::CLUSTER.to_vec(), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Raises the cluster version and starts the migrations that the new version needs.
@@ -43,7 +40,7 @@ impl Apply<'_> {
     pub fn raise_version(&mut self, raise: &pb::RaiseVersion) -> Decision {
         let Some(mut record) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
             let message = "there is no cluster yet";
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         };
         if raise.to != self.version || raise.to < version::of_cluster(&record) {
             let message = format!(
@@ -52,7 +49,7 @@ impl Apply<'_> {
                 raise.to,
                 self.version
             );
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         // Version 11 counts storage usage, so existing data must be counted in the background.
         if raise.to >= VERSION_WITH_USAGE && version::of_cluster(&record) < VERSION_WITH_USAGE {
@@ -66,12 +63,12 @@ impl Apply<'_> {
         }
         record.version = raise.to;
         self.tx.put_message(keys::CLUSTER.to_vec(), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Sets the preferred leader region. An empty name clears the preference.
     pub fn prefer_leader(&mut self, prefer: &pb::PreferLeader) -> Decision {
-        let invalid = |message: String| Ok(Err(refuse(pb::Reason::Invalid, message)));
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
             return invalid("the cluster is not created yet".to_owned());
         };
@@ -99,7 +96,7 @@ impl Apply<'_> {
         }
         cluster.preferred_region.clone_from(&prefer.region);
         self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
-use crate::state::machine::context::{Apply, DONE};
+use crate::state::machine::context::{Apply, DONE, catch_refusal};
 use crate::state::machine::secrets::secrets_changed;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
@@ -88,7 +88,7 @@ impl Apply<'_> {
         }
         let unencrypted = self.refuse_unencrypted(body)?;
         let decision = match body {
-            _ if unencrypted => Ok(Err(secrets_changed())),
+            _ if unencrypted => Err(secrets_changed().into()),
             Body::EncryptSecrets(encrypt) => self.encrypt_secrets(encrypt),
             Body::CreateCluster(create) => self.create_cluster(create),
             Body::Boot(boot) => self.boot(command, boot),
@@ -190,8 +190,9 @@ impl Apply<'_> {
             Body::Gone(gone) => self.set_gone(NodeId(gone.node), true),
             Body::Back(back) => self.set_gone(NodeId(back.node), false),
             // `GiveUp` and `Probe` change nothing but the request bookkeeping in `deduplicate`.
-            Body::GiveUp(_) | Body::Probe(_) | Body::Tick(_) => Ok(Ok(DONE)),
-        }?;
+            Body::GiveUp(_) | Body::Probe(_) | Body::Tick(_) => Ok(DONE),
+        };
+        let decision = catch_refusal(decision)?;
         self.release_deleted_object(body)?;
         match decision {
             Ok(result) => {

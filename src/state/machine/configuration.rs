@@ -14,7 +14,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
 use crate::state::machine::accounts::{invalid, namespace_refusal, parse_grants, unknown};
 use crate::state::machine::administrators::last_administrator;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal};
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, catch_refusal};
 use crate::state::machine::groups::MAX_GROUPS_PER_USER;
 use crate::state::machine::version;
 
@@ -49,7 +49,7 @@ impl Apply<'_> {
     pub fn apply_configuration(&mut self, command: &pb::ApplyConfiguration) -> Decision {
         self.atomically(|apply| {
             let refusal = apply.run_configuration_steps(command)?;
-            Ok(refusal.map_or(Ok(DONE), |(_, refusal)| Err(refusal)))
+            refusal.map_or(Ok(DONE), |(_, refusal)| Err(refusal.into()))
         })
     }
 
@@ -62,7 +62,7 @@ impl Apply<'_> {
         let checks_end = self.supports(version::VERSION_WITH_END_STATE_CHECK)?;
         let previous = checks_end.then(|| self.all_requirements()).transpose()?;
         for (position, step) in command.steps.iter().enumerate() {
-            if let Err(refusal) = self.configuration_step(step, !checks_end)? {
+            if let Err(refusal) = catch_refusal(self.configuration_step(step, !checks_end))? {
                 return Ok(Some((Some(position), refusal)));
             }
         }
@@ -106,13 +106,13 @@ impl Apply<'_> {
 
     fn configuration_step(&mut self, step: &pb::ConfigurationStep, checks_ack: bool) -> Decision {
         let Some(body) = &step.body else {
-            return Ok(Err(invalid("a configuration step is empty")));
+            return Err(invalid("a configuration step is empty").into());
         };
         let key = object_key(body);
         if step.prune && !self.tx.has(&keys::managed(&key))? {
-            return Ok(Err(invalid("not managed").shown_as(
-                "an object to prune was deleted or replaced after the plan was made",
-            )));
+            return Err(invalid("not managed")
+                .shown_as("an object to prune was deleted or replaced after the plan was made")
+                .into());
         }
         let existed = self.tx.has(&key)?;
         let decision = match body {
@@ -149,7 +149,7 @@ impl Apply<'_> {
     fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy, checks_ack: bool) -> Decision {
         let settings = Settings::try_from(&set.set.clone().unwrap_or_default());
         let (Ok(prefix), Ok(settings)) = (set.prefix.parse::<Prefix>(), settings) else {
-            return Ok(Err(invalid("the policy or its prefix is not valid")));
+            return Err(invalid("the policy or its prefix is not valid").into());
         };
         let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
         let regions = settings.regions.as_ref();
@@ -164,21 +164,19 @@ impl Apply<'_> {
             _ => false,
         };
         let Some(mut record) = self.account(&update.name)?.filter(fits) else {
-            return Ok(Err(unknown("account", &update.name)));
+            return Err(unknown("account", &update.name).into());
         };
-        if let Err(refusal) = parse_grants(&update.grants) {
-            return Ok(Err(refusal));
-        }
+        parse_grants(&update.grants)?;
         if let Some(refusal) = namespace_refusal(&update.grants) {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         if update.groups.len() > MAX_GROUPS_PER_USER {
             let message = format!("a user can be in at most {MAX_GROUPS_PER_USER} groups");
-            return Ok(Err(invalid(message)));
+            return Err(invalid(message).into());
         }
         for group in &update.groups {
             if !self.tx.has(&keys::group(group))? {
-                return Ok(Err(unknown("group", group)));
+                return Err(unknown("group", group).into());
             }
         }
         if let Some(secret) = &update.secret {
@@ -187,7 +185,7 @@ impl Apply<'_> {
             }
             let key = keys::secret(&secret.hash);
             if secret.hash.len() != 32 || self.tx.has(&key)? {
-                return Ok(Err(invalid("another account has the same secret")));
+                return Err(invalid("another account has the same secret").into());
             }
             self.tx.put(key, update.name.as_bytes().to_vec());
             record.secrets = vec![secret.clone()];
@@ -203,6 +201,6 @@ impl Apply<'_> {
             record.expires_at_ms = update.expires_at_ms;
         }
         self.store_account(&update.name, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

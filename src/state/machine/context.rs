@@ -71,8 +71,37 @@ impl Refusal {
     }
 }
 
-/// The result of a command handler: a store failure, a refusal, or success.
-pub type Decision = io::Result<Result<pb::outcome::Result, Refusal>>;
+/// The reason why a command handler did not succeed.
+pub enum Abort {
+    /// An ordinary outcome, which is recorded.
+    Refused(Refusal),
+    /// A store failure, which stops the node.
+    Io(io::Error),
+}
+
+impl From<Refusal> for Abort {
+    fn from(refusal: Refusal) -> Abort {
+        Abort::Refused(refusal)
+    }
+}
+
+impl From<io::Error> for Abort {
+    fn from(error: io::Error) -> Abort {
+        Abort::Io(error)
+    }
+}
+
+/// The result of a command handler.
+pub type Decision<T = pb::outcome::Result> = Result<T, Abort>;
+
+/// Separates a store failure from a refusal, for a caller that continues after a refusal.
+pub fn catch_refusal<T>(decision: Decision<T>) -> io::Result<Result<T, Refusal>> {
+    match decision {
+        Ok(value) => Ok(Ok(value)),
+        Err(Abort::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Abort::Io(error)) => Err(error),
+    }
+}
 
 /// The result of a successful command that has nothing to report.
 pub const DONE: pb::outcome::Result = pb::outcome::Result::Done(pb::Done { created: false });
@@ -92,11 +121,7 @@ impl<'a> Apply<'a> {
     /// Runs `work` and discards its writes if it refuses.
     pub fn atomically(&mut self, work: impl FnOnce(&mut Self) -> Decision) -> Decision {
         let before = (self.tx.clone(), self.blobs.clone());
-        let decision = work(self)?;
-        if decision.is_err() {
-            (self.tx, self.blobs) = before;
-        }
-        Ok(decision)
+        work(self).inspect_err(|_| (self.tx, self.blobs) = before)
     }
 
     pub fn outcome(&self, result: pb::outcome::Result) -> pb::Outcome {

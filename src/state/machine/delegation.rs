@@ -25,18 +25,19 @@ impl Apply<'_> {
             unset,
         ) else {
             let message = "the policy change has an invalid prefix, key or value";
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         };
         let pattern = Pattern::from(&prefix);
         if !CallerAuthority::of(change.authority.as_ref()).covers(&pattern) {
-            return Ok(Err(deny(format!(
+            return Err(deny(format!(
                 "changing the policy of {prefix} requires the `{pattern}:admin` permission"
-            ))));
+            ))
+            .into());
         }
         let is_changed = |key: &Key| set.get(*key).is_some() || unset.contains(key);
         let changed: Vec<Key> = Key::all().filter(is_changed).collect();
         if let Some(refusal) = self.delegation_refusal(&prefix, &changed)? {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         let mut settings = self.settings_of(prefix.as_str())?.unwrap_or_default();
         settings.merge(set);

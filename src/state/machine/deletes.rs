@@ -25,13 +25,10 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.tag.parse::<Tag>(),
         ) else {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "not a repository name and tag",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "not a repository name and tag").into());
         };
         let Some(record) = self.tag_record(repository.as_str(), tag.as_str())? else {
-            return Ok(Err(refuse(pb::Reason::TagUnknown, format!("tag {tag}"))));
+            return Err(refuse(pb::Reason::TagUnknown, format!("tag {tag}")).into());
         };
         let precondition_failed = delete
             .precondition
@@ -39,8 +36,9 @@ impl Apply<'_> {
             .is_some_and(|p| !is_precondition_met(p, Some(&record.digest)));
         if precondition_failed {
             let message = format!("tag {tag} names {}", record.digest);
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)
-                .shown_as(format!("tag {tag} points to {}", record.digest))));
+            return Err(refuse(pb::Reason::PreconditionFailed, message)
+                .shown_as(format!("tag {tag} points to {}", record.digest))
+                .into());
         }
         let request = Request {
             cause: Cause::RegistryApi,
@@ -56,30 +54,22 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.digest.parse::<Digest>(),
         ) else {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "not a repository name and digest",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "not a repository name and digest").into());
         };
         let name = repository.as_str();
         if !self.tx.has(&keys::repository_manifest(name, &digest))? {
-            return Ok(Err(refuse(
-                pb::Reason::ManifestUnknown,
-                format!("manifest {digest}"),
-            )));
+            return Err(refuse(pb::Reason::ManifestUnknown, format!("manifest {digest}")).into());
         }
         let precondition_failed = delete
             .precondition
             .as_ref()
             .is_some_and(|p| !is_precondition_met(p, Some(&delete.digest)));
         if precondition_failed {
-            return Ok(Err(refuse(
-                pb::Reason::PreconditionFailed,
-                format!("manifest {digest}"),
-            )
-            .shown_as(format!(
-                "manifest {digest} does not match the precondition"
-            ))));
+            return Err(
+                refuse(pb::Reason::PreconditionFailed, format!("manifest {digest}"))
+                    .shown_as(format!("manifest {digest} does not match the precondition"))
+                    .into(),
+            );
         }
         if self.supports(VERSION_WITH_BATCHED_DELETIONS)?
             && self.tags_of(name, &digest, MAX_DELETE_STEPS + 1)?.len() > MAX_DELETE_STEPS
@@ -87,7 +77,7 @@ impl Apply<'_> {
             let message = format!(
                 "manifest {digest} has more than {MAX_DELETE_STEPS} tags; delete those first"
             );
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
         }
         let request = Request {
             cause: Cause::RegistryApi,
@@ -104,15 +94,13 @@ impl Apply<'_> {
     pub fn delete_images(&mut self, delete: &pb::DeleteImages) -> Decision {
         if delete.steps.len() > MAX_DELETE_STEPS {
             let message = format!("one entry deletes at most {MAX_DELETE_STEPS} items");
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         self.atomically(|apply| {
             for step in &delete.steps {
-                if let Err(refusal) = apply.delete_step(delete, step)? {
-                    return Ok(Err(refusal));
-                }
+                apply.delete_step(delete, step)?;
             }
-            Ok(Ok(DONE))
+            Ok(DONE)
         })
     }
 
@@ -124,10 +112,7 @@ impl Apply<'_> {
                 .then(|| step.tag.parse::<Tag>())
                 .transpose(),
         ) else {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "invalid repository, digest or tag",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "invalid repository, digest or tag").into());
         };
         let deletion = tag
             .as_ref()
@@ -140,7 +125,7 @@ impl Apply<'_> {
         };
         if has_changed {
             let message = format!("the tags of {repository}@{digest} changed during the deletion");
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
         }
         self.is_manual_deletion = step.cause() != Cause::Eviction;
         let request = Request {
@@ -180,8 +165,8 @@ impl Apply<'_> {
                 ..pb::EventRecord::default()
             })?;
         }
-        let deleted = self.delete(repository, deletion, request)?;
-        Ok(deleted.map(|()| DONE).map_err(Into::into))
+        self.delete(repository, deletion, request)??;
+        Ok(DONE)
     }
 
     /// Invalidates the nodes' local links to a blob by recording this entry's index. Refuses if a
@@ -191,19 +176,13 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.digest.parse::<Digest>(),
         ) else {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "not a repository name and digest",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "not a repository name and digest").into());
         };
         if self.link_count(repository.as_str(), &digest)? > 0 {
-            return Ok(Err(refuse(
-                pb::Reason::BlobInUse,
-                format!("a manifest names {digest}"),
-            )));
+            return Err(refuse(pb::Reason::BlobInUse, format!("a manifest names {digest}")).into());
         }
         let key = keys::unlinked(repository.as_str(), &digest);
         self.tx.put(key, self.index.to_be_bytes().to_vec());
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -32,13 +32,13 @@ const HISTORY_ACTION: &str = "expire";
 impl Apply<'_> {
     pub fn expire_tags(&mut self, expire: &pb::ExpireTags) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
-            return Ok(Err(refuse(pb::Reason::Invalid, "not a repository name")));
+            return Err(refuse(pb::Reason::Invalid, "not a repository name").into());
         };
         if expire.tags.len() > MAX_EXPIRED_PER_ENTRY
             || expire.manifests.len() > MAX_EXPIRED_PER_ENTRY
         {
             let message = format!("at most {MAX_EXPIRED_PER_ENTRY} tags expire at once");
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         let policy = self.policy(&(&repository).into())?;
         let is_paused = self.cluster()?.collection_pause.is_some();
@@ -51,11 +51,11 @@ impl Apply<'_> {
                 "the retention rules changed after the plan was made; review the plan again"
             };
             let refusal = refuse(pb::Reason::PreconditionFailed, message);
-            return Ok(if reports_refusals {
-                Err(refusal)
+            return if reports_refusals {
+                Err(refusal.into())
             } else {
                 Ok(DONE)
-            });
+            };
         }
         let request = Request {
             cause: Cause::Policy,
@@ -69,7 +69,7 @@ impl Apply<'_> {
                     apply.expire_tag(&repository, &policy, candidate, request)?
                     && reports_refusals
                 {
-                    return Ok(Err(protection.into()));
+                    return Err(protection.into());
                 }
             }
             let mut blobs = 0;
@@ -82,7 +82,7 @@ impl Apply<'_> {
                     blobs += apply.expire_manifest(&repository, &digest, request)?;
                 }
             }
-            Ok(Ok(DONE))
+            Ok(DONE)
         })
     }
 

@@ -34,16 +34,13 @@ impl Apply<'_> {
         let nodes = self.nodes()?;
         let node = |id| nodes.iter().find(|node| node.id == NodeId(id));
         let (Some(standby), Some(active)) = (node(command.node), node(command.from)) else {
-            return Ok(Err(refuse(
-                pb::Reason::Membership,
-                "one of them is not a member",
-            )));
+            return Err(refuse(pb::Reason::Membership, "one of them is not a member").into());
         };
         if let Some(reason) = failover_blocker(standby, active) {
-            return Ok(Err(refuse(pb::Reason::Membership, reason)));
+            return Err(refuse(pb::Reason::Membership, reason).into());
         }
         self.swap_roles(standby.id, active)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Gives `standby` the role and the replicas of `active`, which becomes a standby.

@@ -18,7 +18,7 @@ impl Apply<'_> {
     pub fn pause_collection(&mut self, pause: &pb::PauseCollection) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
             let message = "the cluster is not created yet";
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         };
         let new_pause = || pb::CollectionPause {
             actor: pause.actor.clone(),
@@ -27,7 +27,7 @@ impl Apply<'_> {
         let before = cluster.collection_pause.take();
         cluster.collection_pause = pause.paused.then(|| before.unwrap_or_else(new_pause));
         self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Deletes the records of unreferenced blobs whose reference count dropped to zero
@@ -36,7 +36,7 @@ impl Apply<'_> {
     pub fn forget_blobs(&mut self, forget: &pb::ForgetBlobs) -> Decision {
         if forget.digests.len() > MAX_BLOBS_PER_ENTRY {
             let message = format!("at most {MAX_BLOBS_PER_ENTRY} blobs are forgotten at once");
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         for digest in &forget.digests {
             let Ok(digest) = digest.parse::<Digest>() else {
@@ -49,6 +49,6 @@ impl Apply<'_> {
                 self.tx.delete(keys::blob(&digest));
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -58,47 +58,47 @@ impl Apply<'_> {
 
     pub fn put_group(&mut self, put: &pb::PutGroup) -> Decision {
         if !CallerAuthority::of(put.authority.as_ref()).is_registry_admin() {
-            return Ok(Err(registry_admin_required("make groups")));
+            return Err(registry_admin_required("make groups").into());
         }
         let Some(record) = &put.record else {
-            return Ok(Err(invalid("a group without a record")));
+            return Err(invalid("a group without a record").into());
         };
         if let Err(error) = put.name.parse::<GroupName>() {
-            return Ok(Err(invalid_name("a group", &put.name, error)));
+            return Err(invalid_name("a group", &put.name, error).into());
         }
         for grant in &record.grants {
             if let Err(error) = Grant::try_from(grant) {
-                return Ok(Err(invalid(error)));
+                return Err(invalid(error).into());
             }
         }
         if let Some(refusal) = namespace_refusal(&record.grants) {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         let key = keys::group(&put.name);
         if self.tx.has(&key)? {
             let message = format!("there is a group {:?} already", put.name);
-            return Ok(Err(refuse(pb::Reason::NameTaken, message)
-                .shown_as(format!("group {:?} already exists", put.name))));
+            return Err(refuse(pb::Reason::NameTaken, message)
+                .shown_as(format!("group {:?} already exists", put.name))
+                .into());
         }
         if self.tx.scan(keys::GROUPS)?.len() >= MAX_GROUPS || record.grants.len() > MAX_GRANTS {
-            return Ok(Err(invalid(
-                "there are too many groups, or too many grants",
-            )
-            .shown_as(format!(
-                "too many groups or grants: the limits are {MAX_GROUPS} groups and \
+            return Err(invalid("there are too many groups, or too many grants")
+                .shown_as(format!(
+                    "too many groups or grants: the limits are {MAX_GROUPS} groups and \
                  {MAX_GRANTS} grants per group"
-            ))));
+                ))
+                .into());
         }
         self.tx.put_message(key, record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn remove_group(&mut self, remove: &pb::RemoveGroup) -> Decision {
         if !CallerAuthority::of(remove.authority.as_ref()).is_registry_admin() {
-            return Ok(Err(registry_admin_required("remove groups")));
+            return Err(registry_admin_required("remove groups").into());
         }
         if self.group(&remove.name)?.is_none() {
-            return Ok(Err(unknown("group", &remove.name)));
+            return Err(unknown("group", &remove.name).into());
         }
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
             let mut record: pb::AccountRecord = decode("account", &value)?;
@@ -108,45 +108,47 @@ impl Apply<'_> {
             }
         }
         self.tx.delete(keys::group(&remove.name));
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn set_member(&mut self, set: &pb::SetMember) -> Decision {
         let caller = CallerAuthority::of(set.authority.as_ref());
         let group = self.group(&set.group)?;
         if !group.is_some_and(|group| caller.covers_all(&group.grants)) {
-            return Ok(Err(unknown("group", &set.group)));
+            return Err(unknown("group", &set.group).into());
         }
         let user = self.account(&set.account)?;
         let user = user.filter(|record| record.kind() == pb::AccountKind::User);
         let Some(mut record) = user else {
-            return Ok(Err(unknown("user", &set.account)));
+            return Err(unknown("user", &set.account).into());
         };
         record.groups.retain(|group| *group != set.group);
         if set.member {
             if record.groups.len() >= MAX_GROUPS_PER_USER {
                 let message = format!("{} is in {MAX_GROUPS_PER_USER} groups already", set.account);
-                return Ok(Err(invalid(message).shown_as(format!(
-                    "user {} has reached the limit of {MAX_GROUPS_PER_USER} groups",
-                    set.account
-                ))));
+                return Err(invalid(message)
+                    .shown_as(format!(
+                        "user {} has reached the limit of {MAX_GROUPS_PER_USER} groups",
+                        set.account
+                    ))
+                    .into());
             }
             record.groups.push(set.group.clone());
         }
         self.store_account(&set.account, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn set_grant(&mut self, set: &pb::SetGrant) -> Decision {
         let grant = set.grant.clone().unwrap_or_default();
         let pattern: Pattern = match grant.pattern.parse() {
             Ok(pattern) => pattern,
-            Err(error) => return Ok(Err(invalid(error))),
+            Err(error) => return Err(invalid(error).into()),
         };
         if grant.rights != 0
             && let Err(error) = Grant::try_from(&grant)
         {
-            return Ok(Err(invalid(error)));
+            return Err(invalid(error).into());
         }
         let caller = CallerAuthority::of(set.authority.as_ref());
         let is_revocation = grant.rights == 0;
@@ -157,18 +159,20 @@ impl Apply<'_> {
                 "changing grants for {pattern} requires admin permission on every repository \
                  that it matches"
             );
-            return Ok(Err(refuse(pb::Reason::NotAllowed, message).shown_as(shown)));
+            return Err(refuse(pb::Reason::NotAllowed, message)
+                .shown_as(shown)
+                .into());
         }
         if !caller.covers_all(std::slice::from_ref(&grant)) {
             let message = "granting the report permission requires `*:admin`";
-            return Ok(Err(refuse(pb::Reason::NotAllowed, message)));
+            return Err(refuse(pb::Reason::NotAllowed, message).into());
         }
         if let Some(refusal) = namespace_refusal(set.grant.as_slice())
             && self
                 .account(&set.account)?
                 .is_none_or(|account| account.kind() != pb::AccountKind::Ci)
         {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         match (set.account.as_str(), set.group.as_str()) {
             ("", name) => {
@@ -177,12 +181,9 @@ impl Apply<'_> {
                     is_revocation || record.grants.is_empty() || caller.covers_all(&record.grants)
                 };
                 let Some(mut record) = self.group(name)?.filter(may_change) else {
-                    return Ok(Err(unknown("group", name)));
+                    return Err(unknown("group", name).into());
                 };
-                record.grants = match replace_grant(&record.grants, &grant) {
-                    Ok(grants) => grants,
-                    Err(refusal) => return Ok(Err(refusal)),
-                };
+                record.grants = replace_grant(&record.grants, &grant)?;
                 self.tx.put_message(keys::group(name), &record);
             }
             (name, "") => {
@@ -192,28 +193,26 @@ impl Apply<'_> {
                         || caller.can_manage(name, record)
                 };
                 let Some(mut record) = self.account(name)?.filter(may_change) else {
-                    return Ok(Err(unknown("account", name)));
+                    return Err(unknown("account", name).into());
                 };
                 record.grants = match replace_grant(&record.grants, &grant) {
                     // An access key without grants would have all of its owner's permissions.
                     Ok(grants) if grants.is_empty() && record.kind() == pb::AccountKind::Key => {
                         let message =
                             "the last grant of an access key stays; revoke the key instead";
-                        return Ok(Err(invalid(message).shown_as(
+                        return Err(invalid(message).shown_as(
                             "cannot remove the last grant of an access key; revoke the key instead",
-                        )));
+                        ).into());
                     }
                     Ok(grants) => grants,
-                    Err(refusal) => return Ok(Err(refusal)),
+                    Err(refusal) => return Err(refusal.into()),
                 };
                 self.store_account(name, &record);
             }
             _ => {
-                return Ok(Err(invalid(
-                    "a grant is to an account or to a group, not both",
-                )));
+                return Err(invalid("a grant is to an account or to a group, not both").into());
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -18,7 +18,7 @@ use crate::model::proto::state::v1 as pb;
 pub use crate::model::proto::state::v1::Cause;
 use crate::model::upstream::owner;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, Refusal, refuse};
+use crate::state::machine::context::{Abort, Apply, Refusal, refuse};
 use crate::state::machine::provenance::Provenance;
 use crate::state::machine::tags::immutable_tag_refusal;
 use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
@@ -81,6 +81,12 @@ impl Protection {
 impl From<Protection> for Refusal {
     fn from(protection: Protection) -> Refusal {
         refuse(protection.reason, protection.stored_message).shown_as(protection.message)
+    }
+}
+
+impl From<Protection> for Abort {
+    fn from(protection: Protection) -> Abort {
+        Refusal::from(protection).into()
     }
 }
 

@@ -22,18 +22,19 @@ impl Apply<'_> {
             set.digest.parse::<Digest>(),
         ) else {
             let message = "not a repository name and digest";
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         };
         let manifest_key = keys::repository_manifest(repository.as_str(), &digest);
         if set.until_ms > 0 && !self.tx.has(&manifest_key)? {
             let message = format!("manifest {digest}");
-            return Ok(Err(refuse(pb::Reason::ManifestUnknown, message)
-                .shown_as(format!("manifest {digest} not found"))));
+            return Err(refuse(pb::Reason::ManifestUnknown, message)
+                .shown_as(format!("manifest {digest} not found"))
+                .into());
         }
         let current = self.active_hold(repository.as_str(), &digest)?;
         if set.extend_only && current.is_some_and(|hold| hold.ends_at_ms > set.ends_at_ms) {
             let message = "shortening a legal hold requires `*:admin`";
-            return Ok(Err(refuse(pb::Reason::NotAllowed, message)));
+            return Err(refuse(pb::Reason::NotAllowed, message).into());
         }
         let key = keys::hold(repository.as_str(), &digest);
         if set.until_ms == 0 {
@@ -46,7 +47,7 @@ impl Apply<'_> {
             };
             self.tx.put_message(key, &record);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Returns the unexpired hold on exactly this manifest.

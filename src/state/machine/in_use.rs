@@ -43,7 +43,7 @@ impl Apply<'_> {
             parse_images(&update.added),
             parse_images(&update.removed),
         ) else {
-            return Ok(Err(refuse(pb::Reason::Invalid, "invalid report")));
+            return Err(refuse(pb::Reason::Invalid, "invalid report").into());
         };
         let old: pb::InUseRecord = self
             .tx
@@ -51,12 +51,12 @@ impl Apply<'_> {
             .unwrap_or_default();
         if old.revision != update.revision {
             let message = format!("another request changed the report {name} at the same time");
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
         }
         if old.revision == 0 && self.tx.scan(keys::IN_USE_REPORTS)?.len() >= MAX_REPORTS {
             let message =
                 format!("the limit of {MAX_REPORTS} reports is reached; remove unused ones first");
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
         }
         self.atomically(|apply| {
             let mut references = old.references;
@@ -78,9 +78,9 @@ impl Apply<'_> {
                     apply.tx.put_message(keys::in_use_report(name), &record);
                 }
                 None if references == 0 => apply.tx.delete(keys::in_use_report(name)),
-                None => return Ok(Err(refuse(pb::Reason::Invalid, "the report is not empty"))),
+                None => return Err(refuse(pb::Reason::Invalid, "the report is not empty").into()),
             }
-            Ok(Ok(DONE))
+            Ok(DONE)
         })
     }
 

@@ -23,6 +23,6 @@ impl Apply<'_> {
                 self.tx.delete(key);
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -23,29 +23,27 @@ impl Apply<'_> {
     /// Stores the CA unless there already is one, whose certificates must remain trusted.
     pub fn put_ca(&mut self, put: &pb::PutCa) -> Decision {
         if self.tx.get(keys::CA)?.is_some() {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         if put.certificate.is_empty() || put.key.is_empty() {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                "a CA without certificate or key",
-            )));
+            return Err(refuse(pb::Reason::Invalid, "a CA without certificate or key").into());
         }
         let record = pb::CaRecord {
             certificate: put.certificate.clone(),
             key: put.key.clone(),
         };
         self.tx.put_message(keys::CA.to_vec(), &record);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created: true })))
+        Ok(pb::outcome::Result::Done(pb::Done { created: true }))
     }
 
     pub fn create_join_token(&mut self, create: &pb::CreateJoinToken) -> Decision {
-        let invalid = |message: String| Ok(Err(refuse(pb::Reason::Invalid, message)));
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         if self.tx.get(keys::CA)?.is_none() {
-            return Ok(Err(refuse(
+            return Err(refuse(
                 pb::Reason::NoCa,
                 "this cluster does not sign certificates itself, so it makes no join tokens",
-            )));
+            )
+            .into());
         }
         if let Err(error) = create.region.parse::<RegionName>() {
             return invalid(error.to_string());
@@ -76,9 +74,9 @@ impl Apply<'_> {
                 pb::Reason::JoinToken,
                 format!("region {} {stored}", create.region),
             );
-            return Ok(Err(
-                refusal.shown_as(format!("region {} {shown}", create.region))
-            ));
+            return Err(refusal
+                .shown_as(format!("region {} {shown}", create.region))
+                .into());
         }
         self.prune_expired_join_tokens(create.now_ms)?;
         if self.tx.scan(keys::JOIN_TOKENS)?.len() >= MAX_JOIN_TOKENS {
@@ -88,7 +86,7 @@ impl Apply<'_> {
                 "the limit of {MAX_JOIN_TOKENS} join tokens is reached; revoke unused ones with \
                  `roadstead region cancel-add`"
             );
-            return Ok(Err(refuse(pb::Reason::Invalid, stored).shown_as(shown)));
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
         }
         let key = keys::join_token(&create.id);
         if self.tx.get(&key)?.is_some() {
@@ -103,7 +101,7 @@ impl Apply<'_> {
             ..pb::JoinTokenRecord::default()
         };
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Binds a join token to the first key that uses it. A standby token accepts any key, so that
@@ -112,30 +110,27 @@ impl Apply<'_> {
         self.prune_expired_join_tokens(request.now_ms)?;
         let key = keys::join_token(&request.id);
         let record: Option<pb::JoinTokenRecord> = self.tx.message(&key)?;
-        let mut record = match validate_join_token(record, request) {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = validate_join_token(record, request)?;
         record.key_hash = request.key_hash.clone();
         record.node = request.node;
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn revoke_join_token(&mut self, revoke: &pb::RevokeJoinToken) -> Decision {
         let key = keys::join_token(&revoke.id);
         if self.tx.get(&key)?.is_none() {
             let message = format!("there is no join token {:?}", revoke.id);
-            return Ok(Err(refuse(pb::Reason::JoinToken, message)));
+            return Err(refuse(pb::Reason::JoinToken, message).into());
         }
         self.tx.delete(key);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Blocks a region name for certificates from the operator's CA, or allows it again.
     pub(super) fn block_region(&mut self, block: &pb::BlockRegion) -> Decision {
         if block.region.parse::<RegionName>().is_err() {
-            return Ok(Err(refuse(pb::Reason::Invalid, "invalid region name")));
+            return Err(refuse(pb::Reason::Invalid, "invalid region name").into());
         }
         let key = keys::blocked_region(&block.region);
         if block.blocked {
@@ -143,7 +138,7 @@ impl Apply<'_> {
         } else {
             self.tx.delete(key);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     fn prune_expired_join_tokens(&mut self, now_ms: u64) -> io::Result<()> {

@@ -39,19 +39,14 @@ fn membership_refusal(message: String) -> Refusal {
 }
 
 impl Apply<'_> {
-    fn member(&self, id: u64) -> io::Result<Result<pb::NodeRecord, Refusal>> {
+    fn member(&self, id: u64) -> Decision<pb::NodeRecord> {
         let record = self.tx.message(&keys::node(NodeId(id)))?;
-        Ok(
-            record
-                .ok_or_else(|| membership_refusal(format!("node {} is not a member", NodeId(id)))),
-        )
+        let message = || format!("node {} is not a member", NodeId(id));
+        Ok(record.ok_or_else(|| membership_refusal(message()))?)
     }
 
     pub fn drain(&mut self, drain: &pb::Drain) -> Decision {
-        let mut record = match self.member(drain.node)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.member(drain.node)?;
         let nodes = self.nodes()?;
         let is_other_active_data_node =
             |node: &NodeInfo| node.id.0 != drain.node && node.keeps_blobs() && !node.draining;
@@ -59,15 +54,12 @@ impl Apply<'_> {
         if nodes.iter().any(is_target_data_node) && !nodes.iter().any(is_other_active_data_node) {
             let message =
                 "it is the last region that keeps blobs and is not draining: add another one first";
-            return Ok(Err(membership_refusal(message.to_owned()).shown_as(
-                "cannot drain the last active data region; add another data region first",
-            )));
+            return Err(membership_refusal(message.to_owned())
+                .shown_as("cannot drain the last active data region; add another data region first")
+                .into());
         }
-        if drain.grace_ms == REMOTE_GRACE_MS
-            && let Err(refusal) =
-                self.check_remote(&NodeInfo::of(NodeId(drain.node), record.clone())?, &nodes)?
-        {
-            return Ok(Err(refusal));
+        if drain.grace_ms == REMOTE_GRACE_MS {
+            self.check_remote(&NodeInfo::of(NodeId(drain.node), record.clone())?, &nodes)?;
         }
         if !record.draining {
             record.draining = true;
@@ -75,11 +67,11 @@ impl Apply<'_> {
         }
         record.grace_ms = drain.grace_ms;
         self.tx.put_message(keys::node(NodeId(drain.node)), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Refuses to make `node` remote unless it is a learner that nothing depends on.
-    fn check_remote(&self, node: &NodeInfo, nodes: &[NodeInfo]) -> io::Result<Result<(), Refusal>> {
+    fn check_remote(&self, node: &NodeInfo, nodes: &[NodeInfo]) -> Decision<()> {
         let has_standby = nodes
             .iter()
             .any(|other| other.region == node.region && other.id != node.id);
@@ -95,52 +87,47 @@ impl Apply<'_> {
                 "the policy of {prefix} (ack={ack} and regions={regions}) needs its replicas; add a region to the policy, or lower `ack`"
             )
         } else {
-            return Ok(Ok(()));
+            return Ok(());
         };
-        Ok(Err(membership_refusal(format!(
+        Err(membership_refusal(format!(
             "cannot make region {} remote: {reason}",
             node.region
-        ))))
+        ))
+        .into())
     }
 
     /// Cancels a drain, unless the removal has started.
     pub fn cancel_drain(&mut self, cancel_drain: &pb::Resume) -> Decision {
-        let mut record = match self.member(cancel_drain.node)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.member(cancel_drain.node)?;
         if record.removing > 0 {
             let message = "its removal has begun, and cannot be taken back: let it end, then add the region anew";
-            return Ok(Err(membership_refusal(message.to_owned()).shown_as(
-                "the region is being removed, and a removal cannot be canceled; wait for it \
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "the region is being removed, and a removal cannot be canceled; wait for it \
                  to finish, then add the region again",
-            )));
+                )
+                .into());
         }
         record.draining = false;
         record.drained_at_ms = 0;
         record.grace_ms = 0;
         self.tx
             .put_message(keys::node(NodeId(cancel_drain.node)), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Starts the removal of a node. Succeeds without effect if it has already started or finished.
     pub fn remove(&mut self, remove: &pb::Remove) -> Decision {
         let id = NodeId(remove.node);
         if self.tx.has(&keys::removed(id))? {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
-        let mut record = match self.member(remove.node)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.member(remove.node)?;
         // `removing` is the log index at which the removal started, or 0.
         if record.removing > 0 {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
-        if let Err(refusal) = self.check_removal(id, &record, remove)? {
-            return Ok(Err(refusal));
-        }
+        self.check_removal(id, &record, remove)?;
         let node = NodeInfo::of(id, record.clone())?;
         if node.target_role() != Role::Standby
             && self.supports(version::VERSION_WITH_BLOCKED_REGIONS)?
@@ -150,35 +137,29 @@ impl Apply<'_> {
         }
         record.removing = self.index;
         self.tx.put_message(keys::node(id), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
-    /// Drains and removes a node, and returns the refusal that no amount of waiting would avoid.
-    /// For use in a dry run.
-    pub(crate) fn try_removal(
-        &mut self,
-        node: &NodeInfo,
-        forced: bool,
-    ) -> io::Result<Option<Refusal>> {
+    /// Drains and removes a node, and refuses only if no amount of waiting would help. For use in a
+    /// dry run.
+    pub(crate) fn try_removal(&mut self, node: &NodeInfo, forced: bool) -> Decision<()> {
         let (id, nodes) = (node.id.0, self.nodes()?);
-        if !node.draining
-            && let Err(refusal) = self.drain(&pb::Drain {
+        if !node.draining {
+            self.drain(&pb::Drain {
                 node: id,
                 grace_ms: 0,
-            })?
-        {
-            return Ok(Some(refusal));
+            })?;
         }
         let remove = pb::Remove {
             node: id,
             forced: true,
             vouches_for_nothing: false,
         };
-        let refusal = self.remove(&remove)?.err();
-        if refusal.is_some() || forced || node.removing > 0 || !node.keeps_blobs() {
-            return Ok(refusal);
+        self.remove(&remove)?;
+        if forced || node.removing > 0 || !node.keeps_blobs() {
+            return Ok(());
         }
-        Ok(self.check_policies_without(node.id, &nodes)?.err())
+        self.check_policies_without(node.id, &nodes)
     }
 
     fn check_removal(
@@ -186,11 +167,11 @@ impl Apply<'_> {
         id: NodeId,
         record: &pb::NodeRecord,
         remove: &pb::Remove,
-    ) -> io::Result<Result<(), Refusal>> {
+    ) -> Decision<()> {
         let nodes = self.nodes()?;
         let role = NodeInfo::of(id, record.clone())?.target_role();
         if role == Role::Standby {
-            return Ok(Ok(()));
+            return Ok(());
         }
         let remains = |node: &&NodeInfo| node.id != id && node.removing == 0;
         if !nodes
@@ -198,26 +179,29 @@ impl Apply<'_> {
             .filter(remains)
             .any(|node| node.target_role().votes())
         {
-            return Ok(Err(membership_refusal("it is the last voter".to_owned())
-                .shown_as("cannot remove the last voter")));
+            return Err(membership_refusal("it is the last voter".to_owned())
+                .shown_as("cannot remove the last voter")
+                .into());
         }
         let keeps_blobs = role.stores_blobs();
         if keeps_blobs && !nodes.iter().filter(remains).any(NodeInfo::keeps_blobs) {
-            return Ok(Err(membership_refusal(
-                "it is the last region that keeps blobs".to_owned(),
-            )
-            .shown_as("cannot remove the last data region")));
+            return Err(
+                membership_refusal("it is the last region that keeps blobs".to_owned())
+                    .shown_as("cannot remove the last data region")
+                    .into(),
+            );
         }
         if !record.draining {
-            return Ok(Err(membership_refusal(
-                "it is not draining: drain it first".to_owned(),
-            )
-            .shown_as(
-                "the region is not draining; drain it first with `roadstead region drain`",
-            )));
+            return Err(
+                membership_refusal("it is not draining: drain it first".to_owned())
+                    .shown_as(
+                        "the region is not draining; drain it first with `roadstead region drain`",
+                    )
+                    .into(),
+            );
         }
         if remove.forced || !keeps_blobs {
-            return Ok(Ok(()));
+            return Ok(());
         }
         let under_replicated = self.under_replicated_without(id, &nodes)?;
         if under_replicated.blobs > 0 {
@@ -226,10 +210,10 @@ impl Apply<'_> {
                  for replication to finish, or use `--force`",
                 under_replicated.blobs, under_replicated.bytes
             );
-            return Ok(Err(membership_refusal(format!(
+            return Err(membership_refusal(format!(
                 "{} blobs ({} bytes) have fewer copies elsewhere than they are to have: wait until they are copied, or force it",
                 under_replicated.blobs, under_replicated.bytes
-            )).shown_as(shown)));
+            )).shown_as(shown).into());
         }
         let window_end_ms = record
             .drained_at_ms
@@ -239,10 +223,12 @@ impl Apply<'_> {
         if !remove.vouches_for_nothing && self.log_time_ms()? < window_end_ms {
             let message = "clients may rely on what they pushed there and no manifest names yet, and it cannot be asked: \
                        wait until it has been drained for 24 h, or force it";
-            return Ok(Err(membership_refusal(message.to_owned()).shown_as(
-                "cannot confirm that the region holds no blobs of unfinished pushes; wait \
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot confirm that the region holds no blobs of unfinished pushes; wait \
                  until 24 h after the drain started, or use `--force`",
-            )));
+                )
+                .into());
         }
         self.check_policies_without(id, &nodes)
     }
@@ -268,14 +254,10 @@ impl Apply<'_> {
     }
 
     /// Refuses if a policy would require more of its regions than remain without the node.
-    fn check_policies_without(
-        &self,
-        id: NodeId,
-        nodes: &[NodeInfo],
-    ) -> io::Result<Result<(), Refusal>> {
+    fn check_policies_without(&self, id: NodeId, nodes: &[NodeInfo]) -> Decision<()> {
         let remaining =
             placements::data_regions(nodes, Some(id), self.supports(VERSION_WITH_DRAINS)?);
-        Ok(match self.first_unsatisfiable_policy(&remaining)? {
+        match self.first_unsatisfiable_policy(&remaining)? {
             None => Ok(()),
             Some((prefix, ack, regions)) => {
                 let shown = format!(
@@ -287,23 +269,18 @@ impl Apply<'_> {
                     "ack={ack} and regions={regions} count for {prefix}, and too few of these would be left: name another \
                      region or set a lower ack, or force it"
                 );
-                Err(membership_refusal(stored).shown_as(shown))
+                Err(membership_refusal(stored).shown_as(shown).into())
             }
-        })
+        }
     }
 
     /// Deletes one batch of a leaving node's holder records. Marks the node as `forgotten` when
     /// none remain.
     pub fn delete_holder_records_batch(&mut self, forget: &pb::Forget) -> Decision {
         let id = NodeId(forget.node);
-        let mut record = match self.member(forget.node)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.member(forget.node)?;
         if record.removing == 0 {
-            return Ok(Err(membership_refusal(
-                "its removal has not begun".to_owned(),
-            )));
+            return Err(membership_refusal("its removal has not begun".to_owned()).into());
         }
         let mut has_holder_records = false;
         if let Some(store) = self.store_of(id)? {
@@ -319,38 +296,38 @@ impl Apply<'_> {
             record.forgotten = true;
             self.tx.put_message(keys::node(id), &record);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Requests a change between voter and learner. A later membership entry completes it.
     pub fn set_role(&mut self, set: &pb::SetRole) -> Decision {
-        let mut record = match self.member(set.node)? {
-            Ok(record) => record,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let mut record = self.member(set.node)?;
         let requested = Role::from(set.role());
         let nodes = self.nodes()?;
         let current = nodes.iter().find(|node| node.id.0 == set.node);
         let current = current.map_or(requested, NodeInfo::target_role);
         if [current, requested].contains(&Role::Standby) {
             let message = "a standby takes over by itself, and nothing else becomes one: see `roadstead region add-node`";
-            return Ok(Err(membership_refusal(message.to_owned()).shown_as(
-                "cannot change a role to or from standby: standbys are added with `roadstead \
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot change a role to or from standby: standbys are added with `roadstead \
                  region add-node` and take over automatically",
-            )));
+                )
+                .into());
         }
         if current == Role::Witness || requested == Role::Witness {
             let message = "a witness stays one, and nothing else becomes one: remove the region, and add it in its new role";
-            return Ok(Err(membership_refusal(message.to_owned()).shown_as(
-                "cannot change a role to or from witness; remove the region, then add it with \
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot change a role to or from witness; remove the region, then add it with \
                  the new role",
-            )));
+                )
+                .into());
         }
         if record.removing > 0 {
-            return Ok(Err(membership_refusal("it is being removed".to_owned())
-                .shown_as(
-                    "cannot change the role of a region that is being removed",
-                )));
+            return Err(membership_refusal("it is being removed".to_owned())
+                .shown_as("cannot change the role of a region that is being removed")
+                .into());
         }
         if requested.votes()
             && nodes
@@ -358,7 +335,7 @@ impl Apply<'_> {
                 .any(|node| node.id.0 == set.node && node.is_remote())
         {
             let message = "a remote region cannot vote; run `roadstead region remote --off` first";
-            return Ok(Err(membership_refusal(message.to_owned())));
+            return Err(membership_refusal(message.to_owned()).into());
         }
         let voters: BTreeSet<NodeId> = nodes
             .iter()
@@ -368,19 +345,21 @@ impl Apply<'_> {
             .map(|node| node.id)
             .collect();
         if !requested.votes() && voters.is_empty() {
-            return Ok(Err(membership_refusal("it is the last voter".to_owned())
-                .shown_as("cannot demote the last voter")));
+            return Err(membership_refusal("it is the last voter".to_owned())
+                .shown_as("cannot demote the last voter")
+                .into());
         }
         if requested.votes() && voters.len() >= MAX_VOTERS {
-            return Ok(Err(membership_refusal(format!(
+            return Err(membership_refusal(format!(
                 "the cluster has {MAX_VOTERS} voters, which is the most"
             ))
             .shown_as(format!(
                 "the cluster already has the maximum of {MAX_VOTERS} voters"
-            ))));
+            ))
+            .into());
         }
         record.wanted_role = pb::Role::from(requested).into();
         self.tx.put_message(keys::node(NodeId(set.node)), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -39,9 +39,7 @@ impl Apply<'_> {
     /// Starts maintenance, or extends it if the ID matches the current one.
     pub fn start_maintenance(&mut self, start: &pb::StartMaintenance) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            return Ok(Err(membership_refusal(
-                "the cluster is not created yet".to_owned(),
-            )));
+            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
         };
         let (now_ms, version) = (self.log_time_ms()?, version::of_cluster(&cluster));
         let nodes = self.nodes()?;
@@ -49,10 +47,9 @@ impl Apply<'_> {
             .iter()
             .any(|node| node.region.as_str() == start.region)
         {
-            return Ok(Err(membership_refusal(format!(
-                "there is no region {:?}",
-                start.region
-            ))));
+            return Err(
+                membership_refusal(format!("there is no region {:?}", start.region)).into(),
+            );
         }
         let running = cluster
             .maintenance
@@ -67,23 +64,24 @@ impl Apply<'_> {
                 other.actor,
                 (other.until_ms - now_ms).div_ceil(1000)
             );
-            return Ok(Err(membership_refusal(format!(
+            return Err(membership_refusal(format!(
                 "region {} is out of service ({}, by {}), for {} s more if it is not ended: one region at a time",
                 other.region,
                 other.what,
                 other.actor,
                 (other.until_ms - now_ms).div_ceil(1000)
-            )).shown_as(shown)));
+            )).shown_as(shown).into());
         }
         if let Some(other) = obstacle(&nodes, &start.region, version).filter(|_| !is_extension) {
-            return Ok(Err(membership_refusal(format!(
+            return Err(membership_refusal(format!(
                 "region {} is lost, or drains: one region at a time",
                 other.region
             ))
             .shown_as(format!(
                 "region {} is down or draining; only one region can be out of service at a time",
                 other.region
-            ))));
+            ))
+            .into());
         }
         cluster.maintenance = Some(pb::MaintenanceRecord {
             region: start.region.clone(),
@@ -96,20 +94,18 @@ impl Apply<'_> {
             aside: start.aside,
         });
         self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Ends maintenance and stores the drill report, if any. Succeeds if it has already ended.
     pub fn end_maintenance(&mut self, end: &pb::EndMaintenance) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            return Ok(Err(membership_refusal(
-                "the cluster is not created yet".to_owned(),
-            )));
+            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
         };
         if end.report.len() > MAX_REPORT_BYTES {
             let message = format!("a report of over {MAX_REPORT_BYTES} bytes");
             let shown = format!("the drill report exceeds the limit of {MAX_REPORT_BYTES} bytes");
-            return Ok(Err(refuse(pb::Reason::Invalid, message).shown_as(shown)));
+            return Err(refuse(pb::Reason::Invalid, message).shown_as(shown).into());
         }
         cluster.maintenance = cluster.maintenance.filter(|record| record.id != end.id);
         cluster.drill_passed_at_ms = cluster.drill_passed_at_ms.max(end.passed_at_ms);
@@ -124,7 +120,7 @@ impl Apply<'_> {
             self.tx
                 .put_message(keys::drill(self.index), &pb::DrillRecord { report });
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }
 

@@ -142,18 +142,15 @@ impl Apply<'_> {
     /// Validates and commits a push. Returns `NeedReceipts` without changing anything if some blobs
     /// have too few valid receipts.
     pub fn put_manifest(&mut self, put: &pb::PutManifest) -> Decision {
-        let push = match Push::parse(put) {
-            Ok(push) => push,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let push = Push::parse(put)?;
         if self.tracks_parent_indexes() && push.children.len() > MAX_ITEMS_PER_PUSH {
-            return Ok(Err(too_large()));
+            return Err(too_large().into());
         }
         let repo_manifest = keys::repository_manifest(push.repository.as_str(), &push.digest);
         // `again` repeats a push only to link blobs that arrived after the manifest.
         if put.again && !self.tx.has(&repo_manifest)? {
             let message = format!("manifest {} was deleted", push.digest);
-            return Ok(Err(refuse(pb::Reason::ManifestUnknown, message)));
+            return Err(refuse(pb::Reason::ManifestUnknown, message).into());
         }
         if let (Some(precondition), Some(tag)) = (&put.precondition, push.tags.first()) {
             let current = self
@@ -164,11 +161,12 @@ impl Apply<'_> {
                 current.as_ref() == Some(&put.digest) && !precondition.if_match.is_empty();
             if !is_already_applied && !is_precondition_met(precondition, current.as_deref()) {
                 let reason = pb::Reason::PreconditionFailed;
-                return Ok(Err(match current {
+                return Err(match current {
                     Some(current) => refuse(reason, format!("tag {tag} names {current}"))
                         .shown_as(format!("tag {tag} points to {current}")),
                     None => refuse(reason, format!("tag {tag} does not exist")),
-                }));
+                }
+                .into());
             }
         }
         let policy = self.policy(&(&push.repository).into())?;
@@ -181,22 +179,22 @@ impl Apply<'_> {
             {
                 let message =
                     format!("tag {tag} was pushed here and no longer follows the upstream");
-                return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+                return Err(refuse(pb::Reason::PreconditionFailed, message).into());
             }
             if let Some(refusal) = tag_permission_refusal(put, tag, current.as_ref()) {
-                return Ok(Err(refusal));
+                return Err(refusal.into());
             }
             if let Some(current) = current.filter(|current| current.digest != put.digest)
                 && let Some(refusal) = immutable_tag_refusal(&policy, tag, &current.digest)
             {
-                return Ok(Err(refusal));
+                return Err(refusal.into());
             }
         }
         if let Some(refusal) = self.absent_blob_refusal(&push, &policy, put.fetched)? {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         if let Some(refusal) = self.check_quota(&push.new_content())? {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         let validator = self.receipt_validator(&policy)?;
         // `unmet` says that the proposer could not reach enough regions. Even a policy that accepts
@@ -226,7 +224,7 @@ impl Apply<'_> {
             let need = pb::NeedReceipts {
                 digests: need_receipts,
             };
-            return Ok(Ok(pb::outcome::Result::NeedReceipts(need)));
+            return Ok(pb::outcome::Result::NeedReceipts(need));
         }
         let created = self.store_manifest(put, &push)?;
         let mut record = pb::RepositoryManifestRecord {
@@ -285,7 +283,7 @@ impl Apply<'_> {
             self.move_tag(push.repository.as_str(), tag, tag_record)?;
         }
         self.record_push(put)?;
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created })))
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
     fn new_tag_record(&self, put: &pb::PutManifest, tag: &Tag) -> io::Result<pb::TagRecord> {

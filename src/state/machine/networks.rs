@@ -16,7 +16,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::accounts::invalid;
 use crate::state::machine::administrators::AdminLevel;
-use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 
 /// The number of parsed rules that a thread retains.
 const MAX_PARSED_RULES: usize = 256;
@@ -48,14 +48,14 @@ pub(crate) fn is_within(limit: Option<&Networks>, client: Option<IpAddr>) -> boo
 impl Apply<'_> {
     pub(super) fn set_networks(&mut self, set: &pb::SetNetworks) -> Decision {
         if let Some(Err(error)) = set.networks.as_deref().map(Networks::parse_rule) {
-            return Ok(Err(
-                invalid("invalid networks").shown_as(format!("the rule {error}"))
-            ));
+            return Err(invalid("invalid networks")
+                .shown_as(format!("the rule {error}"))
+                .into());
         }
         self.atomically(|apply| match set.prefix.parse() {
             _ if set.prefix.is_empty() => apply.limit_account(set),
             Ok(prefix) => apply.set_anonymous_from(&prefix, set),
-            Err(_) => Ok(Err(invalid("invalid prefix"))),
+            Err(_) => Err(invalid("invalid prefix").into()),
         })
     }
 
@@ -67,20 +67,19 @@ impl Apply<'_> {
     }
 
     fn limit_account(&mut self, set: &pb::SetNetworks) -> Decision {
-        let allowed = if set.create.is_some() {
+        if set.create.is_some() {
             let put = pb::PutAccount {
                 name: set.account.clone(),
                 record: set.create.clone(),
                 authority: set.authority.clone(),
                 only_first: false,
             };
-            self.change_access(&Body::PutAccount(put))?
+            self.change_access(&Body::PutAccount(put))?;
         } else {
-            self.manageable_account(&set.account, set.authority.as_ref())?
-                .map(|_| DONE)
-        };
+            self.manageable_account(&set.account, set.authority.as_ref())?;
+        }
         self.store_rule(keys::account_networks(&set.account), set);
-        Ok(allowed)
+        Ok(DONE)
     }
 
     fn set_anonymous_from(&mut self, prefix: &Prefix, set: &pb::SetNetworks) -> Decision {
@@ -129,7 +128,9 @@ impl Apply<'_> {
             Body::SetNetworks(set) => self.set_networks(set),
             Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
             body => self.run_access_change(body),
-        }?;
-        Ok(had_admin && decision.is_ok() && self.admin_level_at(client, now_ms)? < needed)
+        };
+        Ok(had_admin
+            && catch_refusal(decision)?.is_ok()
+            && self.admin_level_at(client, now_ms)? < needed)
     }
 }

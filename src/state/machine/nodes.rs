@@ -102,13 +102,13 @@ impl Apply<'_> {
                  {acknowledged}",
                 boot.last_log
             );
-            return Ok(Err(refuse(
+            return Err(refuse(
                 pb::Reason::LogLost,
                 format!(
                     "its log ended at entry {} at its start, but it acknowledged entry {acknowledged}",
                     boot.last_log
                 ),
-            ).shown_as(shown)));
+            ).shown_as(shown).into());
         }
         self.update_proposer(|record| {
             if id.boot > record.boot {
@@ -129,19 +129,19 @@ impl Apply<'_> {
         let mut record: pb::NodeRecord = self.tx.message(&key)?.unwrap_or_default();
         change(&mut record);
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Sets or clears a region's geographic location, in ten-thousandths of a degree.
     pub fn set_region_location(&mut self, put: &pb::PlaceRegion) -> Decision {
-        let invalid = |message: String| Ok(Err(refuse(pb::Reason::Invalid, message)));
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let is_valid_location = |place: &pb::Place| {
             place.latitude.abs() <= 900_000 && place.longitude.abs() <= 1_800_000
         };
         if !put.place.as_ref().is_none_or(is_valid_location) {
             let stored = "a latitude is within 90 degrees, a longitude within 180";
             let shown = "latitude must be between -90 and 90, and longitude between -180 and 180";
-            return Ok(Err(refuse(pb::Reason::Invalid, stored).shown_as(shown)));
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
         }
         let mut region_exists = false;
         for (key, value) in self.tx.scan(keys::NODES)? {
@@ -157,7 +157,7 @@ impl Apply<'_> {
             }
         }
         if region_exists {
-            Ok(Ok(DONE))
+            Ok(DONE)
         } else {
             invalid(format!("there is no region {}", put.region))
         }
@@ -167,13 +167,10 @@ impl Apply<'_> {
     pub fn set_gone(&mut self, node: NodeId, gone: bool) -> Decision {
         let key = keys::node(node);
         let Some(mut record) = self.tx.message::<pb::NodeRecord>(&key)? else {
-            return Ok(Err(refuse(
-                pb::Reason::Invalid,
-                format!("node {node} is not a member"),
-            )));
+            return Err(refuse(pb::Reason::Invalid, format!("node {node} is not a member")).into());
         };
         record.gone = gone;
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -47,7 +47,7 @@ fn is_unsatisfiable(
 
 impl Apply<'_> {
     pub fn set_policy(&mut self, set: &pb::SetPolicy) -> Decision {
-        let invalid = |message: String| Ok(Err(refuse(pb::Reason::Invalid, message)));
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let prefix: Prefix = match set.prefix.parse() {
             Ok(prefix) => prefix,
             Err(error) => return invalid(format!("{error}")),
@@ -89,9 +89,11 @@ impl Apply<'_> {
             let refusal = invalid(format!(
                 "{MAX_POLICIES} prefixes have a policy; unset one first"
             ));
-            return Ok(Err(refusal.shown_as(format!(
-                "the limit of {MAX_POLICIES} prefixes with a policy is reached; unset one first"
-            ))));
+            return Err(refusal
+                .shown_as(format!(
+                    "the limit of {MAX_POLICIES} prefixes with a policy is reached; unset one first"
+                ))
+                .into());
         }
         let before = before.unwrap_or_default();
         if let Some(regions) = new_regions
@@ -100,26 +102,28 @@ impl Apply<'_> {
             let refusal = invalid(format!(
                 "there is no region {unknown}; `roadstead status` shows those that there are"
             ));
-            return Ok(Err(refusal.shown_as(format!(
-                "there is no region {unknown}; `roadstead status` lists the regions"
-            ))));
+            return Err(refusal
+                .shown_as(format!(
+                    "there is no region {unknown}; `roadstead status` lists the regions"
+                ))
+                .into());
         }
         if checks_ack {
             return self.change_policy(prefix, &before, settings);
         }
         self.put_policy(prefix, &before, settings)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn unset_policy(&mut self, unset: &pb::UnsetPolicy) -> Decision {
         let prefix: Prefix = match unset.prefix.parse() {
             Ok(prefix) => prefix,
-            Err(error) => return Ok(Err(refuse(pb::Reason::Invalid, format!("{error}")))),
+            Err(error) => return Err(refuse(pb::Reason::Invalid, format!("{error}")).into()),
         };
         let keys: Result<Vec<Key>, _> = unset.keys.iter().map(|key| key.parse()).collect();
         let keys = match keys {
             Ok(keys) => keys,
-            Err(error) => return Ok(Err(refuse(pb::Reason::Invalid, error.to_string()))),
+            Err(error) => return Err(refuse(pb::Reason::Invalid, error.to_string()).into()),
         };
         let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
         let mut settings = before.clone();
@@ -148,10 +152,10 @@ impl Apply<'_> {
         if let Some((_, refusal)) =
             self.newly_unsatisfiable(&previous, self.requirements_under(prefix, settings)?)?
         {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         self.put_policy(prefix, before, settings)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Returns the first prefix in `current` that has fewer data regions than `ack`, unless it is in
@@ -262,7 +266,7 @@ impl Apply<'_> {
     pub fn count_copies(&mut self, count: &pb::CountCopies) -> Decision {
         let cursor_key = keys::copies_walk(&count.prefix);
         let Some(record) = self.tx.message::<pb::CopiesWalkRecord>(&cursor_key)? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         let mut after = record.after.to_vec();
         let (mut manifests, mut changed) = (0, 0);
@@ -290,12 +294,12 @@ impl Apply<'_> {
                         let after = after.into();
                         self.tx
                             .put_message(cursor_key, &pb::CopiesWalkRecord { after });
-                        return Ok(Ok(DONE));
+                        return Ok(DONE);
                     }
                 }
             }
         }
         self.tx.delete(cursor_key);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -153,7 +153,7 @@ impl Apply<'_> {
     /// Migrates the next batch of records: all tags first, then all manifests.
     pub fn migrate_provenance(&mut self) -> Decision {
         let Some(cursor) = self.tx.get(keys::PROVENANCE_MIGRATION)? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         let at_tags = cursor.starts_with(keys::TAGS);
         let prefix = if at_tags {
@@ -179,6 +179,6 @@ impl Apply<'_> {
             None if at_tags => self.tx.put(cursor_key, keys::REPOSITORY_MANIFESTS),
             None => self.tx.delete(cursor_key),
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

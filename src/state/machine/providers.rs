@@ -13,7 +13,7 @@ use crate::state::keys;
 use crate::state::machine::accounts::{
     CallerAuthority, MAX_ACCOUNTS, invalid, invalid_name, unknown,
 };
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision, refuse};
 use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 
 const MAX_PROVIDERS: usize = 50;
@@ -35,14 +35,16 @@ impl Apply<'_> {
     pub fn put_provider(&mut self, put: &pb::PutProvider) -> Decision {
         let new = match Provider::from_record(&put.name, put.provider.clone().unwrap_or_default()) {
             Ok(new) => new,
-            Err(error) => return Ok(Err(invalid(error))),
+            Err(error) => return Err(invalid(error).into()),
         };
         let before = self.provider(&put.name)?;
         if before.is_none() && self.tx.scan(keys::PROVIDERS)?.len() >= MAX_PROVIDERS {
             let message = format!("there are {MAX_PROVIDERS} providers; remove one first");
-            return Ok(Err(invalid(message).shown_as(format!(
-                "the limit of {MAX_PROVIDERS} identity providers is reached; remove one first"
-            ))));
+            return Err(invalid(message)
+                .shown_as(format!(
+                    "the limit of {MAX_PROVIDERS} identity providers is reached; remove one first"
+                ))
+                .into());
         }
         let created = before.is_none();
         if before.is_some_and(|before| before.settings.issuer != new.settings.issuer) {
@@ -50,17 +52,17 @@ impl Apply<'_> {
         }
         self.tx
             .put_message(keys::provider(&put.name), &new.settings);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created })))
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
     pub fn remove_provider(&mut self, remove: &pb::RemoveProvider) -> Decision {
         let key = keys::provider(&remove.name);
         if !self.tx.has(&key)? {
-            return Ok(Err(unknown("provider", &remove.name)));
+            return Err(unknown("provider", &remove.name).into());
         }
         self.tx.delete(key);
         self.expire_provider_accounts(&remove.name, remove.now_ms)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Expires the accounts of a provider's users. Active accounts with a local password become
@@ -95,13 +97,12 @@ impl Apply<'_> {
     /// Records a sign-in and extends the account's validity. The first sign-in creates the account.
     pub fn sign_in(&mut self, sign_in: &pb::SignIn) -> Decision {
         let Some(provider) = self.provider(&sign_in.provider)? else {
-            return Ok(Err(unknown("provider", &sign_in.provider)));
+            return Err(unknown("provider", &sign_in.provider).into());
         };
         if !is_valid_subject(&sign_in.subject) {
-            return Ok(Err(invalid("the provider does not say who it is")
-                .shown_as(
-                    "the identity provider did not return a valid subject for the user",
-                )));
+            return Err(invalid("the provider does not say who it is")
+                .shown_as("the identity provider did not return a valid subject for the user")
+                .into());
         }
         let key = keys::identity(&provider.settings.issuer, &sign_in.subject);
         let linked_name = self
@@ -111,10 +112,7 @@ impl Apply<'_> {
         let name = linked_name.unwrap_or_else(|| sign_in.name.clone());
         let mut record = match self.account(&name)? {
             Some(record) if self.tx.has(&key)? => record,
-            existing => match self.account_for_first_sign_in(sign_in, existing)? {
-                Ok(record) => record,
-                Err(refusal) => return Ok(Err(refusal)),
-            },
+            existing => self.account_for_first_sign_in(sign_in, existing)?,
         };
         record.identity = Some(pb::Identity {
             provider: sign_in.provider.clone(),
@@ -129,7 +127,7 @@ impl Apply<'_> {
         record.expires_at_ms = sign_in.at_ms.saturating_add(provider.settings.stay_ms);
         self.tx.put(key, name.as_bytes().to_vec());
         self.store_account(&name, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Selects the groups to store for a user. From cluster version 13 on, these include the
@@ -157,14 +155,14 @@ impl Apply<'_> {
         &self,
         sign_in: &pb::SignIn,
         existing: Option<pb::AccountRecord>,
-    ) -> io::Result<Result<pb::AccountRecord, Refusal>> {
+    ) -> Decision<pb::AccountRecord> {
         let name = &sign_in.name;
         if let Some(existing) = existing {
             let awaits_first_sign_in = |identity: &pb::Identity| {
                 identity.provider == sign_in.provider && identity.subject.is_empty()
             };
             if existing.identity.as_ref().is_some_and(awaits_first_sign_in) {
-                return Ok(Ok(existing));
+                return Ok(existing);
             }
             let message = format!(
                 "the name {name:?} is taken by somebody else here; if that is the same person, an admin links the account: roadstead user link {name} {}",
@@ -176,54 +174,57 @@ impl Apply<'_> {
                 sign_in.provider,
                 sign_in.subject.replace('\'', r"'\''")
             );
-            return Ok(Err(refuse(pb::Reason::NameTaken, message).shown_as(shown)));
+            return Err(refuse(pb::Reason::NameTaken, message)
+                .shown_as(shown)
+                .into());
         }
         if let Err(error) = name.parse::<AccountName>() {
-            return Ok(Err(invalid_name("an account", name, error)));
+            return Err(invalid_name("an account", name, error).into());
         }
         if self.tx.scan(keys::ACCOUNTS)?.len() >= MAX_ACCOUNTS {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
             ))
             .shown_as(format!(
                 "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
-            ))));
+            ))
+            .into());
         }
-        Ok(Ok(pb::AccountRecord {
+        Ok(pb::AccountRecord {
             kind: pb::AccountKind::User.into(),
             index: self.index,
             created_at_ms: sign_in.at_ms,
             created_by: sign_in.provider.clone(),
             ..pb::AccountRecord::default()
-        }))
+        })
     }
 
     /// Links a user to an identity provider, or unlinks it if the provider name is empty.
     pub fn link_account(&mut self, link: &pb::LinkAccount) -> Decision {
         if !CallerAuthority::of(link.authority.as_ref()).is_registry_admin() {
             let message = "only an admin of the whole registry (*:admin) may link accounts";
-            return Ok(Err(refuse(pb::Reason::NotAllowed, message)
-                .shown_as("linking or unlinking accounts requires `*:admin`")));
+            return Err(refuse(pb::Reason::NotAllowed, message)
+                .shown_as("linking or unlinking accounts requires `*:admin`")
+                .into());
         }
         let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
         let Some(mut record) = self.account(&link.name)?.filter(is_user) else {
-            return Ok(Err(unknown("user", &link.name)));
+            return Err(unknown("user", &link.name).into());
         };
         let is_unlink = link.provider.is_empty();
         if is_unlink && record.password.is_empty() {
             let message = "without the provider nobody could log in as it: give it a password first (roadstead user password), or remove it";
-            return Ok(Err(invalid(message).shown_as(
-                "cannot unlink a user who has no password; set one with `roadstead user \
+            return Err(invalid(message)
+                .shown_as(
+                    "cannot unlink a user who has no password; set one with `roadstead user \
                  password`, or remove the user",
-            )));
+                )
+                .into());
         }
         if !is_unlink && !self.tx.has(&keys::provider(&link.provider))? {
-            return Ok(Err(unknown("provider", &link.provider)));
+            return Err(unknown("provider", &link.provider).into());
         }
-        let issuer = match self.issuer_of_subject(link)? {
-            Ok(issuer) => issuer,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let issuer = self.issuer_of_subject(link)?;
         self.delete_identity_mapping(&record);
         if !link.subject.is_empty() {
             let key = keys::identity(&issuer, &link.subject);
@@ -239,34 +240,33 @@ impl Apply<'_> {
             record.expires_at_ms = 0;
         }
         self.store_account(&link.name, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Checks that the subject of `link` is valid and unused, and returns its issuer. The issuer is
     /// empty for a link without a subject.
-    fn issuer_of_subject(&self, link: &pb::LinkAccount) -> io::Result<Result<String, Refusal>> {
+    fn issuer_of_subject(&self, link: &pb::LinkAccount) -> Decision<String> {
         if link.subject.is_empty() {
-            return Ok(Ok(String::new()));
+            return Ok(String::new());
         }
         let Some(provider) = self.provider(&link.provider)? else {
-            return Ok(Err(unknown("provider", &link.provider)));
+            return Err(unknown("provider", &link.provider).into());
         };
         if !is_valid_subject(&link.subject) {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "a subject must have at most {MAX_SUBJECT_BYTES} bytes and no NUL character"
-            ))));
+            ))
+            .into());
         }
         let issuer = provider.settings.issuer;
-        Ok(
-            match self.tx.get(&keys::identity(&issuer, &link.subject))? {
-                Some(owner) if owner[..] != *link.name.as_bytes() => {
-                    let owner = String::from_utf8_lossy(&owner);
-                    let message = format!("this subject already belongs to the account {owner:?}");
-                    Err(refuse(pb::Reason::NameTaken, message))
-                }
-                _ => Ok(issuer),
-            },
-        )
+        match self.tx.get(&keys::identity(&issuer, &link.subject))? {
+            Some(owner) if owner[..] != *link.name.as_bytes() => {
+                let owner = String::from_utf8_lossy(&owner);
+                let message = format!("this subject already belongs to the account {owner:?}");
+                Err(refuse(pb::Reason::NameTaken, message).into())
+            }
+            _ => Ok(issuer),
+        }
     }
 
     /// Deletes the mapping from the account's issuer and subject to its name.

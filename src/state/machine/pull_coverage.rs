@@ -26,7 +26,7 @@ impl Apply<'_> {
             record.since_ms = previous.since_ms;
         }
         self.tx.put_message(keys::PULL_COVERAGE.to_vec(), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records the proposer's answer, unless a later round has been opened.
@@ -36,7 +36,7 @@ impl Apply<'_> {
             record.pending.retain(|node| *node != self.proposer.0);
             self.tx.put_message(keys::PULL_COVERAGE.to_vec(), &record);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Ends the covered period, because pulls may have been lost with a node or by a restore.

@@ -150,10 +150,7 @@ impl Apply<'_> {
     /// Restores manifests from the recycle bin and sets tags, for an undelete or a rollback.
     /// All checks run before the first write.
     pub fn restore(&mut self, restore: &pb::Restore) -> Decision {
-        let (repository, manifests, moves) = match parse(restore) {
-            Ok(parsed) => parsed,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let (repository, manifests, moves) = parse(restore)?;
         let name = repository.as_str();
         let mut missing = Vec::new();
         for digest in &manifests {
@@ -166,18 +163,16 @@ impl Apply<'_> {
             }
             if !is_binned {
                 let message = format!("{name}@{digest} is not in the bin any more");
-                return Ok(Err(refuse(pb::Reason::ManifestUnknown, message).shown_as(
-                    format!("{name}@{digest} is no longer in the recycle bin"),
-                )));
+                return Err(refuse(pb::Reason::ManifestUnknown, message)
+                    .shown_as(format!("{name}@{digest} is no longer in the recycle bin"))
+                    .into());
             }
             missing.push(digest);
         }
         let mut tags_to_move = Vec::new();
         for (tag, to, from) in &moves {
-            match self.should_move_tag(&repository, (tag, to, from.as_ref()), &manifests)? {
-                Ok(true) => tags_to_move.push((tag, to)),
-                Ok(false) => {}
-                Err(refusal) => return Ok(Err(refusal)),
+            if self.should_move_tag(&repository, (tag, to, from.as_ref()), &manifests)? {
+                tags_to_move.push((tag, to));
             }
         }
         let mut content = NewContent::of(name);
@@ -186,7 +181,7 @@ impl Apply<'_> {
         }
         content.tags = tags_to_move.iter().map(|(tag, _)| tag.as_str()).collect();
         if let Some(refusal) = self.check_quota(&content)? {
-            return Ok(Err(refusal));
+            return Err(refusal.into());
         }
         for digest in missing {
             self.restore_from_bin(&repository, digest)?;
@@ -210,7 +205,7 @@ impl Apply<'_> {
             self.move_tag(name, tag, tag_record)?;
             self.cancel_expiry(name, to)?;
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Gives an undeleted tag its former provenance and time. A rollback counts as a push.
@@ -258,34 +253,36 @@ impl Apply<'_> {
         repository: &RepositoryName,
         (tag, to, from): (&Tag, &Digest, Option<&Digest>),
         restored: &[Digest],
-    ) -> io::Result<Result<bool, Refusal>> {
+    ) -> Decision<bool> {
         let exists = restored.contains(to)
             || self
                 .tx
                 .has(&keys::repository_manifest(repository.as_str(), to))?;
         if !exists {
             let message = format!("{repository}@{to} is not there any more");
-            return Ok(Err(refuse(pb::Reason::ManifestUnknown, message)
-                .shown_as(format!("{repository}@{to} no longer exists"))));
+            return Err(refuse(pb::Reason::ManifestUnknown, message)
+                .shown_as(format!("{repository}@{to} no longer exists"))
+                .into());
         }
         let current = self.tag_record(repository.as_str(), tag.as_str())?;
         let current = current.map(|current| current.digest);
         let Some(from) = from else {
-            return Ok(Ok(current.is_none()));
+            return Ok(current.is_none());
         };
         if current != Some(from.to_string()) {
             let reason = pb::Reason::PreconditionFailed;
-            return Ok(Err(match current {
+            return Err(match current {
                 Some(current) => refuse(reason, format!("tag {tag} names {current} by now"))
                     .shown_as(format!("tag {tag} has changed and now points to {current}")),
                 None => refuse(reason, format!("tag {tag} does not exist any more")),
-            }));
+            }
+            .into());
         }
         if from == to {
-            return Ok(Ok(false));
+            return Ok(false);
         }
         let policy = self.policy(&repository.into())?;
-        Ok(immutable_tag_refusal(&policy, tag, &from.to_string()).map_or(Ok(true), Err))
+        Ok(immutable_tag_refusal(&policy, tag, &from.to_string()).map_or(Ok(true), Err)?)
     }
 
     /// Moves a manifest from the recycle bin back into its repository.
@@ -322,18 +319,16 @@ impl Apply<'_> {
     /// were deleted again after the command was proposed. Only a user can purge a reported image.
     pub fn empty_bin(&mut self, empty: &pb::EmptyBin) -> Decision {
         let Ok(repository) = empty.repository.parse::<RepositoryName>() else {
-            return Ok(Err(invalid("not a repository name")));
+            return Err(invalid("not a repository name").into());
         };
         if empty.manifests.len() > MAX_RECYCLED_PER_ENTRY {
-            return Ok(Err(invalid(format!(
-                "at most {MAX_RECYCLED_PER_ENTRY} go at once"
-            ))));
+            return Err(invalid(format!("at most {MAX_RECYCLED_PER_ENTRY} go at once")).into());
         }
         let days = self.policy(&(&repository).into())?.bin_days.value;
         let is_paused = self.cluster()?.collection_pause.is_some();
         // A nonzero `days` marks an automatic purge, which yields to a pause or a longer period.
         if empty.days > 0 && (is_paused || days > empty.days) {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let mut reported = BTreeMap::new();
         if empty.days > 0 && !Fault::PurgesReportedImages.is_injected() {
@@ -357,6 +352,6 @@ impl Apply<'_> {
                 self.purge_from_bin(&RepositoryManifest { repository, digest })?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -232,10 +232,9 @@ impl Apply<'_> {
         let rules = self.copy_rules()?;
         for receipt in &record_replicas.receipts {
             let Ok(digest) = receipt.digest.parse::<Digest>() else {
-                return Ok(Err(refuse(
-                    pb::Reason::Invalid,
-                    format!("digest {:?}", receipt.digest),
-                )));
+                return Err(
+                    refuse(pb::Reason::Invalid, format!("digest {:?}", receipt.digest)).into(),
+                );
             };
             let blob = self.blob_record(&digest)?;
             let Some(blob) = blob.filter(|blob| blob.refs > 0 && blob.size == receipt.size) else {
@@ -248,7 +247,7 @@ impl Apply<'_> {
                 self.change_placement(&digest, |apply| apply.set_holder(&digest, store, true))?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Releases replicas that the policies no longer allow in the proposer's region. A replica is
@@ -257,7 +256,7 @@ impl Apply<'_> {
     pub fn release(&mut self, release_replicas: &pb::Release) -> Decision {
         let (rules, nodes) = (self.copy_rules()?, self.nodes()?);
         let Some(proposer) = nodes.iter().find(|node| node.id == self.proposer) else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         for digest in &release_replicas.digests {
             let Ok(digest) = digest.parse::<Digest>() else {
@@ -282,31 +281,31 @@ impl Apply<'_> {
                 self.set_holder(&digest, proposer.store, false)?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Removes the proposer as a holder of the blobs. Always accepted, but a node can report only
     /// its own losses.
     pub fn lost(&mut self, record_lost_blobs: &pb::Lost) -> Decision {
         let Some(store) = self.proposer_store()? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         for digest in &record_lost_blobs.digests {
             if let Ok(digest) = digest.parse::<Digest>() {
                 self.drop_holder(&digest, store)?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records the proposer's cached copies of referenced blobs.
     pub fn cached(&mut self, record_cached_copies: &pb::Cached) -> Decision {
         let proposer: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
         if proposer.is_some_and(|record| record.removing > 0) {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let Some(store) = self.proposer_store()? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         for digest in &record_cached_copies.digests {
             let Ok(digest) = digest.parse::<Digest>() else {
@@ -316,6 +315,6 @@ impl Apply<'_> {
                 self.set_holder(&digest, store, false)?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

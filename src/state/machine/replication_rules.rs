@@ -24,7 +24,7 @@ const MAX_SETTINGS_BYTES: usize = 64 << 10;
 const MAX_REPORT_BYTES: usize = 128 << 10;
 
 fn invalid(message: impl Into<String>) -> Decision {
-    Ok(Err(refuse(pb::Reason::Invalid, message)))
+    Err(refuse(pb::Reason::Invalid, message).into())
 }
 
 fn unknown_rule() -> Refusal {
@@ -54,7 +54,7 @@ impl Apply<'_> {
         }
         let mut record = stored.unwrap_or_default();
         if record.settings.as_ref() == Some(&settings) {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         if record.settings.as_ref().map(|old| &old.cron) != Some(&settings.cron) {
             record.cron_from_ms = put.at_ms;
@@ -69,16 +69,16 @@ impl Apply<'_> {
         record.changed_at_ms = put.at_ms;
         record.revision = self.index;
         self.tx.put_message(key, &record);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created })))
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
     pub fn remove_replication_rule(&mut self, remove: &pb::RemoveReplicationRule) -> Decision {
         let key = keys::replication_rule(&remove.name);
         if !self.tx.has(&key)? {
-            return Ok(Err(unknown_rule()));
+            return Err(unknown_rule().into());
         }
         self.tx.delete(key);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Makes a rule due. Requests that arrive before the next run starts share that run.
@@ -152,14 +152,14 @@ impl Apply<'_> {
     ) -> Decision {
         let key = keys::replication_rule(name);
         let Some(mut record) = self.tx.message::<pb::ReplicationRuleRecord>(&key)? else {
-            return Ok(Err(unknown_rule()));
+            return Err(unknown_rule().into());
         };
         if revision.is_some_and(|revision| revision != record.revision) {
             let message = "the replication rule has changed";
-            return Ok(Err(refuse(pb::Reason::PreconditionFailed, message)));
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
         }
         update(&mut record);
         self.tx.put_message(key, &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

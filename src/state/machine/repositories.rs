@@ -88,6 +88,6 @@ impl Apply<'_> {
                 self.tx.put_message(key, &record);
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

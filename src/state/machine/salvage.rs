@@ -18,7 +18,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::keys;
-use crate::state::machine::context::Apply;
+use crate::state::machine::context::{Apply, catch_refusal};
 use crate::state::machine::links::{RepositoryManifest, blobs, digests, set_demand, sizes};
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
@@ -245,7 +245,7 @@ impl Apply<'_> {
         let create = survivor.cluster.as_ref();
         let create = create
             .ok_or_else(|| invalid("both the node's identity and the cluster record are lost"))?;
-        self.create_cluster(create).map(drop)
+        catch_refusal(self.create_cluster(create)).map(drop)
     }
 
     fn ensure_boot(&mut self, node: NodeId, boot: u64, survivor: &Survivor) -> io::Result<()> {

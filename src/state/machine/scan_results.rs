@@ -31,18 +31,19 @@ impl Apply<'_> {
         let mut new = match Scanner::from_record(&put.name, put.scanner.clone().unwrap_or_default())
         {
             Ok(new) => new,
-            Err(error) => return Ok(Err(invalid(error))),
+            Err(error) => return Err(invalid(error).into()),
         };
         let key = keys::scanner(&put.name);
         let old: Option<pb::ScannerRecord> = self.tx.message(&key)?;
         let created = old.is_none();
         if created && self.tx.scan(keys::SCANNERS)?.len() >= MAX_SCANNERS {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "there are {MAX_SCANNERS} scanners; remove one first"
             ))
             .shown_as(format!(
                 "the limit of {MAX_SCANNERS} scanners is reached; remove one first"
-            ))));
+            ))
+            .into());
         }
         if self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             let unchanged = old.filter(|old| old.prefix == new.settings.prefix);
@@ -50,35 +51,35 @@ impl Apply<'_> {
             new.settings.covers_from = unchanged.map_or(self.index, |old| old.covers_from);
         }
         self.tx.put_message(key, &new.settings);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created })))
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
     pub fn remove_scanner(&mut self, remove: &pb::RemoveScanner) -> Decision {
         let key = keys::scanner(&remove.name);
         if !self.tx.has(&key)? {
-            return Ok(Err(unknown("scanner", &remove.name)));
+            return Err(unknown("scanner", &remove.name).into());
         }
         self.tx.delete(key);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Applies `NoteVerdict`, which records signers, and findings in the single-result format of
     /// cluster version 12.
     pub fn record_legacy_scan(&mut self, command: &pb::NoteVerdict) -> Decision {
         let Ok(digest) = command.digest.parse::<Digest>() else {
-            return Ok(Err(invalid("not a digest")));
+            return Err(invalid("not a digest").into());
         };
         let is_too_large = command
             .findings
             .as_ref()
             .is_some_and(|findings| findings.encoded_len() > MAX_RESULT_BYTES);
         if is_too_large || command.signers.len() > MAX_SIGNERS {
-            return Ok(Err(invalid("more than is kept of one image").shown_as(
-                "the scan result is too large, or the image has too many signers",
-            )));
+            return Err(invalid("more than is kept of one image")
+                .shown_as("the scan result is too large, or the image has too many signers")
+                .into());
         }
         if !self.tx.has(&keys::manifest(&digest))? {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let key = keys::scan_results(&digest);
         let mut record: pb::VerdictRecord = self.tx.message(&key)?.unwrap_or_default();
@@ -89,30 +90,30 @@ impl Apply<'_> {
         let excess = record.signers.len().saturating_sub(MAX_SIGNERS);
         record.signers.drain(..excess);
         self.put_scan_results(&digest, &record)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records what a manifest's blobs contain, unless the manifest has been deleted meanwhile.
     pub(super) fn record_inspection(&mut self, note: &pb::NoteInspection) -> Decision {
         let Ok(digest) = note.digest.parse::<Digest>() else {
-            return Ok(Err(invalid("the digest of the inspection is invalid")));
+            return Err(invalid("the digest of the inspection is invalid").into());
         };
         if self.tx.has(&keys::manifest(&digest))? {
             self.tx.put_message(keys::inspection(&digest), note);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records the outcome of a scan, unless the image or the scanner has been removed meanwhile.
     pub(super) fn record_scan(&mut self, command: &pb::NoteScan) -> Decision {
         let (Ok(digest), Some(new)) = (command.digest.parse::<Digest>(), &command.scan) else {
-            return Ok(Err(invalid("the scan result or its digest is invalid")));
+            return Err(invalid("the scan result or its digest is invalid").into());
         };
         if new.encoded_len() > MAX_RESULT_BYTES {
-            return Ok(Err(invalid("the scan result is too large")));
+            return Err(invalid("the scan result is too large").into());
         }
         if !self.tx.has(&keys::manifest(&digest))? || !self.tx.has(&keys::scanner(&new.scanner))? {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let key = keys::scan_results(&digest);
         let mut record: pb::VerdictRecord = self.tx.message(&key)?.unwrap_or_default();
@@ -144,7 +145,7 @@ impl Apply<'_> {
         record.scans = others;
         record.scans.push(scan);
         self.put_scan_results(&digest, &record)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Stores an image's results and, from cluster version 13 on, their summary for the search.

@@ -197,7 +197,7 @@ impl Apply<'_> {
                 (record.erase_up_to, record.previous_keys) = (0, Vec::new());
                 self.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
             }
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         self.atomically(|apply| {
             let (mut values, mut is_valid) = (command.values.iter(), !command.key_id.is_empty());
@@ -207,7 +207,7 @@ impl Apply<'_> {
                 secret.set(value);
             })?;
             if !is_valid || fingerprint != command.fingerprint {
-                return Ok(Err(secrets_changed()));
+                return Err(secrets_changed().into());
             }
             let previous = std::mem::replace(&mut record.key_id, command.key_id.clone());
             record.previous_keys.push(previous);
@@ -219,7 +219,7 @@ impl Apply<'_> {
                 record.erase_up_to = apply.index;
             }
             apply.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
-            Ok(Ok(DONE))
+            Ok(DONE)
         })
     }
 

@@ -31,7 +31,7 @@ impl Apply<'_> {
                 "a sync record needs a repository, a peer name of 1 to {MAX_PEER_BYTES} bytes, and at most \
                  {MAX_TAGS} valid tags and digests"
             );
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         for entry in &record.tags {
             let key = keys::synced_tag(&record.repository, &record.peer, &entry.tag);
@@ -44,6 +44,6 @@ impl Apply<'_> {
                 );
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

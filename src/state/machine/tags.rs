@@ -149,7 +149,7 @@ impl Apply<'_> {
         if forget.tags.len() > MAX_FORGOTTEN_TAGS {
             let message =
                 format!("one entry drops the history of at most {MAX_FORGOTTEN_TAGS} tags");
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         for tag in &forget.tags {
             if self.is_history_obsolete(&forget.repository, tag)? {
@@ -159,7 +159,7 @@ impl Apply<'_> {
                 }
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Removes a tag and updates usage. The caller is responsible for its history and events.

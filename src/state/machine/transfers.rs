@@ -54,7 +54,7 @@ impl Apply<'_> {
             let shown = format!(
                 "the transfer name must have 1 to {MAX_TRANSFER_NAME_BYTES} bytes, and the report at most {MAX_REPORT_BYTES} bytes"
             );
-            return Ok(Err(refuse(pb::Reason::Invalid, stored).shown_as(shown)));
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
         }
         let others = self.other_transfers(&command.name)?;
         if others.len() >= MAX_REPORTS {
@@ -67,12 +67,12 @@ impl Apply<'_> {
                 others.first().map(|(key, _)| key)
             };
             let Some(evicted) = evicted else {
-                return Ok(Err(refuse(pb::Reason::Quota, TRANSFERS_FULL)));
+                return Err(refuse(pb::Reason::Quota, TRANSFERS_FULL).into());
             };
             self.tx.delete(evicted.clone());
         }
         self.tx.put_message(keys::transfer(&command.name), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Returns whether the report would evict a protected one. That happens only below cluster

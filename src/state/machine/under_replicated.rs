@@ -45,7 +45,7 @@ impl Apply<'_> {
                 self.set_under_replicated(&repo_manifest, false);
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Returns whether every blob that the push provided has replicas on available nodes in as many

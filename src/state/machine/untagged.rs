@@ -26,17 +26,17 @@ const POLICY_ACTOR: &str = "roadstead";
 impl Apply<'_> {
     pub fn expire_untagged(&mut self, expire: &pb::ExpireUntagged) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
-            return Ok(Err(refuse(pb::Reason::Invalid, "not a repository name")));
+            return Err(refuse(pb::Reason::Invalid, "not a repository name").into());
         };
         if expire.manifests.len() > MAX_UNTAGGED_PER_ENTRY {
             let message = format!("at most {MAX_UNTAGGED_PER_ENTRY} manifests expire at once");
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         let cluster = self.cluster()?;
         let policy = self.policy(&(&repository).into())?;
         let is_policy_unchanged = expire.days > 0 && policy.untagged_days.value == expire.days;
         if cluster.collection_pause.is_some() || !is_policy_unchanged {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let now_ms = self.log_time_ms()?.max(1);
         let mut blobs = 0;
@@ -74,6 +74,6 @@ impl Apply<'_> {
                 }
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

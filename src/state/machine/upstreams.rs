@@ -22,7 +22,7 @@ const MAX_RATE_LIMITS: usize = 100;
 
 impl Apply<'_> {
     pub fn put_upstream(&mut self, put: &pb::PutUpstream) -> Decision {
-        let invalid = |message: String| Ok(Err(refuse(pb::Reason::Invalid, message)));
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let new = match Upstream::from_record(&put.name, put.upstream.clone().unwrap_or_default()) {
             Ok(new) => new,
             Err(error) => return invalid(error.to_string()),
@@ -34,33 +34,33 @@ impl Apply<'_> {
                 // The stored message includes this text, so its wording must not change.
                 let stored = format!("{conflict} is of upstream {} already", other.name);
                 let shown = format!("{conflict} is already used by upstream {}", other.name);
-                return Ok(Err(refuse(pb::Reason::Invalid, stored).shown_as(shown)));
+                return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
             }
         }
         if others().count() >= MAX_UPSTREAMS {
             let stored = format!("there are {MAX_UPSTREAMS} upstreams; remove one first");
             let shown =
                 format!("the limit of {MAX_UPSTREAMS} upstreams is reached; remove one first");
-            return Ok(Err(refuse(pb::Reason::Invalid, stored).shown_as(shown)));
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
         }
         let before = upstreams.iter().find(|before| before.name == new.name);
         let mut record = new.settings;
         // `allowances` are the rate limits that the upstream reported, which an update retains.
         record.allowances = before.map_or(Vec::new(), |before| before.settings.allowances.clone());
         self.tx.put_message(keys::upstream(&new.name), &record);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done {
+        Ok(pb::outcome::Result::Done(pb::Done {
             created: before.is_none(),
-        })))
+        }))
     }
 
     pub fn remove_upstream(&mut self, remove: &pb::RemoveUpstream) -> Decision {
         let key = keys::upstream(&remove.name);
         if self.tx.get(&key)?.is_none() {
             let message = format!("there is no upstream {:?}", remove.name);
-            return Ok(Err(refuse(pb::Reason::Invalid, message)));
+            return Err(refuse(pb::Reason::Invalid, message).into());
         }
         self.tx.delete(key);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records the result of revalidating a cached tag against its upstream. `gone` means that the
@@ -86,15 +86,15 @@ impl Apply<'_> {
             let key = keys::tag(&checked.repository, &checked.tag);
             self.tx.put_message(key, &record);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn record_manifest_pull(&mut self, pulled: &pb::PulledManifest) -> Decision {
         let Ok(digest) = pulled.digest.parse() else {
-            return Ok(Err(refuse(pb::Reason::Invalid, "not a digest")));
+            return Err(refuse(pb::Reason::Invalid, "not a digest").into());
         };
         self.update_pull_time(&pulled.repository, &digest, pulled.at_ms)?;
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Advances the last pull time of a manifest, if the repository has it.
@@ -125,6 +125,6 @@ impl Apply<'_> {
             rate_limits.truncate(MAX_RATE_LIMITS);
             self.tx.put_message(key, &record);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

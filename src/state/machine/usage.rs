@@ -214,7 +214,7 @@ impl Apply<'_> {
     /// Each step is bounded, so that it cannot stall the log.
     pub fn backfill_usage(&mut self) -> Decision {
         let Some(mut walk) = self.tx.message::<pb::UsageWalkRecord>(keys::USAGE_WALK)? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         let mut budget = BACKFILL_BATCH_SIZE;
         while budget > 0 {
@@ -235,7 +235,7 @@ impl Apply<'_> {
             let tags = self.tx.first(keys::TAGS, &walk.tag, budget)?;
             let Some((last, _)) = tags.last() else {
                 self.tx.delete(keys::USAGE_WALK.to_vec());
-                return Ok(Ok(DONE));
+                return Ok(DONE);
             };
             walk.tag = last.clone().into();
             for (key, _) in &tags {
@@ -246,7 +246,7 @@ impl Apply<'_> {
             }
         }
         self.tx.put_message(keys::USAGE_WALK.to_vec(), &walk);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Adds a blob to the usage of every prefix that links it, and returns its number of links.

@@ -48,16 +48,17 @@ impl Apply<'_> {
     pub fn put_webhook(&mut self, put: &pb::PutWebhook) -> Decision {
         let new = match Webhook::from_record(&put.name, put.webhook.clone().unwrap_or_default()) {
             Ok(new) => new,
-            Err(error) => return Ok(Err(invalid(error))),
+            Err(error) => return Err(invalid(error).into()),
         };
         let before = self.webhook(&put.name)?;
         if before.is_none() && self.tx.scan(keys::WEBHOOKS)?.len() >= MAX_WEBHOOKS {
-            return Ok(Err(invalid(format!(
+            return Err(invalid(format!(
                 "there are {MAX_WEBHOOKS} webhooks; remove one first"
             ))
             .shown_as(format!(
                 "the limit of {MAX_WEBHOOKS} webhooks is reached; remove one first"
-            ))));
+            ))
+            .into());
         }
         let created = before.is_none();
         let (next, replay) = match before {
@@ -72,26 +73,26 @@ impl Apply<'_> {
             ..new.settings
         };
         self.tx.put_message(keys::webhook(&put.name), &record);
-        Ok(Ok(pb::outcome::Result::Done(pb::Done { created })))
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
     pub fn remove_webhook(&mut self, remove: &pb::RemoveWebhook) -> Decision {
         let key = keys::webhook(&remove.name);
         if !self.tx.has(&key)? {
-            return Ok(Err(unknown("webhook", &remove.name)));
+            return Err(unknown("webhook", &remove.name).into());
         }
         self.tx.delete(key);
         for (key, _) in self.tx.scan(&keys::rejected_events(&remove.name))? {
             self.tx.delete(key);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records a webhook's delivery position and last error. With `again`, starts a replay from the
     /// given event, and updates from before that replay are ignored from then on.
     pub fn record_delivery(&mut self, command: &pb::NoteDelivery) -> Decision {
         let Some(mut record) = self.webhook(&command.name)? else {
-            return Ok(Err(unknown("webhook", &command.name)));
+            return Err(unknown("webhook", &command.name).into());
         };
         let range = self.event_range()?;
         if command.again {
@@ -114,16 +115,16 @@ impl Apply<'_> {
                         command.next
                     )
                 };
-                return Ok(Err(invalid(stored).shown_as(shown)));
+                return Err(invalid(stored).shown_as(shown).into());
             }
             record.index = self.index;
             record.replay = self.index;
             record.next = command.next;
         } else if command.replay != record.replay {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         } else if command.next < record.next && self.supports(VERSION_WITH_REJECTED_EVENTS)? {
             // Ignore a stale update, because its rejections would count against a later event.
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         record.next = record.next.max(command.next.min(range.next));
         record.trouble.clone_from(&command.trouble);
@@ -131,18 +132,18 @@ impl Apply<'_> {
             last_error.answer = truncated(&last_error.answer);
         }
         self.tx.put_message(keys::webhook(&command.name), &record);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Records a rejected event and skips it. At the limit, deletes the lowest-numbered record.
     pub fn reject_event(&mut self, reject: &pb::RejectEvent) -> Decision {
         let Some(mut webhook) = self.webhook(&reject.name)? else {
-            return Ok(Err(unknown("webhook", &reject.name)));
+            return Err(unknown("webhook", &reject.name).into());
         };
         let is_current = reject.replay == webhook.replay && reject.event >= webhook.next;
         let append_event: Option<pb::EventRecord> = self.tx.message(&keys::event(reject.event))?;
         if !is_current || append_event.is_none() {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         }
         let key = keys::rejected_event(&reject.name, reject.event);
         let recorded = self.tx.scan(&keys::rejected_events(&reject.name))?;
@@ -159,14 +160,14 @@ impl Apply<'_> {
         webhook.next = reject.event + 1;
         webhook.trouble = None;
         self.tx.put_message(keys::webhook(&reject.name), &webhook);
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     pub fn forget_rejections(&mut self, forget: &pb::ForgetRejections) -> Decision {
         for number in forget.events.iter().take(MAX_REJECTED_EVENTS) {
             self.tx.delete(keys::rejected_event(&forget.name, *number));
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Emits the event for a tag that was pushed or deleted. For a deletion, `moved` has no digest
@@ -243,7 +244,7 @@ impl Apply<'_> {
                 })?;
             }
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Appends an event to the event log, unless there are no webhooks.
@@ -270,11 +271,11 @@ impl Apply<'_> {
     pub fn announce_replicated(&mut self, announce: &pb::AnnounceWhole) -> Decision {
         let key = keys::event(announce.event);
         let Some(pushed) = self.tx.get(&key)? else {
-            return Ok(Ok(DONE));
+            return Ok(DONE);
         };
         let mut pushed: pb::EventRecord = decode("event", &pushed)?;
         if pushed.kind != Kind::Push.as_str() {
-            return Ok(Err(invalid("only what was pushed comes to be whole")));
+            return Err(invalid("only what was pushed comes to be whole").into());
         }
         for region in &announce.regions {
             if pushed.regions.contains(region) {
@@ -291,7 +292,7 @@ impl Apply<'_> {
         if self.tx.has(&key)? {
             self.tx.put_message(key, &pushed);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 
     /// Deletes one batch of the events whose numbers are below `before`.
@@ -308,6 +309,6 @@ impl Apply<'_> {
             range.first = before;
             self.tx.put_message(keys::EVENT_RANGE.to_vec(), &range);
         }
-        Ok(Ok(DONE))
+        Ok(DONE)
     }
 }

@@ -7,6 +7,7 @@ use crate::model::access::Grant;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
+use crate::state::machine::context::catch_refusal;
 use crate::state::query::accounts::Account;
 use crate::state::query::view::View;
 
@@ -31,8 +32,8 @@ impl View {
         body: &Body,
         now_ms: u64,
     ) -> io::Result<Option<pb::Refused>> {
-        let guarded = self.dry_run(|apply| apply.guard_access_change(body, Some(now_ms)))?;
-        Ok(guarded.err().map(|refusal| refusal.shown()))
+        let guarded = self.dry_run(|apply| apply.guard_access_change(body, Some(now_ms)));
+        Ok(catch_refusal(guarded)?.err().map(|refusal| refusal.shown()))
     }
 
     /// Returns why giving `grant` to the account `name` needs consent, if it does.

@@ -8,6 +8,7 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
+use crate::state::machine::context::catch_refusal;
 use crate::state::machine::node_info::NodeInfo;
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::machine::{node_info, placements};
@@ -80,7 +81,7 @@ impl View {
         node: &NodeInfo,
         forced: bool,
     ) -> io::Result<Option<String>> {
-        let refusal = self.dry_run(|apply| apply.try_removal(node, forced))?;
+        let refusal = catch_refusal(self.dry_run(|apply| apply.try_removal(node, forced)))?.err();
         Ok(refusal.map(|refusal| refusal.shown().message))
     }
 

@@ -14,6 +14,7 @@ use crate::model::policy;
 use crate::model::policy::{CopyRules, Defaults, Effective, Key, Prefix, Regions, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
+use crate::state::machine::context::catch_refusal;
 use crate::state::machine::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::placements;
 use crate::state::machine::reads::settings;
@@ -120,8 +121,10 @@ impl View {
             .regions
             .as_ref()
             .filter(|_| proposed.regions != before.regions);
-        let decision = self.dry_run(|apply| apply.replace_policy(prefix, regions, proposed))?;
-        Ok(decision.err().map(|refusal| refusal.shown()))
+        let decision = self.dry_run(|apply| apply.replace_policy(prefix, regions, proposed));
+        Ok(catch_refusal(decision)?
+            .err()
+            .map(|refusal| refusal.shown()))
     }
 
     /// Returns the refusal that a change of `keys` by an administrator of `prefix` would meet.
