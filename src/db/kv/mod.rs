@@ -14,6 +14,7 @@ mod gaps;
 mod journal;
 pub(crate) mod layered;
 mod memory;
+pub(crate) mod paging;
 mod replay;
 mod scan;
 mod sled;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::db::kv::batch::{Batch, Pair, prefix_end};
+use crate::db::kv::paging::paged;
 use crate::db::kv::{engine, journal, memory, write_behind};
 
 /// A handle to one tree. The variant determines how writes reach the storage engine.
@@ -115,6 +116,22 @@ impl Tree {
         let from = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         self.page(from, to, limit)
+    }
+
+    /// Iterates over the pairs whose keys begin with `prefix`.
+    pub(crate) fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = io::Result<Pair>> {
+        paged(move |last: Option<&Pair>, limit| {
+            self.prefix_page(prefix, last.map(|(key, _)| &key[..]), limit)
+        })
+    }
+
+    /// Like [`Self::scan`], but in one read. For prefixes with a limited number of keys.
+    pub(crate) fn all(&self, prefix: &[u8]) -> io::Result<Vec<Pair>> {
+        self.prefix_page(prefix, None, usize::MAX)
+    }
+
+    pub(crate) fn has_prefix(&self, prefix: &[u8]) -> io::Result<bool> {
+        Ok(!self.prefix_page(prefix, None, 1)?.is_empty())
     }
 
     /// Returns the pair with the greatest key. This scans the whole tree if it is layered.

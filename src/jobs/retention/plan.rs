@@ -21,7 +21,6 @@ const MAX_AUTOMATIC_TAGS: usize = 10;
 const MAX_AUTOMATIC_PERCENT: usize = 20;
 /// The maximum number of tags in one plan.
 pub const MAX_PLAN_TAGS: usize = 500_000;
-const PAGE_SIZE: usize = 1000;
 
 /// A tag and the decision for it.
 #[derive(Clone, Debug)]
@@ -154,16 +153,9 @@ impl<'a> Planner<'a> {
         repository: &RepositoryName,
         limit: usize,
     ) -> io::Result<Option<Vec<(String, pb::TagRecord)>>> {
-        let mut records: Vec<(String, _)> = Vec::new();
-        while records.len() <= limit {
-            let after = records.last().map(|(tag, _)| tag.as_str());
-            let page = self.view.tag_records(repository, after, PAGE_SIZE)?;
-            if page.is_empty() {
-                return Ok(Some(records));
-            }
-            records.extend(page);
-        }
-        Ok(None)
+        let records = self.view.all_tags(repository).take(limit.saturating_add(1));
+        let records = records.collect::<io::Result<Vec<_>>>()?;
+        Ok((records.len() <= limit).then_some(records))
     }
 
     /// Decides for each tag whether it is retained or deleted.

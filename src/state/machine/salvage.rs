@@ -27,8 +27,6 @@ use crate::state::machine::version::COMMAND_VERSION;
 pub(crate) const LOST_AND_FOUND: &str = "lost-and-found";
 /// The kinds of keys that are built again instead of copied.
 const REBUILT_KINDS: &[u8] = b"HrlgvfkmbdnhiwWezNBQY";
-/// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
-const PAGE_SIZE: usize = 16;
 
 /// The node whose store is salvaged. Its values replace lost records.
 pub(crate) struct Survivor {
@@ -56,16 +54,8 @@ fn each(
     prefix: &[u8],
     mut visit: impl FnMut(&[u8], Bytes) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = tree.prefix_page(prefix, after.as_deref(), PAGE_SIZE)?;
-        let Some((last, _)) = page.last() else {
-            return Ok(());
-        };
-        after = Some(last.clone());
-        page.into_iter()
-            .try_for_each(|(key, value)| visit(&key, value))?;
-    }
+    tree.scan(prefix)
+        .try_for_each(|pair| pair.and_then(|(key, value)| visit(&key, value)))
 }
 
 /// Splits `KIND REPOSITORY 0 REST`.

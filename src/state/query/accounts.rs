@@ -202,7 +202,7 @@ impl View {
     }
 
     pub fn has_accounts(&self) -> io::Result<bool> {
-        Ok(!self.tree.prefix_page(keys::ACCOUNTS, None, 1)?.is_empty())
+        self.tree.has_prefix(keys::ACCOUNTS)
     }
 
     /// Returns the last reported use of an account, in milliseconds since the Unix epoch.

@@ -49,7 +49,7 @@ impl View {
     fn with_holders(&self, digest: &Digest, record: &pb::BlobRecord) -> io::Result<Blob> {
         let prefix = keys::holders(digest);
         let mut holders = Vec::new();
-        for (key, value) in self.tree.prefix_page(&prefix, None, usize::MAX)? {
+        for (key, value) in self.tree.all(&prefix)? {
             let counted = decode::<pb::HolderRecord>("holder record", &value)?.counted;
             if let Some((store, _)) = keys::take_node(&key[prefix.len()..]) {
                 let node = self.store_owner(store)?;

@@ -180,26 +180,20 @@ impl View {
         mut has_blob: impl FnMut(&Digest, u64) -> io::Result<bool>,
         mut visit: impl FnMut(&RepositoryName, &Digest, &[String], Option<Incomplete>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut after: Option<Vec<u8>> = None;
-        loop {
-            let page = self.tree.prefix_page(b"l", after.as_deref(), PAGE_SIZE)?;
-            for (key, _) in &page {
-                let Some((name, digest)) = keys::take_repository_manifest(key) else {
-                    continue;
-                };
-                if keys::repository_of_bin(name).is_some() {
-                    continue;
-                }
-                let repository: RepositoryName = name.parse().map_err(invalid)?;
-                let missing = self.missing_parts(&repository, &digest, &mut has_blob)?;
-                let tags = self.names(&keys::tags_of(name, &digest), None, usize::MAX)?;
-                visit(&repository, &digest, &tags, missing)?;
+        for pair in self.tree.scan(keys::REPOSITORY_MANIFESTS) {
+            let (key, _) = &pair?;
+            let Some((name, digest)) = keys::take_repository_manifest(key) else {
+                continue;
+            };
+            if keys::repository_of_bin(name).is_some() {
+                continue;
             }
-            match page.last() {
-                Some((last, _)) if page.len() == PAGE_SIZE => after = Some(last.to_vec()),
-                _ => return Ok(()),
-            }
+            let repository: RepositoryName = name.parse().map_err(invalid)?;
+            let missing = self.missing_parts(&repository, &digest, &mut has_blob)?;
+            let tags = self.names(&keys::tags_of(name, &digest), None, usize::MAX)?;
+            visit(&repository, &digest, &tags, missing)?;
         }
+        Ok(())
     }
 
     /// Returns the parts that are absent or that `has_blob` rejects, or `None` if there are none.

@@ -12,8 +12,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::query::view::View;
 
-const PAGE_SIZE: usize = 500;
-
 /// A deleted tag and its last digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedTag {
@@ -34,17 +32,10 @@ pub struct LegalHold {
 impl View {
     /// Counts the manifests and tag changes that this state has and `other` lacks.
     pub(crate) fn count_pushes_missing_from(&self, other: &View) -> io::Result<u64> {
-        const PAGE_SIZE: usize = 1000;
         let mut missing = 0;
         for prefix in [keys::REPOSITORY_MANIFESTS, keys::TAG_HISTORIES] {
-            let mut page = self.tree.prefix_page(prefix, None, PAGE_SIZE)?;
-            while let Some((last, _)) = page.last() {
-                for (key, _) in &page {
-                    missing += u64::from(other.tree.get(key)?.is_none());
-                }
-                page = self
-                    .tree
-                    .prefix_page(prefix, Some(last.as_ref()), PAGE_SIZE)?;
+            for pair in self.tree.scan(prefix) {
+                missing += u64::from(other.tree.get(&pair?.0)?.is_none());
             }
         }
         Ok(missing)
@@ -57,7 +48,7 @@ impl View {
         tag: &Tag,
     ) -> io::Result<Vec<pb::TagRecord>> {
         let prefix = keys::tag_history(repository.as_str(), tag.as_str());
-        let found = self.tree.prefix_page(&prefix, None, usize::MAX)?;
+        let found = self.tree.all(&prefix)?;
         let records = found.iter().rev();
         records
             .map(|(_, value)| decode("tag record", value))
@@ -69,37 +60,29 @@ impl View {
         let prefix = keys::tag_histories(repository.as_str());
         // The tag being scanned, its digest before the latest entry, and that entry.
         let mut last: Option<(Tag, Option<Digest>, pb::TagRecord)> = None;
-        let (mut found, mut after) = (Vec::new(), None::<bytes::Bytes>);
+        let mut found = Vec::new();
         let as_deleted = |last: Option<(Tag, Option<Digest>, pb::TagRecord)>| {
             let (tag, previous_digest, record) = last?;
             let digest = previous_digest.filter(|_| record.digest.is_empty())?;
             let index = record.index;
             Some(DeletedTag { tag, digest, index })
         };
-        loop {
-            let page = self
-                .tree
-                .prefix_page(&prefix, after.as_deref(), PAGE_SIZE)?;
-            for (key, value) in &page {
-                let rest = &key[prefix.len()..];
-                let name = rest.split(|byte| *byte == 0).next().unwrap_or_default();
-                let tag: Tag = String::from_utf8_lossy(name).parse().map_err(invalid)?;
-                let record: pb::TagRecord = decode("tag record", value)?;
-                let before = match last.take() {
-                    Some((last_tag, previous_digest, before)) if last_tag == tag => {
-                        before.digest.parse().ok().or(previous_digest)
-                    }
-                    other => {
-                        found.extend(as_deleted(other));
-                        None
-                    }
-                };
-                last = Some((tag, before, record));
-            }
-            match page.last() {
-                Some((key, _)) if page.len() == PAGE_SIZE => after = Some(key.clone()),
-                _ => break,
-            }
+        for pair in self.tree.scan(&prefix) {
+            let (key, value) = &pair?;
+            let rest = &key[prefix.len()..];
+            let name = rest.split(|byte| *byte == 0).next().unwrap_or_default();
+            let tag: Tag = String::from_utf8_lossy(name).parse().map_err(invalid)?;
+            let record: pb::TagRecord = decode("tag record", value)?;
+            let before = match last.take() {
+                Some((last_tag, previous_digest, before)) if last_tag == tag => {
+                    before.digest.parse().ok().or(previous_digest)
+                }
+                other => {
+                    found.extend(as_deleted(other));
+                    None
+                }
+            };
+            last = Some((tag, before, record));
         }
         found.extend(as_deleted(last));
         Ok(found)
@@ -122,7 +105,7 @@ impl View {
         let direct: HashMap<_, _> = times.filter(|(_, at_ms)| *at_ms > 0).collect();
         let mut last = direct.clone();
         let prefix = keys::in_repository(b'e', repository.as_str());
-        for (key, _) in self.tree.prefix_page(&prefix, None, usize::MAX)? {
+        for (key, _) in self.tree.all(&prefix)? {
             let parsed = keys::take_digest(&key[prefix.len()..])
                 .and_then(|(child, rest)| Some((child, keys::take_digest(rest)?.0)));
             let (child, index) = parsed.ok_or_else(|| invalid("invalid index reference key"))?;
@@ -173,7 +156,7 @@ impl View {
     }
 
     fn holds_in(&self, prefix: &[u8]) -> io::Result<Vec<LegalHold>> {
-        let found = self.tree.prefix_page(prefix, None, usize::MAX)?;
+        let found = self.tree.all(prefix)?;
         let decode_hold = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
             let parsed = keys::take_repository_manifest(key);
             let (name, digest) = parsed.ok_or_else(|| invalid("invalid legal hold key"))?;

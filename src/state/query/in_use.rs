@@ -97,7 +97,7 @@ impl View {
             .message(&keys::in_use_report(name))?
             .unwrap_or_default();
         let prefix = keys::reported_by(name);
-        let pairs = self.tree.prefix_page(&prefix, None, usize::MAX)?;
+        let pairs = self.tree.all(&prefix)?;
         let images = pairs
             .iter()
             .map(|(key, _)| parse_image(&key[prefix.len()..]));
@@ -204,7 +204,7 @@ impl View {
     ) -> io::Result<Clusters> {
         let mut clusters = Clusters::new();
         let prefix = keys::in_use_of(repository.as_str());
-        if self.tree.prefix_page(&prefix, None, 1)?.is_empty() {
+        if !self.tree.has_prefix(&prefix)? {
             return Ok(clusters);
         }
         let children = self.manifest_record(digest)?.unwrap_or_default().children;

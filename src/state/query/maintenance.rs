@@ -42,7 +42,7 @@ impl View {
 
     /// Returns the drill reports, newest first.
     pub fn drills(&self) -> io::Result<Vec<Bytes>> {
-        let stored = self.tree.prefix_page(keys::DRILLS, None, usize::MAX)?;
+        let stored = self.tree.all(keys::DRILLS)?;
         let reports = stored.iter().rev().map(|(_, value)| {
             let record: pb::DrillRecord = decode("drill record", value)?;
             Ok(record.report)
@@ -52,7 +52,7 @@ impl View {
 
     /// Returns the name and latest progress report of each import and export.
     pub fn transfers(&self) -> io::Result<Vec<(String, pb::TransferRecord)>> {
-        let stored = self.tree.prefix_page(keys::TRANSFERS, None, usize::MAX)?;
+        let stored = self.tree.all(keys::TRANSFERS)?;
         let transfers = stored.iter().map(|(key, value)| {
             let name = String::from_utf8_lossy(&key[keys::TRANSFERS.len()..]).into_owned();
             Ok((name, decode("transfer record", value)?))

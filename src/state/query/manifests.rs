@@ -9,6 +9,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::db::decode::{decode, invalid};
+use crate::db::kv::paging::paged;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -189,8 +190,7 @@ impl View {
 
     /// Returns whether any repository has a manifest with an absent blob.
     pub fn has_absent_blobs(&self) -> io::Result<bool> {
-        let found = self.tree.prefix_page(keys::MISSING, None, 1)?;
-        Ok(!found.is_empty())
+        self.tree.has_prefix(keys::MISSING)
     }
 
     /// Returns a page of tags after `after` with their records, in byte order.
@@ -208,6 +208,16 @@ impl View {
             Ok((tag, decode("tag record", &value)?))
         };
         page.into_iter().map(decode_tag).collect()
+    }
+
+    /// Iterates over the tags of a repository and their records.
+    pub(crate) fn all_tags(
+        &self,
+        repository: &RepositoryName,
+    ) -> impl Iterator<Item = io::Result<(String, pb::TagRecord)>> {
+        paged(move |last: Option<&(String, _)>, limit| {
+            self.tag_records(repository, last.map(|(tag, _)| &tag[..]), limit)
+        })
     }
 
     /// Returns a repository's record, or `None` if it does not exist.

@@ -42,7 +42,7 @@ impl View {
     /// Returns every rule under the key prefix `kind`, by its account or repository prefix.
     pub(crate) fn network_rules(&self, kind: &[u8]) -> io::Result<BTreeMap<String, Networks>> {
         let mut rules = BTreeMap::new();
-        for (key, value) in self.tree.prefix_page(kind, None, usize::MAX)? {
+        for (key, value) in self.tree.all(kind)? {
             rules.insert(
                 String::from_utf8_lossy(&key[kind.len()..]).into_owned(),
                 parse_rule(value)?,
@@ -136,12 +136,7 @@ impl View {
         now_ms: u64,
     ) -> io::Result<bool> {
         // Without network rules, the state machine guards the last administrator.
-        if !sets_networks(body)
-            && self
-                .tree
-                .prefix_page(keys::ACCOUNT_NETWORKS, None, 1)?
-                .is_empty()
-        {
+        if !sets_networks(body) && !self.tree.has_prefix(keys::ACCOUNT_NETWORKS)? {
             return Ok(false);
         }
         self.dry_run(|apply| apply.locks_out(body, caller, client, now_ms))

@@ -17,7 +17,7 @@ use crate::state::query::view::View;
 impl View {
     pub fn nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let mut nodes = Vec::new();
-        for (key, value) in self.tree.prefix_page(keys::NODES, None, usize::MAX)? {
+        for (key, value) in self.tree.all(keys::NODES)? {
             if let Some((id, _)) = keys::take_node(&key[1..]) {
                 nodes.push(NodeInfo::read(id, &value)?);
             }
@@ -87,8 +87,7 @@ impl View {
 
     /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
     pub(crate) fn may_be_restored(&self) -> io::Result<bool> {
-        let removed = self.tree.prefix_page(keys::REMOVED_NODES, None, 1)?;
-        Ok(!removed.is_empty() && self.nodes()?.len() == 1)
+        Ok(self.tree.has_prefix(keys::REMOVED_NODES)? && self.nodes()?.len() == 1)
     }
 
     /// Returns the regions that store blobs and are not draining.

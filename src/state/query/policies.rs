@@ -69,7 +69,7 @@ impl View {
                 String::from_utf8(key[keys::POLICIES.len()..].to_vec()).map_err(invalid)?;
             Ok((prefix, settings(value)?))
         };
-        let stored = self.tree.prefix_page(keys::POLICIES, None, usize::MAX)?;
+        let stored = self.tree.all(keys::POLICIES)?;
         stored.into_iter().map(decode_policy).collect()
     }
 

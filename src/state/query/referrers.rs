@@ -33,7 +33,7 @@ impl View {
         repository: &RepositoryName,
     ) -> io::Result<HashSet<Digest>> {
         let prefix = keys::in_repository(b'f', repository.as_str());
-        let pairs = self.tree.prefix_page(&prefix, None, usize::MAX)?;
+        let pairs = self.tree.all(&prefix)?;
         let referrers = pairs.iter().filter_map(|(key, _)| {
             let (_subject, rest) = keys::take_digest(&key[prefix.len()..])?;
             Some(keys::take_digest(rest)?.0)

@@ -74,7 +74,7 @@ impl View {
     pub fn placements(&self) -> io::Result<Vec<Placement>> {
         let (nodes, mut placements) = (self.nodes()?, Vec::new());
         for kind in [keys::PLACEMENTS, keys::PLACEMENTS_WITHIN] {
-            let rows = self.tree.prefix_page(kind, None, usize::MAX)?;
+            let rows = self.tree.all(kind)?;
             placements.append(&mut placements::read(&rows, &nodes)?);
         }
         Ok(placements)

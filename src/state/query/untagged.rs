@@ -9,8 +9,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::query::view::View;
 
-const PAGE_SIZE: usize = 500;
-
 /// A manifest that no tag, index or subject retains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Untagged {
@@ -43,42 +41,33 @@ impl View {
         // earliest releases have none.
         let mut index_children: BTreeSet<Digest> = BTreeSet::new();
         let mut found = Vec::new();
-        let mut after: Option<Vec<u8>> = None;
-        loop {
-            let page = self
-                .tree
-                .prefix_page(&prefix, after.as_deref(), PAGE_SIZE)?;
-            for (key, value) in &page {
-                let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) else {
-                    continue;
-                };
-                let manifest = self.manifest_record(&digest)?.unwrap_or_default();
-                index_children.extend(manifest.children.iter().flat_map(|child| child.parse()));
-                let tags = keys::tags_of(name, &digest);
-                let is_tagged = !self.tree.prefix_page(&tags, None, 1)?.is_empty();
-                let has_live_subject = match manifest.subject.parse() {
-                    // cosign can store signatures in another repository than their image.
-                    Ok(subject) => {
-                        self.has_manifest(repository, &subject)?
-                            || self.manifest_record(&subject)?.is_some()
-                                && !self.is_binned(repository, &subject)?
-                    }
-                    Err(_) => false,
-                };
-                if !is_tagged && !has_live_subject {
-                    let repo_manifest: pb::RepositoryManifestRecord =
-                        decode("repository manifest record", value)?;
-                    found.push(Untagged {
-                        digest,
-                        since_ms: repo_manifest.untagged_since_ms,
-                        pushed_at_ms: repo_manifest.pushed_at_ms,
-                        expired: repo_manifest.expired,
-                    });
+        for pair in self.tree.scan(&prefix) {
+            let (key, value) = &pair?;
+            let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) else {
+                continue;
+            };
+            let manifest = self.manifest_record(&digest)?.unwrap_or_default();
+            index_children.extend(manifest.children.iter().flat_map(|child| child.parse()));
+            let tags = keys::tags_of(name, &digest);
+            let is_tagged = self.tree.has_prefix(&tags)?;
+            let has_live_subject = match manifest.subject.parse() {
+                // cosign can store signatures in another repository than their image.
+                Ok(subject) => {
+                    self.has_manifest(repository, &subject)?
+                        || self.manifest_record(&subject)?.is_some()
+                            && !self.is_binned(repository, &subject)?
                 }
-            }
-            match page.last() {
-                Some((last, _)) if page.len() == PAGE_SIZE => after = Some(last.to_vec()),
-                _ => break,
+                Err(_) => false,
+            };
+            if !is_tagged && !has_live_subject {
+                let repo_manifest: pb::RepositoryManifestRecord =
+                    decode("repository manifest record", value)?;
+                found.push(Untagged {
+                    digest,
+                    since_ms: repo_manifest.untagged_since_ms,
+                    pushed_at_ms: repo_manifest.pushed_at_ms,
+                    expired: repo_manifest.expired,
+                });
             }
         }
         found.retain(|untagged| !index_children.contains(&untagged.digest));

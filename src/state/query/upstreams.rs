@@ -87,7 +87,7 @@ impl View {
     /// Returns whether an index in the repository lists the manifest.
     pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
         let indexes = keys::indexes(repository.as_str(), digest);
-        Ok(!self.tree.prefix_page(&indexes, None, 1)?.is_empty())
+        self.tree.has_prefix(&indexes)
     }
 
     /// Returns the upstream's images that may be evicted, which excludes those that are protected
@@ -163,7 +163,7 @@ impl View {
             "" => keys::REPOSITORIES.to_vec(),
             prefix => keys::repository(&format!("{prefix}/")),
         };
-        for (key, _) in self.tree.prefix_page(&key_prefix, None, usize::MAX)? {
+        for (key, _) in self.tree.all(&key_prefix)? {
             let name = std::str::from_utf8(&key[keys::REPOSITORIES.len()..]).map_err(invalid)?;
             let repository: RepositoryName = name.parse().map_err(invalid)?;
             for (digest, repo_manifest) in self.held_manifests(&repository)? {

@@ -87,7 +87,7 @@ impl View {
             let name = String::from_utf8(key[prefix.len()..].to_vec()).map_err(invalid)?;
             Ok((name, decode(kind, value)?))
         };
-        let pairs = self.tree.prefix_page(prefix, None, usize::MAX)?;
+        let pairs = self.tree.all(prefix)?;
         pairs.iter().map(record).collect()
     }
 

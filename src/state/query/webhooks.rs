@@ -42,7 +42,7 @@ impl View {
     /// Returns a webhook's rejected events, lowest number first. Their count is bounded.
     pub(crate) fn rejected_events(&self, name: &str) -> io::Result<Vec<pb::RejectedEventRecord>> {
         let prefix = keys::rejected_events(name);
-        let page = self.tree.prefix_page(&prefix, None, usize::MAX)?;
+        let page = self.tree.all(&prefix)?;
         page.iter()
             .map(|(_, value)| decode("rejected event", value))
             .collect()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::api::admin::call::{Api, ApiError, milliseconds};
 use crate::api::admin::effects::transition::{Transition, examples};
 use crate::api::types::{DeletionPreview, PlannedDeletion};
+use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation};
 use crate::jobs::retention::untagged::remaining_ms_with;
@@ -13,7 +14,6 @@ use crate::model::policy::{Keep, Key, Prefix};
 use crate::model::upstream::Upstream;
 use crate::state::{Cause, Deletion};
 
-const PAGE_SIZE: usize = 1000;
 /// Immutability overrides `keep`, so it decides which tags expire too.
 const TAG_KEYS: &[Key] = &[Key::Keep, Key::Immutable];
 
@@ -139,25 +139,19 @@ fn idle_rules(keep: &Keep, plans: &[Plan]) -> Vec<String> {
 
 /// Counts the manifests in the recycle bin that the first run with a shorter `bin` period deletes.
 fn purged(change: &Transition, prefix: &Prefix, delay_ms: u64, day_ms: u64) -> io::Result<usize> {
-    let (view, mut after, mut count) = (&change.after, None, 0);
+    let (view, mut count) = (&change.after, 0);
     let (bin_days, first_run_ms) = (
         view.policy(prefix)?.bin_days.value,
         view.log_time_ms()? + delay_ms,
     );
-    loop {
-        let mut page = view.binned(after.as_ref(), PAGE_SIZE)?;
-        for item in &page {
-            let is_purged =
-                days::remaining_ms_with(item.record.at_ms, bin_days, first_run_ms, day_ms) == 0
-                    && change.cause_of(item.repository.as_str(), &[Key::Bin])?
-                        == Some(prefix.as_str());
-            count += usize::from(is_purged);
-        }
-        after = page.pop();
-        if after.is_none() {
-            return Ok(count);
-        }
+    for item in paged(|last, limit| view.binned(last, limit)) {
+        let item = item?;
+        let is_purged = days::remaining_ms_with(item.record.at_ms, bin_days, first_run_ms, day_ms)
+            == 0
+            && change.cause_of(item.repository.as_str(), &[Key::Bin])? == Some(prefix.as_str());
+        count += usize::from(is_purged);
     }
+    Ok(count)
 }
 
 /// Returns the untagged images that the `untagged` rule of `prefix` deletes.

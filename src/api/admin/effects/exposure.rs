@@ -17,7 +17,6 @@ use crate::state::View;
 pub(super) const PULL_KEYS: &[Key] = &[Key::Findings, Key::Excepted, Key::Unsigned, Key::SignedBy];
 /// The time for all pull checks of one request, which may need signatures from other regions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-const PAGE_SIZE: usize = 100;
 
 /// Warns about the private repositories that the edit of `prefix` makes public.
 pub(super) fn newly_public(change: &Transition, prefix: &Prefix) -> io::Result<Option<String>> {
@@ -129,34 +128,25 @@ impl<'a> PullCheck<'a> {
         let repository = registry
             .authorize(&self.caller.principal, Action::Pull, name)
             .ok()?;
-        let mut after: Option<String> = None;
-        loop {
-            let mut page = change
-                .after
-                .tag_records(name, after.as_deref(), PAGE_SIZE)
-                .ok()?;
-            for (tag, record) in &page {
-                let digest = record.digest.parse().ok()?;
-                if repository
-                    .denial_in(&change.after, &digest)
+        for tag in change.after.all_tags(name) {
+            let (tag, record) = tag.ok()?;
+            let digest = record.digest.parse().ok()?;
+            if repository
+                .denial_in(&change.after, &digest)
+                .await
+                .ok()?
+                .is_some()
+                && repository
+                    .denial_in(&change.before, &digest)
                     .await
                     .ok()?
-                    .is_some()
-                    && repository
-                        .denial_in(&change.before, &digest)
-                        .await
-                        .ok()?
-                        .is_none()
-                {
-                    blocked.push(format!("{name}:{tag}"));
-                }
-                // Most checks never wait, and the deadline must still apply.
-                tokio::task::yield_now().await;
+                    .is_none()
+            {
+                blocked.push(format!("{name}:{tag}"));
             }
-            after = page.pop().map(|(tag, _)| tag);
-            if after.is_none() {
-                return Some(());
-            }
+            // Most checks never wait, and the deadline must still apply.
+            tokio::task::yield_now().await;
         }
+        Some(())
     }
 }

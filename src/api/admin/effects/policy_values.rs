@@ -6,8 +6,6 @@ use crate::model::policy::{ALL, Effective, Immutable, Key, Prefix, Unsigned};
 use crate::model::scanner::Scanner;
 use crate::state::View;
 
-const PAGE_SIZE: usize = 1000;
-
 /// Returns the warnings for `keys` on `prefix`. `view` is the state after their change.
 pub(super) fn warnings(
     view: &View,
@@ -34,16 +32,11 @@ pub(super) fn warnings(
 fn protects_no_tag(view: &View, prefix: &Prefix, immutable: &Immutable) -> io::Result<bool> {
     let mut has_tags = false;
     for repository in view.repositories_under(prefix)? {
-        let mut page = view.tag_records(&repository, None, PAGE_SIZE)?;
-        while let Some((last, _)) = page.last() {
-            if page
-                .iter()
-                .flat_map(|(tag, _)| tag.parse())
-                .any(|tag| immutable.applies_to(&tag))
-            {
+        for tag in view.all_tags(&repository) {
+            if tag?.0.parse().is_ok_and(|tag| immutable.applies_to(&tag)) {
                 return Ok(false);
             }
-            (has_tags, page) = (true, view.tag_records(&repository, Some(last), PAGE_SIZE)?);
+            has_tags = true;
         }
     }
     Ok(has_tags)

@@ -28,7 +28,6 @@ use crate::state::keys;
 use crate::state::machine::salvage::LOST_AND_FOUND;
 
 const DAMAGED_DIR: &str = "meta.damaged";
-const PAGE_SIZE: usize = 1000;
 
 /// What a salvage has kept and lost, or would.
 #[derive(Debug, Serialize)]
@@ -175,11 +174,10 @@ async fn build(
         Ok(is_in_bucket || file.is_ok_and(|file| file.len() == size))
     })?;
     let facts = || {
-        let (mut tags, mut page) = (0, view.tree.prefix_page(keys::TAGS, None, PAGE_SIZE)?);
-        while let Some((last, _)) = page.last() {
-            tags += page.len();
-            page = view.tree.prefix_page(keys::TAGS, Some(last), PAGE_SIZE)?;
-        }
+        let tags = view
+            .tree
+            .scan(keys::TAGS)
+            .try_fold(0, |count, pair| pair.map(|_| count + 1))?;
         let orphans = view.tree.get(&keys::repository(LOST_AND_FOUND))?;
         let orphans: pb::RepositoryRecord =
             decode("repository record", &orphans.unwrap_or_default())?;
