@@ -144,6 +144,11 @@ fn algorithm_of(byte: u8) -> Option<Algorithm> {
     }
 }
 
+/// Reports a stored key that a `take_…` function could not parse as corruption.
+pub(crate) fn valid<T>(parsed: Option<T>) -> std::io::Result<T> {
+    parsed.ok_or_else(|| crate::db::decode::invalid("malformed key in the state"))
+}
+
 /// Parses a digest from the start of `bytes`, and returns it with the remaining bytes.
 pub fn take_digest(bytes: &[u8]) -> Option<(Digest, &[u8])> {
     let (kind, rest) = bytes.split_first()?;

@@ -279,18 +279,11 @@ impl View {
     }
 
     pub fn provider(&self, name: &str) -> io::Result<Option<Provider>> {
-        let record = self.message::<pb::ProviderRecord>(&keys::provider(name))?;
-        Ok(record.and_then(|record| {
-            Provider::from_record(name, self.decrypted(keys::PROVIDERS, name, record)).ok()
-        }))
+        self.object(keys::PROVIDERS, name, Provider::from_record)
     }
 
     pub fn providers(&self) -> io::Result<Vec<Provider>> {
-        let records = self.records(keys::PROVIDERS, "provider")?.into_iter();
-        let read = |(name, record): (String, _)| {
-            Provider::from_record(&name, self.decrypted(keys::PROVIDERS, &name, record)).ok()
-        };
-        Ok(records.filter_map(read).collect())
+        self.objects(keys::PROVIDERS, Provider::from_record)
     }
 
     /// Returns an expired account that would become valid again if `provider` were removed or its

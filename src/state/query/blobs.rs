@@ -51,10 +51,9 @@ impl View {
         let mut holders = Vec::new();
         for (key, value) in self.tree.all(&prefix)? {
             let counted = decode::<pb::HolderRecord>("holder record", &value)?.counted;
-            if let Some((store, _)) = keys::take_node(&key[prefix.len()..]) {
-                let node = self.store_owner(store)?;
-                holders.push(Holder { node, counted });
-            }
+            let (store, _) = keys::valid(keys::take_node(&key[prefix.len()..]))?;
+            let node = self.store_owner(store)?;
+            holders.push(Holder { node, counted });
         }
         Ok(Blob {
             size: record.size,
@@ -73,10 +72,9 @@ impl View {
             .prefix_page(keys::BLOBS, after.as_deref(), limit)?
         {
             let record: pb::BlobRecord = decode("blob record", &value)?;
-            if let Some((digest, _)) = keys::take_digest(&key[1..]) {
-                let blob = self.with_holders(&digest, &record)?;
-                blobs.push((digest, blob));
-            }
+            let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
+            let blob = self.with_holders(&digest, &record)?;
+            blobs.push((digest, blob));
         }
         Ok(blobs)
     }
@@ -97,9 +95,8 @@ impl View {
         let after = after.map(|after| keys::held(store, after));
         let mut held = Vec::new();
         for (key, value) in self.tree.prefix_page(&prefix, after.as_deref(), limit)? {
-            if let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) {
-                held.push((digest, value.first() == Some(&1)));
-            }
+            let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
+            held.push((digest, value.first() == Some(&1)));
         }
         Ok(held)
     }

@@ -82,10 +82,7 @@ impl View {
         }
         for digest in image.manifests.keys() {
             let record = self.manifest_record(digest)?.unwrap_or_default();
-            let blobs = record
-                .blobs
-                .iter()
-                .filter_map(|blob| Some((blob.digest.parse().ok()?, blob.size)));
+            let blobs = record.blob_digests()?.into_iter();
             let blobs: Vec<(Digest, u64)> = blobs.filter(|(blob, _)| !has(blob)).collect();
             if !blobs.is_empty() {
                 let repo_manifest = self.held_manifest(repository, digest)?.unwrap_or_default();
@@ -93,12 +90,7 @@ impl View {
                     absent.blobs.extend(blobs);
                 }
             }
-            if record
-                .children
-                .iter()
-                .flat_map(|child| child.parse())
-                .any(|child| !has(&child))
-            {
+            if record.child_digests()?.iter().any(|child| !has(child)) {
                 let platforms = self.platform_manifests(repository, digest)?;
                 // Only the cache and imports select platforms.
                 let repo_manifest = self.held_manifest(repository, digest)?.unwrap_or_default();
@@ -132,8 +124,7 @@ impl View {
         if !platforms.is_empty() {
             return Ok(platforms);
         }
-        let children = self.manifest_record(index)?.unwrap_or_default().children;
-        Ok(children.iter().flat_map(|child| child.parse()).collect())
+        self.children_of(index)
     }
 
     /// Returns the next page of manifests that lack blobs and whose repository has an upstream.
@@ -182,9 +173,7 @@ impl View {
     ) -> io::Result<()> {
         for pair in self.tree.scan(keys::REPOSITORY_MANIFESTS) {
             let (key, _) = &pair?;
-            let Some((name, digest)) = keys::take_repository_manifest(key) else {
-                continue;
-            };
+            let (name, digest) = keys::valid(keys::take_repository_manifest(key))?;
             if keys::repository_of_bin(name).is_some() {
                 continue;
             }

@@ -63,9 +63,7 @@ impl View {
         let (mut found, mut last) = (Vec::new(), None);
         for (key, value) in &page {
             let record: pb::BlobRecord = decode("blob record", value)?;
-            let Some((digest, _)) = keys::take_digest(&key[1..]) else {
-                continue;
-            };
+            let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
             if record.refs == 0 && record.zero_since_ms <= cutoff_ms {
                 found.push(digest.clone());
             }

@@ -207,8 +207,7 @@ impl View {
         if !self.tree.has_prefix(&prefix)? {
             return Ok(clusters);
         }
-        let children = self.manifest_record(digest)?.unwrap_or_default().children;
-        for child in children.iter().flat_map(|child| child.parse()) {
+        for child in self.children_of(digest)? {
             clusters.extend(self.reports_listing(repository, &Reference::Digest(child))?);
         }
         let (mut pending, mut seen) = (vec![digest.clone()], HashSet::new());

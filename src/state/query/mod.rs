@@ -27,6 +27,7 @@ mod networks;
 mod nodes;
 mod policies;
 mod pulls;
+mod records;
 mod recycle_bin;
 mod referrers;
 mod replicas;

@@ -18,9 +18,8 @@ impl View {
     pub fn nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let mut nodes = Vec::new();
         for (key, value) in self.tree.all(keys::NODES)? {
-            if let Some((id, _)) = keys::take_node(&key[1..]) {
-                nodes.push(NodeInfo::read(id, &value)?);
-            }
+            let (id, _) = keys::valid(keys::take_node(&key[1..]))?;
+            nodes.push(NodeInfo::read(id, &value)?);
         }
         Ok(nodes)
     }

@@ -39,8 +39,7 @@ impl View {
         let mut queue = vec![digest.clone()];
         while let Some(next) = queue.pop() {
             if related.insert(next.clone()) {
-                let children = self.manifest_record(&next)?.unwrap_or_default().children;
-                queue.extend(children.iter().flat_map(|child| child.parse::<Digest>()));
+                queue.extend(self.children_of(&next)?);
             }
         }
         let parents = keys::indexes(repository.as_str(), digest);

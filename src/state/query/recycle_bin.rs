@@ -61,8 +61,7 @@ impl View {
         let mut blobs = BTreeMap::new();
         for entry in binned {
             let record = self.manifest_record(&entry.digest)?.unwrap_or_default();
-            let blob_refs = record.blobs.iter();
-            blobs.extend(blob_refs.filter_map(|blob| Some((blob.digest.parse().ok()?, blob.size))));
+            blobs.extend(record.blob_digests()?);
         }
         let mut bytes = 0;
         for (blob, size) in blobs {

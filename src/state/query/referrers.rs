@@ -34,11 +34,11 @@ impl View {
     ) -> io::Result<HashSet<Digest>> {
         let prefix = keys::in_repository(b'f', repository.as_str());
         let pairs = self.tree.all(&prefix)?;
-        let referrers = pairs.iter().filter_map(|(key, _)| {
-            let (_subject, rest) = keys::take_digest(&key[prefix.len()..])?;
-            Some(keys::take_digest(rest)?.0)
+        let referrers = pairs.iter().map(|(key, _)| {
+            let (_subject, rest) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
+            Ok(keys::valid(keys::take_digest(rest))?.0)
         });
-        Ok(referrers.collect())
+        referrers.collect()
     }
 
     /// Returns the digests of at most `limit` referrers of `subject`, in order, starting after
@@ -83,9 +83,7 @@ impl View {
             .prefix_page(&prefix, after.as_deref(), MAX_SCANNED_PER_PAGE + 1)?;
         let mut last = None;
         for (n, (key, _)) in keys.iter().enumerate() {
-            let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) else {
-                continue;
-            };
+            let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
             if n == MAX_SCANNED_PER_PAGE {
                 return Ok((found, last));
             }

@@ -124,11 +124,7 @@ impl View {
     }
 
     pub fn scanners(&self) -> io::Result<Vec<Scanner>> {
-        let records = self.records(keys::SCANNERS, "scanner")?.into_iter();
-        let read = |(name, record): (String, _)| {
-            Scanner::from_record(&name, self.decrypted(keys::SCANNERS, &name, record)).ok()
-        };
-        Ok(records.filter_map(read).collect())
+        self.objects(keys::SCANNERS, Scanner::from_record)
     }
 
     /// Returns the signers and scan results of an image, or an empty record.

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use crate::db::decode::invalid;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -51,9 +52,7 @@ impl View {
         let live = self.live_regions()?;
         let mut found = Vec::new();
         for (key, _) in page {
-            let Some((name, digest)) = keys::take_repository_manifest(&key) else {
-                continue;
-            };
+            let (name, digest) = keys::valid(keys::take_repository_manifest(&key))?;
             let Ok(repository) = name.parse::<RepositoryName>() else {
                 continue;
             };
@@ -84,9 +83,7 @@ impl View {
             .iter()
             .filter(|b| !repo_manifest.absent.contains(&b.digest))
         {
-            let Ok(digest) = blob_ref.digest.parse::<Digest>() else {
-                continue;
-            };
+            let digest: Digest = blob_ref.digest.parse().map_err(invalid)?;
             let holders = self
                 .blob(&digest)?
                 .map(|blob| blob.holders)

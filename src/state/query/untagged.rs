@@ -43,11 +43,9 @@ impl View {
         let mut found = Vec::new();
         for pair in self.tree.scan(&prefix) {
             let (key, value) = &pair?;
-            let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) else {
-                continue;
-            };
+            let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
             let manifest = self.manifest_record(&digest)?.unwrap_or_default();
-            index_children.extend(manifest.children.iter().flat_map(|child| child.parse()));
+            index_children.extend(manifest.child_digests()?);
             let tags = keys::tags_of(name, &digest);
             let is_tagged = self.tree.has_prefix(&tags)?;
             let has_live_subject = match manifest.subject.parse() {

@@ -28,18 +28,11 @@ pub struct CachedImage {
 
 impl View {
     pub fn upstreams(&self) -> io::Result<Vec<Upstream>> {
-        let records = self.records(keys::UPSTREAMS, "upstream")?.into_iter();
-        let read = |(name, record): (String, _)| {
-            Upstream::from_record(&name, self.decrypted(keys::UPSTREAMS, &name, record)).ok()
-        };
-        Ok(records.filter_map(read).collect())
+        self.objects(keys::UPSTREAMS, Upstream::from_record)
     }
 
     pub fn upstream(&self, name: &str) -> io::Result<Option<Upstream>> {
-        let record = self.message::<pb::UpstreamRecord>(&keys::upstream(name))?;
-        Ok(record.and_then(|record| {
-            Upstream::from_record(name, self.decrypted(keys::UPSTREAMS, name, record)).ok()
-        }))
+        self.object(keys::UPSTREAMS, name, Upstream::from_record)
     }
 
     /// Returns the upstream that serves the repository, if any.
@@ -76,7 +69,7 @@ impl View {
             return Ok(!repo_manifest.fetched);
         }
         let record = self.manifest_record(digest)?.unwrap_or_default();
-        for child in record.children.iter().flat_map(|child| child.parse()) {
+        for child in record.child_digests()? {
             if !self.has_all_parts(repository, &child)? {
                 return Ok(false);
             }

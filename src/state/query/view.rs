@@ -73,8 +73,9 @@ impl View {
         limit: usize,
     ) -> io::Result<Vec<Digest>> {
         let page = self.tree.prefix_page(prefix, after, limit)?.into_iter();
-        let digests = page.filter_map(|(key, _)| Some(keys::take_digest(&key[prefix.len()..])?.0));
-        Ok(digests.collect())
+        let digests =
+            page.map(|(key, _)| Ok(keys::valid(keys::take_digest(&key[prefix.len()..]))?.0));
+        digests.collect()
     }
 
     /// Returns all records under `prefix`, each with the rest of its key, in byte order. `kind`

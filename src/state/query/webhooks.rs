@@ -15,18 +15,11 @@ use crate::state::query::view::View;
 
 impl View {
     pub fn webhooks(&self) -> io::Result<Vec<Webhook>> {
-        let records = self.records(keys::WEBHOOKS, "webhook")?.into_iter();
-        let read = |(name, record): (String, _)| {
-            Webhook::from_record(&name, self.decrypted(keys::WEBHOOKS, &name, record)).ok()
-        };
-        Ok(records.filter_map(read).collect())
+        self.objects(keys::WEBHOOKS, Webhook::from_record)
     }
 
     pub fn webhook(&self, name: &str) -> io::Result<Option<Webhook>> {
-        let record = self.message::<pb::WebhookRecord>(&keys::webhook(name))?;
-        Ok(record.and_then(|record| {
-            Webhook::from_record(name, self.decrypted(keys::WEBHOOKS, name, record)).ok()
-        }))
+        self.object(keys::WEBHOOKS, name, Webhook::from_record)
     }
 
     /// Returns the range of stored event numbers.

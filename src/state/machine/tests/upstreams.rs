@@ -178,3 +178,12 @@ fn revalidation_applies_only_to_current_digest() {
         assert_eq!(manifest.unwrap().unwrap().pulled_at_ms, 7);
     }
 }
+
+#[test]
+fn corrupt_upstream_is_not_taken_for_an_absent_one() {
+    let replica = Replica::new();
+    let corrupt = prost::Message::encode_to_vec(&record("NOT A PREFIX", "docker.io"));
+    replica.tree.put(&keys::upstream("hub"), corrupt).unwrap();
+    assert!(replica.view().upstream("hub").is_err());
+    assert!(replica.view().upstreams().is_err());
+}
