@@ -3,9 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::blobs::checksums;
-use crate::blobs::checksums::Checksums;
-use crate::blobs::staging::Staging;
+use crate::blobs::disk::checksums;
+use crate::blobs::disk::checksums::Checksums;
+use crate::blobs::incoming::staging::Staging;
 use crate::util::volume::Volume;
 
 /// Returns a staging area in `dir` that belongs to no store.

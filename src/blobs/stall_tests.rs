@@ -10,8 +10,8 @@ use futures_util::{FutureExt, TryStreamExt};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
-use crate::blobs::bucket_tests::{Region, put_blob};
-use crate::blobs::files;
+use crate::blobs::disk::files;
+use crate::blobs::object_storage::bucket_tests::{Region, put_blob};
 use crate::blobs::store::BlobStore;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::topology::NodeId;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use tempfile::TempDir;
 
+use crate::blobs::disk::{blob, checksums, files};
 use crate::blobs::*;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::topology::NodeId;

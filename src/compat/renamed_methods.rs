@@ -21,7 +21,7 @@ use crate::api::ops::{Health, Purpose};
 use crate::api::types::Scenario;
 use crate::auth::request_limit::RequestPermit;
 use crate::auth::{Denied, Login, RequestOrigin, ReverseProxies};
-use crate::blobs::location::StorageLocation;
+use crate::blobs::migration::location::StorageLocation;
 use crate::blobs::{
     BlobStore, Bucket, Staging, StoredBlob, UploadReader, Verification, VerificationResult,
 };

@@ -44,13 +44,13 @@ faults! {
     AcceptsDigestMismatch: "blobs::tests::digest_mismatch_leaves_no_files",
     ServesDamagedBlocks: "blobs::tests::corrupt_block_is_never_served",
     // A local file counts as stored although its object is missing from the bucket.
-    TrustsFilesWithoutObjects: "blobs::failure_tests::confirm_checks_and_repairs_bucket",
-    EvictsTheOnlyCopy: "blobs::failure_tests::eviction_keeps_the_only_copy_and_restores_its_object",
+    TrustsFilesWithoutObjects: "blobs::disk_cache::failure_tests::confirm_checks_and_repairs_bucket",
+    EvictsTheOnlyCopy: "blobs::disk_cache::failure_tests::eviction_keeps_the_only_copy_and_restores_its_object",
     ReadsDamagedEntries: "db::wal::tests::detects_corruption_after_open",
     // A marker object records which node owns a bucket prefix, and only the owner may delete,
     // under a lease. These two faults ignore that another node renewed it, and the lease's end.
-    ClaimsAdvancedMarkers: "blobs::ownership_tests::clone_cannot_claim_after_original_renews",
-    DeletesAfterTheLease: "blobs::ownership_tests::delete_outliving_lease_is_abandoned_and_rechecked",
+    ClaimsAdvancedMarkers: "blobs::prefix_owner::ownership_tests::clone_cannot_claim_after_original_renews",
+    DeletesAfterTheLease: "blobs::prefix_owner::ownership_tests::delete_outliving_lease_is_abandoned_and_rechecked",
     // Retention rules such as "keep the newest N" rank the tags of a repository.
     RanksSignatures: "jobs::retention::safety_tests::signatures_are_not_ranked",
     RanksImportsByArrival: "jobs::retention::safety_tests::imports_are_ranked_by_their_original_time",

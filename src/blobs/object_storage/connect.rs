@@ -1,0 +1,191 @@
+//! Builds the client for S3, Google Cloud Storage or Azure Blob Storage from an address and the
+//! environment.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as ObjectPath;
+use object_store::signer::Signer;
+use object_store::{
+    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, ObjectStoreScheme,
+    RetryConfig,
+};
+use reqwest::Url;
+
+use crate::blobs::object_storage::backend::Address;
+use crate::blobs::object_storage::credentials;
+use crate::blobs::object_storage::credentials::Environment;
+
+/// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
+/// connections. Registry clients wait slightly longer.
+pub(in crate::blobs) const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+/// The deadline for slow requests: completing a multipart upload and listing objects.
+pub(in crate::blobs) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Retries end before the request's deadline, so that the caller gets the store's last error
+/// instead of a timeout.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// An object store that supports multipart uploads.
+pub trait Objects: ObjectStore + MultipartStore {}
+impl<T: ObjectStore + MultipartStore> Objects for T {}
+
+/// A client for one bucket.
+pub struct Connected {
+    pub objects: Arc<dyn Objects>,
+    /// Creates presigned URLs for the bucket's objects.
+    pub signer: Arc<dyn Signer>,
+    /// The key prefix from the bucket's URL.
+    pub prefix: ObjectPath,
+}
+
+pub(in crate::blobs) fn invalid(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, error.to_string())
+}
+
+/// Returns the HTTP settings, including those of variables that start with `prefix`, such as
+/// `AWS_PROXY_URL`.
+fn client_options(address: &Address, env: &Environment, prefix: &str) -> io::Result<ClientOptions> {
+    let mut options = ClientOptions::new()
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout(SLOW_REQUEST_TIMEOUT);
+    for (name, value) in env {
+        let name = name.strip_prefix(prefix).map(str::to_ascii_lowercase);
+        if let Some(key) = name.and_then(|name| name.parse::<ClientConfigKey>().ok()) {
+            options = options.with_config(key, value);
+        }
+    }
+    // The scheme of the endpoint decides whether TLS is used.
+    options = options.with_allow_http(true);
+    if let Some(ca) = &address.access.ca {
+        let pem = fs::read(ca)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))?;
+        for certificate in Certificate::from_pem_bundle(&pem)? {
+            options = options.with_root_certificate(certificate);
+        }
+    }
+    Ok(options)
+}
+
+pub(super) fn retry_config() -> RetryConfig {
+    RetryConfig {
+        backoff: BackoffConfig {
+            max_backoff: MAX_RETRY_DELAY,
+            ..BackoffConfig::default()
+        },
+        max_retries: usize::MAX,
+        retry_timeout: RETRY_TIMEOUT,
+    }
+}
+
+/// Returns `endpoint` with the bucket in its host name, which object_store expects for
+/// virtual-hosted requests.
+fn virtual_hosted(endpoint: &str, bucket: &str) -> io::Result<String> {
+    let mut url = Url::parse(endpoint)
+        .map_err(|error| invalid(format!("invalid object storage endpoint: {error}")))?;
+    let is_in_path = url.path().trim_matches('/') == bucket;
+    match url.domain().map(str::to_owned) {
+        _ if is_in_path => {}
+        Some(host) if host == bucket || host.starts_with(&format!("{bucket}.")) => {}
+        Some(host) => url
+            .set_host(Some(&format!("{bucket}.{host}")))
+            .map_err(invalid)?,
+        None => {
+            return Err(invalid(
+                "virtual-hosted requests need an endpoint with a host name, not an IP address; \
+                 unset `AWS_VIRTUAL_HOSTED_STYLE_REQUEST`",
+            ));
+        }
+    }
+    Ok(url.as_str().trim_end_matches('/').to_owned())
+}
+
+pub(super) fn s3_client_builder(
+    address: &Address,
+    env: &Environment,
+) -> io::Result<AmazonS3Builder> {
+    use AmazonS3ConfigKey::{Endpoint, S3Endpoint, VirtualHostedStyleRequest};
+    let mut builder = credentials::s3_builder(env)?;
+    let configured = address.access.endpoint.as_ref().map(Url::to_string);
+    let endpoint = configured
+        .or_else(|| builder.get_config_value(&S3Endpoint))
+        .or_else(|| builder.get_config_value(&Endpoint));
+    if let Some(mut endpoint) = endpoint {
+        let style = builder.get_config_value(&VirtualHostedStyleRequest);
+        let style = style.unwrap_or_default().to_ascii_lowercase();
+        if ["1", "true", "on", "yes", "y"].contains(&style.as_str()) {
+            endpoint = virtual_hosted(&endpoint, address.url.host_str().unwrap_or_default())?;
+        }
+        // This key takes precedence over `Endpoint`.
+        builder = builder.with_config(S3Endpoint, endpoint);
+    }
+    Ok(builder
+        .with_url(address.url.as_str())
+        .with_client_options(client_options(address, env, "AWS_")?)
+        .with_retry(retry_config()))
+}
+
+/// Returns whether clients are redirected to the bucket.
+pub(super) fn redirects_enabled(address: &Address, env: &Environment) -> bool {
+    let encryption = env.get("AWS_SERVER_SIDE_ENCRYPTION");
+    let needs_key = address.url.scheme() == "s3"
+        && encryption.is_some_and(|kind| kind.eq_ignore_ascii_case("sse-c"));
+    if address.access.redirects && needs_key {
+        tracing::warn!(
+            "ignoring `blobs.redirect`, because clients cannot read objects that are encrypted with SSE-C"
+        );
+    }
+    address.access.redirects && !needs_key
+}
+
+/// Builds a client with the credentials from this process's environment. Makes no request.
+pub fn connect(address: &Address) -> io::Result<Connected> {
+    let prefix = ObjectPath::from_url_path(address.url.path()).map_err(invalid)?;
+    let (scheme, _) = ObjectStoreScheme::parse(&address.url).map_err(invalid)?;
+    let (env, retry) = (credentials::environment(), retry_config());
+    let (url, endpoint) = (address.url.as_str(), address.access.endpoint.as_ref());
+    let endpoint = endpoint.map(|url| url.as_str().trim_end_matches('/'));
+    let (objects, signer) = match scheme {
+        ObjectStoreScheme::AmazonS3 => into_handles(s3_client_builder(address, &env)?.build()?),
+        ObjectStoreScheme::GoogleCloudStorage => {
+            let options = client_options(address, &env, "GOOGLE_")?;
+            let mut google = GoogleCloudStorageBuilder::from_env().with_url(url);
+            if let Some(endpoint) = endpoint {
+                google = google.with_config(GoogleConfigKey::BaseUrl, endpoint);
+            }
+            let google = google.with_client_options(options).with_retry(retry);
+            into_handles(google.build()?)
+        }
+        ObjectStoreScheme::MicrosoftAzure => {
+            let options = client_options(address, &env, "AZURE_")?;
+            let mut azure = MicrosoftAzureBuilder::from_env().with_url(url);
+            if let Some(endpoint) = endpoint {
+                azure = azure.with_endpoint(endpoint.to_owned());
+            }
+            into_handles(
+                azure
+                    .with_client_options(options)
+                    .with_retry(retry)
+                    .build()?,
+            )
+        }
+        _ => return Err(invalid(format!("{url} is not a bucket URL"))),
+    };
+    Ok(Connected {
+        objects,
+        signer,
+        prefix,
+    })
+}
+
+/// Returns one client as both of the trait objects that [`Connected`] needs.
+fn into_handles<T: Objects + Signer>(store: T) -> (Arc<dyn Objects>, Arc<dyn Signer>) {
+    let store = Arc::new(store);
+    (store.clone(), store)
+}

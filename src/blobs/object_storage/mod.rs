@@ -1,0 +1,15 @@
+//! The client of a bucket, its credentials and its health.
+
+pub(super) mod backend;
+pub(super) mod bucket;
+#[cfg(test)]
+pub(super) mod bucket_tests;
+pub(super) mod connect;
+#[cfg(test)]
+mod connect_tests;
+pub(super) mod credentials;
+pub(super) mod health;
+#[cfg(test)]
+mod health_tests;
+pub(super) mod probe;
+pub(super) mod store_error;
