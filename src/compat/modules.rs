@@ -188,7 +188,7 @@ pub mod metadata {
     pub mod state {
         pub use crate::state::machine::applied::{last_applied as applied, state_hash};
         pub use crate::state::machine::commands::{Applied, ApplyError, apply};
-        pub use crate::state::machine::gc::MAX_BLOBS_PER_ENTRY as FORGET_MOST;
+        pub use crate::state::machine::deletion::gc::MAX_BLOBS_PER_ENTRY as FORGET_MOST;
         pub use crate::state::machine::transaction::Pending;
         pub use crate::state::machine::{
             COMMAND_VERSION, MAX_DELETE_STEPS, MAX_EXPIRED_PER_ENTRY as EXPIRED_MOST,

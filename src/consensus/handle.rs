@@ -36,7 +36,7 @@ use crate::model::proto::state::v1::outcome::Result as Outcome;
 use crate::model::topology::NodeId;
 use crate::net::peers::snapshots::SnapshotQuery;
 use crate::net::peers::{Identity, Peers};
-use crate::state::machine::deletion_plan::DeletionPlan;
+use crate::state::machine::deletion::deletion_plan::DeletionPlan;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
 use crate::util::shared::Shared;

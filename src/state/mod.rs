@@ -9,7 +9,7 @@ pub mod machine;
 pub mod query;
 
 pub use machine::COMMAND_VERSION;
-pub use machine::deletion_plan::{DeletionPlan, Scope};
-pub use machine::guard::{Cause, Deletion, Protection};
-pub use machine::provenance::{Provenance, tagged_at_ms};
+pub use machine::deletion::deletion_plan::{DeletionPlan, Scope};
+pub use machine::deletion::guard::{Cause, Deletion, Protection};
+pub use machine::images::provenance::{Provenance, tagged_at_ms};
 pub use query::View;

@@ -25,7 +25,7 @@ use crate::consensus::raft::types::TypeConfig;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::Peers;
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::backoff::Backoff;
 
 /// Short, so that a draining leader steps down promptly and pushes are delayed only once.

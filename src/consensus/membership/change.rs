@@ -23,7 +23,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::outcome::Result as Outcome;
 use crate::model::topology::{Node, NodeId, Role};
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::budget::Budget;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -24,7 +24,7 @@ use crate::model::proto::state::v1 as pb_state;
 use crate::model::proto::state::v1::Blank;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{Node, NodeId, Role};
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version::VERSION_WITH_STANDBYS;
 use crate::util::budget::Budget;
 

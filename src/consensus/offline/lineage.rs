@@ -21,8 +21,9 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::ClusterIdentity;
 use crate::state::machine::applied::last_applied;
+use crate::state::machine::members::lineage;
+use crate::state::machine::salvage;
 use crate::state::machine::transaction::Pending;
-use crate::state::machine::{lineage, salvage};
 use crate::state::query::view::View;
 use crate::util::clock::wall_ms;
 

@@ -12,10 +12,10 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
-use crate::state::machine::accounts::{invalid, namespace_refusal, parse_grants, unknown};
-use crate::state::machine::administrators::last_administrator;
+use crate::state::machine::access::accounts::{invalid, namespace_refusal, parse_grants, unknown};
+use crate::state::machine::access::administrators::last_administrator;
+use crate::state::machine::access::groups::MAX_GROUPS_PER_USER;
 use crate::state::machine::context::{Apply, DONE, Decision, Refusal, catch_refusal};
-use crate::state::machine::groups::MAX_GROUPS_PER_USER;
 use crate::state::machine::version;
 
 /// A refusal, with the position of the step that caused it, if a single step did.

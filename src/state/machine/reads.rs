@@ -13,7 +13,7 @@ use crate::model::topology::NodeId;
 use crate::model::upstream::{Upstream, owner};
 use crate::state::keys;
 use crate::state::machine::context::Apply;
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version;
 
 /// Decodes a stored policy record.

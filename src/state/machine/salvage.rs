@@ -19,7 +19,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, catch_refusal};
-use crate::state::machine::links::{RepositoryManifest, blobs, digests, set_demand, sizes};
+use crate::state::machine::images::links::{RepositoryManifest, blobs, digests, set_demand, sizes};
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
 

@@ -14,7 +14,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::webhook::subscribes_to_pullable;
-use crate::state::machine::node_info::REMOTE_GRACE_MS;
+use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 
 /// The implied version of clusters whose record has none.
 const IMPLIED_CLUSTER_VERSION: u32 = 4;

@@ -15,7 +15,7 @@ use crate::model::oci::{Digest, RepositoryName, children_for_present_platforms};
 use crate::model::topology::RegionName;
 use crate::model::upstream::owner;
 use crate::state::keys;
-use crate::state::machine::provenance::Provenance;
+use crate::state::machine::images::provenance::Provenance;
 use crate::state::query::images::Image;
 use crate::state::query::view::View;
 

@@ -10,8 +10,8 @@ use crate::db::decode::invalid;
 use crate::model::oci::image_walk::{ImageWalk, MAX_WALKED_MANIFESTS, Visit};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::scanner::REPORT_ARTIFACT_TYPE;
+use crate::state::machine::images::usage::NewContent;
 use crate::state::machine::immutable_tag_refusal;
-use crate::state::machine::usage::NewContent;
 use crate::state::query::view::View;
 
 /// The maximum number of manifests in one copy, including attachments.

@@ -7,8 +7,8 @@ use std::io;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::machine::context::Apply;
-use crate::state::machine::deletion_plan::{DeletionPlan, Scope};
-use crate::state::machine::guard::{Cause, Deletion, Guarded};
+use crate::state::machine::deletion::deletion_plan::{DeletionPlan, Scope};
+use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::transaction::Pending;
 use crate::state::query::view::View;
 

@@ -7,8 +7,8 @@ use crate::db::decode::invalid;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::guard::Deletion;
-use crate::state::machine::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
+use crate::state::machine::deletion::guard::Deletion;
+use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
 use crate::state::query::images::Image;
 use crate::state::query::view::View;
 

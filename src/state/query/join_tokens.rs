@@ -9,8 +9,8 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
-use crate::state::machine::joining;
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::joining;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version::VERSION_WITH_BLOCKED_REGIONS;
 use crate::state::query::view::View;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::maintenance::is_running;
+use crate::state::machine::members::maintenance::is_running;
 use crate::state::query::view::View;
 
 impl View {

@@ -69,5 +69,5 @@ pub use untagged::Untagged;
 pub use upstreams::CachedImage;
 pub use view::{Cluster, View};
 
-pub use crate::state::machine::node_info::NodeInfo;
-pub use crate::state::machine::placements::{Placement, UnderReplicated};
+pub use crate::state::machine::members::node_info::NodeInfo;
+pub use crate::state::machine::placement::placements::{Placement, UnderReplicated};

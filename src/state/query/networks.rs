@@ -11,7 +11,7 @@ use crate::model::policy::ancestors;
 use crate::model::proto::state::v1::AccountKind;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
-use crate::state::machine::networks::{is_within, parse_rule};
+use crate::state::machine::access::networks::{is_within, parse_rule};
 use crate::state::machine::version::sets_networks;
 use crate::state::query::view::View;
 

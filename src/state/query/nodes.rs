@@ -9,9 +9,10 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
-use crate::state::machine::node_info::NodeInfo;
+use crate::state::machine::members::node_info;
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::placement::placements;
 use crate::state::machine::version::VERSION_WITH_DRAINS;
-use crate::state::machine::{node_info, placements};
 use crate::state::query::view::View;
 
 impl View {

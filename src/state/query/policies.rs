@@ -15,8 +15,8 @@ use crate::model::policy::{CopyRules, Defaults, Effective, Key, Prefix, Regions,
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
-use crate::state::machine::guard::{Cause, Deletion, Guarded};
-use crate::state::machine::placements;
+use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
+use crate::state::machine::placement::placements;
 use crate::state::machine::reads::settings;
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::view::View;

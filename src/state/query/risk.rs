@@ -15,8 +15,8 @@ use std::io;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
-use crate::state::machine::node_info::NodeInfo;
-use crate::state::machine::placements::Placement;
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::placement::placements::Placement;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;

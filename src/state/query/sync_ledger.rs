@@ -17,7 +17,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::sync::{Origin, SyncState, peer_name};
 use crate::model::upstream::Upstream;
 use crate::state::keys;
-use crate::state::machine::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
 use crate::state::machine::version::VERSION_WITH_SYNC_LEDGER;
 use crate::state::query::view::View;
 

@@ -12,7 +12,7 @@ use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::{Upstream, owner};
 use crate::state::keys;
-use crate::state::machine::deletion_plan::Scope;
+use crate::state::machine::deletion::deletion_plan::Scope;
 use crate::state::query::view::View;
 
 /// A cached image, including its platforms and attached artifacts.

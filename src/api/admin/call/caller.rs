@@ -25,7 +25,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{AdminSocket, Client};
 use crate::state::View;
-use crate::state::machine::authority::changes_access;
+use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::version::sets_networks;
 use crate::state::query::accounts::Account;
 use crate::util::audit::{Event, Outcome};

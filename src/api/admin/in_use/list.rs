@@ -19,7 +19,7 @@ use crate::model::oci::{Digest, ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Action;
 use crate::state::View;
-use crate::state::machine::in_use::Clusters;
+use crate::state::machine::deletion::in_use::Clusters;
 use crate::state::query::Serving;
 use crate::state::query::in_use::is_overdue;
 

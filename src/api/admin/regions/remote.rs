@@ -14,7 +14,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{RegionName, Role};
 use crate::state::View;
-use crate::state::machine::node_info::REMOTE_GRACE_MS;
+use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 use crate::state::query::NodeInfo;
 use crate::util::budget::Budget;
 

@@ -60,7 +60,7 @@ mod tests {
     use crate::api::admin::status::tests::{placement, with_learner};
     use crate::model::proto::peer::v1::RoundTrip;
     use crate::model::topology::NodeId;
-    use crate::state::machine::node_info::REMOTE_GRACE_MS;
+    use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 
     #[test]
     fn suggests_the_setting_for_a_distant_learner_and_then_reports_the_handover() {

@@ -6,7 +6,7 @@
 use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
 
-use crate::state::machine::gc::MAX_BLOBS_PER_ENTRY;
+use crate::state::machine::deletion::gc::MAX_BLOBS_PER_ENTRY;
 use crate::state::machine::tests::replica::*;
 use crate::state::query::BlobReferences;
 

@@ -10,7 +10,7 @@
 use pb::command::Body;
 
 use crate::model::oci::signature_tag;
-use crate::state::machine::deletion_plan::Scope;
+use crate::state::machine::deletion::deletion_plan::Scope;
 use crate::state::machine::tests::operations::{fetched, tag};
 use crate::state::machine::tests::policies::{immutable, set};
 use crate::state::machine::tests::replica::*;

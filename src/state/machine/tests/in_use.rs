@@ -8,7 +8,7 @@ use proptest::sample::{select, subsequence};
 
 use crate::model::fault::Fault;
 use crate::model::oci::{ImageName, signature_tag};
-use crate::state::machine::in_use::MAX_CHANGES_PER_ENTRY;
+use crate::state::machine::deletion::in_use::MAX_CHANGES_PER_ENTRY;
 use crate::state::machine::tests::replica::*;
 use crate::state::{Cause, Deletion, Scope};
 

@@ -8,9 +8,9 @@
 use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
 
-use crate::state::machine::leaving::UNFINISHED_PUSH_WINDOW_MS;
-use crate::state::machine::node_info::NodeInfo;
-use crate::state::machine::placements::UnderReplicated;
+use crate::state::machine::members::leaving::UNFINISHED_PUSH_WINDOW_MS;
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::placement::placements::UnderReplicated;
 use crate::state::machine::tests::replica::*;
 
 /// Generates drain, removal, role and version commands.

@@ -5,7 +5,7 @@
 use pb::command::Body;
 
 use crate::model::oci::Tag;
-use crate::state::machine::deletion_plan::Scope;
+use crate::state::machine::deletion::deletion_plan::Scope;
 use crate::state::machine::tests::replica::*;
 use crate::state::query::RestoreScope;
 

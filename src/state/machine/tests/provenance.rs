@@ -7,9 +7,9 @@
 
 use pb::command::Body;
 
-use crate::state::machine::deletion_plan::Scope;
-use crate::state::machine::provenance::Provenance::{Cached, Imported, Pushed};
-use crate::state::machine::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::deletion::deletion_plan::Scope;
+use crate::state::machine::images::provenance::Provenance::{Cached, Imported, Pushed};
+use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
 use crate::state::machine::tests::operations::{fetched, tag};
 use crate::state::machine::tests::replica::*;
 use crate::state::query::RestoreScope;

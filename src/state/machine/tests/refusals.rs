@@ -5,7 +5,7 @@
 
 use crate::model::policy::{Key, Settings, quota_exceeded_message};
 use crate::model::proto::state::v1::command::Body;
-use crate::state::machine::guard::{Cause, Deletion};
+use crate::state::machine::deletion::guard::{Cause, Deletion};
 use crate::state::machine::tests::accounts::put_group;
 use crate::state::machine::tests::policies::set;
 use crate::state::machine::tests::replica::*;

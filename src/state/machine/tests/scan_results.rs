@@ -11,7 +11,7 @@ use proptest::sample::select;
 
 use crate::model::exposure::summarize;
 use crate::model::policy::Severity;
-use crate::state::machine::deletion_plan::Scope;
+use crate::state::machine::deletion::deletion_plan::Scope;
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::tests::webhooks::webhook;
 

@@ -7,10 +7,10 @@
 use pb::command::Body;
 use proptest::prelude::Strategy;
 
+use crate::state::machine::deletion::untagged::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::machine::tests::gc::tick;
 use crate::state::machine::tests::policies::set;
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::untagged::MAX_UNTAGGED_PER_ENTRY;
 
 fn policy(days: u32) -> Body {
     let record = pb::PolicyRecord {

@@ -11,7 +11,7 @@ use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
 use proptest::sample::select;
 
-use crate::state::machine::lineage::{first_event_number, renumber_events};
+use crate::state::machine::members::lineage::{first_event_number, renumber_events};
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::version::of_command;
 

@@ -1,0 +1,424 @@
+//! Applies commands that change accounts (users, robot tokens, access keys and CI identities) and
+//! token signing keys. Commands carry hashed secrets and their own timestamps.
+//!
+//! Invariants:
+//! - A change must lie within the caller's authority. This is checked when the command is applied,
+//!   because the account may have changed since the request was made.
+//! - A revoked secret no longer resolves to an account.
+//!
+//! A *grant* gives rights on the repositories that match a pattern. A refusal has two messages: one
+//! that is stored in the replicated state and must never change, and one for users (`shown_as`).
+
+use std::io;
+
+use crate::db::decode::decode;
+use crate::model::access::{AccountName, Grant, GroupName, Pattern, Rights, has_expired};
+use crate::model::proto::state::v1 as pb;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_ISSUED_SECRETS;
+
+/// Keeps the account list at a size that an operator can manage.
+pub(crate) const MAX_ACCOUNTS: usize = 20_000;
+/// The maximum number of grants per account or group.
+pub(crate) const MAX_GRANTS: usize = 200;
+/// The maximum number of secrets that one account retains across rotations.
+const MAX_SECRETS: usize = 3;
+/// How long a retired signing key is retained: the longest token lifetime plus a margin.
+const RETIRED_KEY_RETENTION_MS: u64 = 100 * 24 * 3600 * 1000;
+
+pub(crate) fn invalid(reason: impl ToString) -> Refusal {
+    refuse(pb::Reason::Invalid, reason.to_string())
+}
+
+/// Returns the refusal for an object that does not exist or that the caller may not change.
+pub(crate) fn unknown(kind: &str, name: &str) -> Refusal {
+    refuse(
+        pb::Reason::NameUnknown,
+        format!("there is no {kind} {name:?} that you may change; list those that there are"),
+    )
+    .shown_as(format!(
+        "{kind} {name:?} does not exist, or you do not have permission to change it"
+    ))
+}
+
+/// Refuses an invalid account or group name. The stored message is the wording that `NameInvalid`
+/// had in cluster version 12, where `kind` is "an account" or "a group".
+pub(super) fn invalid_name(kind: &str, name: &str, error: impl ToString) -> Refusal {
+    let stored = if ["anonymous", "local", "everyone", "oidc", "token"].contains(&name) {
+        format!("{name:?} is a word of the registry itself; choose another name for {kind}")
+    } else {
+        let start: String = name.chars().take(40).collect();
+        format!(
+            "{start:?} is not a name of {kind}: use 1 to 128 of a-z, A-Z, 0-9 and . _ @ + \
+             - $, beginning with a letter or digit"
+        )
+    };
+    invalid(stored).shown_as(error.to_string())
+}
+
+pub(crate) fn parse_grants(records: &[pb::GrantRecord]) -> Result<Vec<Grant>, Refusal> {
+    if records.len() > MAX_GRANTS {
+        return Err(invalid(format!("more than {MAX_GRANTS} grants"))
+            .shown_as(format!("too many grants: the limit is {MAX_GRANTS}")));
+    }
+    records
+        .iter()
+        .map(|record| Grant::try_from(record).map_err(invalid))
+        .collect()
+}
+
+/// Refuses `pull-namespace` for a holder that is not a CI identity, and so never has a namespace.
+pub(crate) fn namespace_refusal(records: &[pb::GrantRecord]) -> Option<Refusal> {
+    let has_it =
+        |record: &pb::GrantRecord| Rights::from_bits(record.rights).has(Rights::PULL_NAMESPACE);
+    let is_misplaced = records.iter().any(has_it);
+    is_misplaced.then(|| invalid("only a CI identity can have the pull-namespace permission"))
+}
+
+/// The permissions of the caller that requested a change.
+pub(crate) struct CallerAuthority {
+    /// Whether the caller administers the whole registry.
+    registry_admin: bool,
+    /// The repositories that the caller administers.
+    patterns: Vec<Pattern>,
+    /// The caller's account name, if it may manage its own password and access keys.
+    own_account: Option<String>,
+}
+
+impl CallerAuthority {
+    pub(crate) fn of(authority: Option<&pb::Authority>) -> CallerAuthority {
+        let Some(authority) = authority else {
+            return CallerAuthority {
+                registry_admin: false,
+                patterns: Vec::new(),
+                own_account: None,
+            };
+        };
+        CallerAuthority {
+            registry_admin: authority.everything,
+            patterns: authority
+                .patterns
+                .iter()
+                .filter_map(|p| p.parse().ok())
+                .collect(),
+            own_account: authority.own.then(|| authority.actor.clone()),
+        }
+    }
+
+    pub(super) fn is_registry_admin(&self) -> bool {
+        self.registry_admin
+    }
+
+    pub(super) fn covers(&self, pattern: &Pattern) -> bool {
+        self.registry_admin
+            || self
+                .patterns
+                .iter()
+                .any(|administered| administered.covers(pattern))
+    }
+
+    /// Returns whether the caller administers every grant. Only a registry administrator covers an
+    /// empty list, or the `report` permission.
+    pub(super) fn covers_all(&self, records: &[pb::GrantRecord]) -> bool {
+        let is_covered = |record: &pb::GrantRecord| {
+            !Rights::from_bits(record.rights).has(Rights::REPORT)
+                && record
+                    .pattern
+                    .parse()
+                    .is_ok_and(|pattern| self.covers(&pattern))
+        };
+        self.registry_admin || !records.is_empty() && records.iter().all(is_covered)
+    }
+
+    /// Returns whether the account is the caller's own user or one of its access keys.
+    fn owns(&self, name: &str, record: &pb::AccountRecord) -> bool {
+        match (&self.own_account, record.kind()) {
+            (Some(own_account), pb::AccountKind::User) => own_account == name,
+            (Some(own_account), pb::AccountKind::Key) => *own_account == record.owner,
+            _ => false,
+        }
+    }
+
+    /// Returns whether the caller may create, rotate and remove the account.
+    pub(super) fn can_manage(&self, name: &str, record: &pb::AccountRecord) -> bool {
+        match record.kind() {
+            _ if self.registry_admin => true,
+            pb::AccountKind::Token => self.covers_all(&record.grants),
+            pb::AccountKind::Key => self.owns(name, record),
+            _ => false,
+        }
+    }
+}
+
+fn secret_in_use() -> Refusal {
+    invalid("this secret is known already; make a new one")
+        .shown_as("the secret is already in use; generate a new one")
+}
+
+impl Apply<'_> {
+    pub(crate) fn account(&self, name: &str) -> io::Result<Option<pb::AccountRecord>> {
+        self.tx.message(&keys::account(name))
+    }
+
+    pub(crate) fn store_account(&mut self, name: &str, record: &pb::AccountRecord) {
+        self.tx.put_message(keys::account(name), record);
+    }
+
+    /// Returns the account if the caller may change it. Otherwise reports it as unknown, so that
+    /// the refusal does not reveal whether it exists.
+    pub(super) fn manageable_account(
+        &self,
+        name: &str,
+        authority: Option<&pb::Authority>,
+    ) -> Decision<pb::AccountRecord> {
+        let caller = CallerAuthority::of(authority);
+        let found = self
+            .account(name)?
+            .filter(|record| caller.can_manage(name, record));
+        Ok(found.ok_or_else(|| unknown("account", name))?)
+    }
+
+    /// Validates a new account and the caller's permission to create it, and returns its record.
+    fn validate_new_account(&self, put: &pb::PutAccount) -> Decision<pb::AccountRecord> {
+        let Some(record) = put.record.clone() else {
+            return Err(invalid("an account without a record").into());
+        };
+        if let Err(error) = put.name.parse::<AccountName>() {
+            return Err(invalid_name("an account", &put.name, error).into());
+        }
+        parse_grants(&record.grants)?;
+        if let Some(refusal) =
+            namespace_refusal(&record.grants).filter(|_| record.kind() != pb::AccountKind::Ci)
+        {
+            return Err(refusal.into());
+        }
+        for group in &record.groups {
+            if group.parse::<GroupName>().is_err() || !self.tx.has(&keys::group(group))? {
+                return Err(unknown("group", group).into());
+            }
+        }
+        let is_valid_for_kind = match record.kind() {
+            pb::AccountKind::User => !record.password.is_empty() && record.secrets.is_empty(),
+            pb::AccountKind::Token | pb::AccountKind::Key => {
+                record.password.is_empty() && record.secrets.len() == 1 && record.groups.is_empty()
+            }
+            pb::AccountKind::Ci => record.ci.is_some() && record.secrets.is_empty(),
+            pb::AccountKind::Unspecified => false,
+        };
+        if !is_valid_for_kind || record.secrets.iter().any(|secret| secret.hash.len() != 32) {
+            return Err(invalid("an account without what its kind needs")
+                .shown_as("the account's credentials or groups are not valid for its kind")
+                .into());
+        }
+        if record.kind() == pb::AccountKind::Key {
+            let owner = self.account(&record.owner)?;
+            if owner.is_none_or(|owner| owner.kind() != pb::AccountKind::User) {
+                return Err(unknown("user", &record.owner).into());
+            }
+        }
+        if !CallerAuthority::of(put.authority.as_ref()).can_manage(&put.name, &record) {
+            let message = "you may make tokens for what you administer, and keys for yourself";
+            return Err(refuse(pb::Reason::NotAllowed, message)
+                .shown_as(
+                    "you can only create tokens for repositories that you administer, and access \
+                 keys for your own account",
+                )
+                .into());
+        }
+        Ok(record)
+    }
+
+    pub fn put_account(&mut self, put: &pb::PutAccount) -> Decision {
+        let mut record = self.validate_new_account(put)?;
+        if self.tx.has(&keys::account(&put.name))? {
+            let message = format!("the name {:?} is taken; choose another one", put.name);
+            let shown = format!("the name {:?} is already in use", put.name);
+            return Err(refuse(pb::Reason::NameTaken, message)
+                .shown_as(shown)
+                .into());
+        }
+        let accounts = self.tx.scan(keys::ACCOUNTS)?;
+        if accounts.len() >= MAX_ACCOUNTS {
+            return Err(invalid(format!(
+                "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
+            ))
+            .shown_as(format!(
+                "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
+            ))
+            .into());
+        }
+        // `only_first` asks to create the account only if the registry has none yet.
+        if put.only_first && !accounts.is_empty() {
+            return Err(refuse(pb::Reason::NameTaken, "there are accounts already").into());
+        }
+        record.index = self.index;
+        let is_admin = CallerAuthority::of(put.authority.as_ref()).is_registry_admin();
+        record.admin_issued = self
+            .supports(VERSION_WITH_ISSUED_SECRETS)?
+            .then_some(is_admin);
+        for secret in &record.secrets {
+            let key = keys::secret(&secret.hash);
+            if self.tx.has(&key)? {
+                return Err(secret_in_use().into());
+            }
+            self.tx.put(key, put.name.as_bytes().to_vec());
+        }
+        if record.kind() == pb::AccountKind::Ci
+            && self.supports(version::VERSION_WITH_COMBINED_IDENTITIES)?
+        {
+            self.tx.put(keys::combining_identity(&put.name), Vec::new());
+        }
+        self.store_account(&put.name, &record);
+        Ok(DONE)
+    }
+
+    /// Removes an account. Removing a user also removes its access keys.
+    pub fn remove_account(&mut self, remove: &pb::RemoveAccount) -> Decision {
+        let record = self.manageable_account(&remove.name, remove.authority.as_ref())?;
+        self.delete_account_records(&remove.name, &record)?;
+        if record.kind() == pb::AccountKind::User {
+            for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
+                let other = decode::<pb::AccountRecord>("account", &value)?;
+                if let Ok(name) = std::str::from_utf8(&key[1..])
+                    && other.kind() == pb::AccountKind::Key
+                    && other.owner == remove.name
+                {
+                    let name = name.to_owned();
+                    self.delete_account_records(&name, &other)?;
+                }
+            }
+        }
+        Ok(DONE)
+    }
+
+    fn delete_account_records(&mut self, name: &str, record: &pb::AccountRecord) -> io::Result<()> {
+        for (key, _) in self.tx.scan(&keys::issuer(name, ""))? {
+            self.tx.delete(key);
+        }
+        for secret in &record.secrets {
+            self.tx.delete(keys::secret(&secret.hash));
+        }
+        self.delete_identity_mapping(record);
+        self.tx.delete(keys::account(name));
+        self.tx.delete(keys::used(name));
+        self.tx.delete(keys::combining_identity(name));
+        self.tx.delete(keys::account_networks(name));
+        Ok(())
+    }
+
+    pub fn set_password(&mut self, set: &pb::SetPassword) -> Decision {
+        let caller = CallerAuthority::of(set.authority.as_ref());
+        // SSO users must not bypass their provider by setting a first password. Only an
+        // administrator can give them one.
+        let may_change = |record: &pb::AccountRecord| {
+            caller.is_registry_admin()
+                || caller.owns(&set.name, record) && !record.password.is_empty()
+        };
+        let found = self.account(&set.name)?;
+        let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
+        match found.filter(|record| is_user(record) && may_change(record)) {
+            Some(_) if set.password.is_empty() => Err(invalid("no password is given").into()),
+            Some(mut record) => {
+                record.password.clone_from(&set.password);
+                self.store_account(&set.name, &record);
+                Ok(DONE)
+            }
+            None => Err(unknown("user", &set.name).into()),
+        }
+    }
+
+    /// Adds a secret to a token or access key. Older secrets expire by `keep_old_until_ms`.
+    pub(super) fn rotate_secret(&mut self, rotate: &pb::RotateSecret) -> Decision {
+        let mut record = self.manageable_account(&rotate.name, rotate.authority.as_ref())?;
+        let key = keys::secret(&rotate.hash);
+        if rotate.hash.len() != 32 || self.tx.has(&key)? {
+            return Err(secret_in_use().into());
+        }
+        if !matches!(record.kind(), pb::AccountKind::Token | pb::AccountKind::Key) {
+            return Err(invalid("only tokens and access keys are rotated")
+                .shown_as("only tokens and access keys can be rotated")
+                .into());
+        }
+        for secret in &mut record.secrets {
+            secret.expires_at_ms = match secret.expires_at_ms {
+                0 => rotate.keep_old_until_ms.max(1),
+                until => until.min(rotate.keep_old_until_ms.max(1)),
+            };
+        }
+        record.secrets.push(pb::SecretRecord {
+            hash: rotate.hash.clone(),
+            created_at_ms: rotate.now_ms,
+            expires_at_ms: 0,
+        });
+        record.expires_at_ms = rotate.expires_at_ms;
+        if self.supports(VERSION_WITH_ISSUED_SECRETS)?
+            && !CallerAuthority::of(rotate.authority.as_ref()).is_registry_admin()
+        {
+            record.admin_issued = Some(false);
+        }
+        let (mut kept, mut revoked) = (Vec::new(), Vec::new());
+        for secret in std::mem::take(&mut record.secrets).into_iter().rev() {
+            if kept.len() < MAX_SECRETS && !has_expired(secret.expires_at_ms, rotate.now_ms) {
+                kept.push(secret)
+            } else {
+                revoked.push(secret)
+            }
+        }
+        kept.reverse();
+        record.secrets = kept;
+        for secret in revoked {
+            self.tx.delete(keys::secret(&secret.hash));
+        }
+        self.tx.put(key, rotate.name.as_bytes().to_vec());
+        self.store_account(&rotate.name, &record);
+        Ok(DONE)
+    }
+
+    /// Adds a signing key, retires the previous one, and deletes keys that were retired long ago.
+    pub fn put_signing_key(&mut self, put: &pb::PutSigningKey) -> Decision {
+        let Some(record) = put.record.clone().filter(|r| !r.pkcs8.is_empty()) else {
+            return Err(invalid("a signing key without a key").into());
+        };
+        let stored = self.tx.scan(keys::SIGNING_KEYS)?;
+        // `only_first` asks to add the key only if the registry has none yet.
+        if put.only_first && !stored.is_empty() {
+            return Ok(DONE);
+        }
+        if put.kid.is_empty() || put.kid.len() > 64 || self.tx.has(&keys::signing_key(&put.kid))? {
+            return Err(invalid("this key id is not one, or is taken").into());
+        }
+        for (key, value) in stored {
+            let mut old: pb::SigningKeyRecord = decode("signing key", &value)?;
+            if put.drop_others {
+                self.tx.delete(key);
+            } else if old.retired_at_ms == 0 {
+                old.retired_at_ms = record.created_at_ms.max(1);
+                self.tx.put_message(key, &old);
+            } else if old.retired_at_ms.saturating_add(RETIRED_KEY_RETENTION_MS)
+                < record.created_at_ms
+            {
+                self.tx.delete(key);
+            }
+        }
+        self.tx.put_message(keys::signing_key(&put.kid), &record);
+        Ok(DONE)
+    }
+
+    /// Records last-use times. Ignores deleted accounts, and never moves a time backward.
+    pub fn used(&mut self, used: &pb::Used) -> Decision {
+        for used in &used.uses {
+            if !self.tx.has(&keys::account(&used.account))? {
+                continue;
+            }
+            let key = keys::used(&used.account);
+            let before: pb::UsedRecord = self.tx.message(&key)?.unwrap_or_default();
+            if before.at_ms < used.at_ms {
+                self.tx
+                    .put_message(key, &pb::UsedRecord { at_ms: used.at_ms });
+            }
+        }
+        Ok(DONE)
+    }
+}

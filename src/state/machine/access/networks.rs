@@ -1,0 +1,136 @@
+//! Applies network rules: the networks from which an account may be used, and those from which a
+//! prefix may be pulled without credentials.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+
+use bytes::Bytes;
+
+use crate::db::decode;
+use crate::model::access::networks::Networks;
+use crate::model::policy::Prefix;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
+use crate::state::keys;
+use crate::state::machine::access::accounts::invalid;
+use crate::state::machine::access::administrators::AdminLevel;
+use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
+
+/// The number of parsed rules that a thread retains.
+const MAX_PARSED_RULES: usize = 256;
+
+/// Parses a stored rule. Every request of a limited account needs its rule, so the results are cached.
+pub(crate) fn parse_rule(value: Bytes) -> io::Result<Networks> {
+    thread_local! {
+        static PARSED: RefCell<BTreeMap<Vec<u8>, Networks>> = const { RefCell::new(BTreeMap::new()) };
+    }
+    PARSED.with_borrow_mut(|parsed| {
+        if let Some(networks) = parsed.get(&value[..]) {
+            return Ok(networks.clone());
+        }
+        let networks =
+            Networks::parse_rule(&String::from_utf8_lossy(&value)).map_err(decode::invalid)?;
+        if parsed.len() >= MAX_PARSED_RULES {
+            parsed.clear();
+        }
+        parsed.insert(value.to_vec(), networks.clone());
+        Ok(networks)
+    })
+}
+
+/// Returns whether an account with `limit` may be used by `client`, whose address may be unknown.
+pub(crate) fn is_within(limit: Option<&Networks>, client: Option<IpAddr>) -> bool {
+    limit.is_none_or(|limit| client.is_some_and(|client| limit.contains(client)))
+}
+
+impl Apply<'_> {
+    pub(crate) fn set_networks(&mut self, set: &pb::SetNetworks) -> Decision {
+        if let Some(Err(error)) = set.networks.as_deref().map(Networks::parse_rule) {
+            return Err(invalid("invalid networks")
+                .shown_as(format!("the rule {error}"))
+                .into());
+        }
+        self.atomically(|apply| match set.prefix.parse() {
+            _ if set.prefix.is_empty() => apply.limit_account(set),
+            Ok(prefix) => apply.set_anonymous_from(&prefix, set),
+            Err(_) => Err(invalid("invalid prefix").into()),
+        })
+    }
+
+    fn store_rule(&mut self, key: Vec<u8>, set: &pb::SetNetworks) {
+        match &set.networks {
+            Some(networks) => self.tx.put(key, networks.clone()),
+            None => self.tx.delete(key),
+        }
+    }
+
+    fn limit_account(&mut self, set: &pb::SetNetworks) -> Decision {
+        if set.create.is_some() {
+            let put = pb::PutAccount {
+                name: set.account.clone(),
+                record: set.create.clone(),
+                authority: set.authority.clone(),
+                only_first: false,
+            };
+            self.change_access(&Body::PutAccount(put))?;
+        } else {
+            self.manageable_account(&set.account, set.authority.as_ref())?;
+        }
+        self.store_rule(keys::account_networks(&set.account), set);
+        Ok(DONE)
+    }
+
+    fn set_anonymous_from(&mut self, prefix: &Prefix, set: &pb::SetNetworks) -> Decision {
+        self.store_rule(keys::anonymous_networks(prefix.as_str()), set);
+        let prefix_name = set.prefix.clone();
+        if set.set.is_some() {
+            self.set_policy(&pb::SetPolicy {
+                prefix: prefix_name,
+                set: set.set.clone(),
+            })
+        } else if set.networks.is_none() {
+            self.unset_policy(&pb::UnsetPolicy {
+                prefix: prefix_name,
+                keys: set.unset.clone(),
+            })
+        } else {
+            let settings = self.settings_of(prefix.as_str())?.unwrap_or_default();
+            self.replace_policy(prefix, None, &settings)
+        }
+    }
+
+    fn admin_level_at(&self, client: Option<IpAddr>, now_ms: u64) -> io::Result<AdminLevel> {
+        self.admin_level_among(now_ms, |name| {
+            let limit = self
+                .tx
+                .get(&keys::account_networks(name))?
+                .map(parse_rule)
+                .transpose()?;
+            Ok(is_within(limit.as_ref(), client))
+        })
+    }
+
+    /// Runs `body`, and returns whether it has left `client` without an administrator as reliable as
+    /// the account `caller`. Only a proposer can check this, because commands do not have the address.
+    pub(crate) fn locks_out(
+        &mut self,
+        body: &Body,
+        caller: &str,
+        client: Option<IpAddr>,
+        now_ms: u64,
+    ) -> io::Result<bool> {
+        let own = self.admin_level_among(now_ms, |name| Ok(name == caller))?;
+        let needed = own.max(AdminLevel::Conditional);
+        let had_admin = self.admin_level_at(client, now_ms)? >= needed;
+        let decision = match body {
+            Body::SetNetworks(set) => self.set_networks(set),
+            Body::ApplyConfiguration(apply) => self.apply_configuration(apply),
+            body => self.run_access_change(body),
+        };
+        Ok(had_admin
+            && catch_refusal(decision)?.is_ok()
+            && self.admin_level_at(client, now_ms)? < needed)
+    }
+}

@@ -1,0 +1,283 @@
+//! Applies commands for identity providers and the accounts of their users.
+//!
+//! Invariants:
+//! - A user is identified by issuer and subject, never by name.
+//! - A sign-in cannot claim an existing account unless an administrator has linked it.
+
+use std::io;
+
+use crate::db::decode::decode;
+use crate::model::access::{AccountName, Provider, has_expired};
+use crate::model::proto::state::v1 as pb;
+use crate::state::keys;
+use crate::state::machine::access::accounts::{
+    CallerAuthority, MAX_ACCOUNTS, invalid, invalid_name, unknown,
+};
+use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
+
+const MAX_PROVIDERS: usize = 50;
+/// The limit set by OpenID Connect Core, section 2.
+const MAX_SUBJECT_BYTES: usize = 255;
+/// Limits the unmapped groups of an account, whose record is read for each of its requests.
+const MAX_UNMAPPED_GROUP_BYTES: usize = 16 << 10;
+
+fn is_valid_subject(subject: &str) -> bool {
+    (1..=MAX_SUBJECT_BYTES).contains(&subject.len()) && !subject.contains('\0')
+}
+
+impl Apply<'_> {
+    fn provider(&self, name: &str) -> io::Result<Option<Provider>> {
+        let record: Option<pb::ProviderRecord> = self.tx.message(&keys::provider(name))?;
+        Ok(record.and_then(|record| Provider::from_record(name, record).ok()))
+    }
+
+    pub fn put_provider(&mut self, put: &pb::PutProvider) -> Decision {
+        let new = match Provider::from_record(&put.name, put.provider.clone().unwrap_or_default()) {
+            Ok(new) => new,
+            Err(error) => return Err(invalid(error).into()),
+        };
+        let before = self.provider(&put.name)?;
+        if before.is_none() && self.tx.scan(keys::PROVIDERS)?.len() >= MAX_PROVIDERS {
+            let message = format!("there are {MAX_PROVIDERS} providers; remove one first");
+            return Err(invalid(message)
+                .shown_as(format!(
+                    "the limit of {MAX_PROVIDERS} identity providers is reached; remove one first"
+                ))
+                .into());
+        }
+        let created = before.is_none();
+        if before.is_some_and(|before| before.settings.issuer != new.settings.issuer) {
+            self.expire_provider_accounts(&put.name, put.now_ms)?;
+        }
+        self.tx
+            .put_message(keys::provider(&put.name), &new.settings);
+        Ok(pb::outcome::Result::Done(pb::Done { created }))
+    }
+
+    pub fn remove_provider(&mut self, remove: &pb::RemoveProvider) -> Decision {
+        let key = keys::provider(&remove.name);
+        if !self.tx.has(&key)? {
+            return Err(unknown("provider", &remove.name).into());
+        }
+        self.tx.delete(key);
+        self.expire_provider_accounts(&remove.name, remove.now_ms)?;
+        Ok(DONE)
+    }
+
+    /// Expires the accounts of a provider's users. Active accounts with a local password become
+    /// permanent instead.
+    fn expire_provider_accounts(&mut self, provider: &str, now_ms: u64) -> io::Result<()> {
+        // Older cluster versions also reset the expiry of the accounts that are skipped below.
+        let keeps_expiry = self.supports(VERSION_WITH_STABLE_IDENTITIES)?;
+        for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
+            let mut record: pb::AccountRecord = decode("account", &value)?;
+            let Some(identity) = record
+                .identity
+                .as_ref()
+                .filter(|identity| identity.provider == provider)
+            else {
+                continue;
+            };
+            // Until the first sign-in, a linked account has the expiry that an administrator set.
+            let has_own_expiry = identity.at_ms == 0 && !record.password.is_empty();
+            if keeps_expiry && (has_own_expiry || has_expired(record.expires_at_ms, now_ms)) {
+                continue;
+            }
+            record.expires_at_ms = if record.password.is_empty() {
+                now_ms.max(1)
+            } else {
+                0
+            };
+            self.tx.put_message(key, &record);
+        }
+        Ok(())
+    }
+
+    /// Records a sign-in and extends the account's validity. The first sign-in creates the account.
+    pub fn sign_in(&mut self, sign_in: &pb::SignIn) -> Decision {
+        let Some(provider) = self.provider(&sign_in.provider)? else {
+            return Err(unknown("provider", &sign_in.provider).into());
+        };
+        if !is_valid_subject(&sign_in.subject) {
+            return Err(invalid("the provider does not say who it is")
+                .shown_as("the identity provider did not return a valid subject for the user")
+                .into());
+        }
+        let key = keys::identity(&provider.settings.issuer, &sign_in.subject);
+        let linked_name = self
+            .tx
+            .get(&key)?
+            .map(|name| String::from_utf8_lossy(&name).into_owned());
+        let name = linked_name.unwrap_or_else(|| sign_in.name.clone());
+        let mut record = match self.account(&name)? {
+            Some(record) if self.tx.has(&key)? => record,
+            existing => self.account_for_first_sign_in(sign_in, existing)?,
+        };
+        record.identity = Some(pb::Identity {
+            provider: sign_in.provider.clone(),
+            subject: sign_in.subject.clone(),
+            email: sign_in.email.clone(),
+            groups: self.groups_to_store(&provider, &sign_in.groups)?,
+            at_ms: sign_in.at_ms,
+            issuer: provider.settings.issuer,
+            password: sign_in.password.clone(),
+        });
+        // `stay_ms` is how long an account stays valid after a sign-in.
+        record.expires_at_ms = sign_in.at_ms.saturating_add(provider.settings.stay_ms);
+        self.tx.put(key, name.as_bytes().to_vec());
+        self.store_account(&name, &record);
+        Ok(DONE)
+    }
+
+    /// Selects the groups to store for a user. From cluster version 13 on, these include the
+    /// provider's groups that map to no local group, so that a new mapping applies without another
+    /// sign-in.
+    fn groups_to_store(&self, provider: &Provider, groups: &[String]) -> io::Result<Vec<String>> {
+        let stores_unmapped = self.supports(VERSION_WITH_STABLE_IDENTITIES)?;
+        let (mut stored, mut unmapped_bytes) = (Vec::new(), 0);
+        for group in groups {
+            if !provider.maps_literally(group) {
+                // Each name also takes a tag and a length.
+                unmapped_bytes += group.len() + 2;
+                if !stores_unmapped || unmapped_bytes > MAX_UNMAPPED_GROUP_BYTES {
+                    continue;
+                }
+            }
+            stored.push(group.clone());
+        }
+        Ok(stored)
+    }
+
+    /// Returns the account record for a first sign-in. If the name belongs to an `existing`
+    /// account, that account must be linked to the provider and have no subject yet.
+    fn account_for_first_sign_in(
+        &self,
+        sign_in: &pb::SignIn,
+        existing: Option<pb::AccountRecord>,
+    ) -> Decision<pb::AccountRecord> {
+        let name = &sign_in.name;
+        if let Some(existing) = existing {
+            let awaits_first_sign_in = |identity: &pb::Identity| {
+                identity.provider == sign_in.provider && identity.subject.is_empty()
+            };
+            if existing.identity.as_ref().is_some_and(awaits_first_sign_in) {
+                return Ok(existing);
+            }
+            let message = format!(
+                "the name {name:?} is taken by somebody else here; if that is the same person, an admin links the account: roadstead user link {name} {}",
+                sign_in.provider
+            );
+            let shown = format!(
+                "the name {name:?} belongs to another account; if that account is yours, ask \
+                 an admin to link it: roadstead user link {name} {} --subject '{}'",
+                sign_in.provider,
+                sign_in.subject.replace('\'', r"'\''")
+            );
+            return Err(refuse(pb::Reason::NameTaken, message)
+                .shown_as(shown)
+                .into());
+        }
+        if let Err(error) = name.parse::<AccountName>() {
+            return Err(invalid_name("an account", name, error).into());
+        }
+        if self.tx.scan(keys::ACCOUNTS)?.len() >= MAX_ACCOUNTS {
+            return Err(invalid(format!(
+                "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
+            ))
+            .shown_as(format!(
+                "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
+            ))
+            .into());
+        }
+        Ok(pb::AccountRecord {
+            kind: pb::AccountKind::User.into(),
+            index: self.index,
+            created_at_ms: sign_in.at_ms,
+            created_by: sign_in.provider.clone(),
+            ..pb::AccountRecord::default()
+        })
+    }
+
+    /// Links a user to an identity provider, or unlinks it if the provider name is empty.
+    pub(super) fn link_account(&mut self, link: &pb::LinkAccount) -> Decision {
+        if !CallerAuthority::of(link.authority.as_ref()).is_registry_admin() {
+            let message = "only an admin of the whole registry (*:admin) may link accounts";
+            return Err(refuse(pb::Reason::NotAllowed, message)
+                .shown_as("linking or unlinking accounts requires `*:admin`")
+                .into());
+        }
+        let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
+        let Some(mut record) = self.account(&link.name)?.filter(is_user) else {
+            return Err(unknown("user", &link.name).into());
+        };
+        let is_unlink = link.provider.is_empty();
+        if is_unlink && record.password.is_empty() {
+            let message = "without the provider nobody could log in as it: give it a password first (roadstead user password), or remove it";
+            return Err(invalid(message)
+                .shown_as(
+                    "cannot unlink a user who has no password; set one with `roadstead user \
+                 password`, or remove the user",
+                )
+                .into());
+        }
+        if !is_unlink && !self.tx.has(&keys::provider(&link.provider))? {
+            return Err(unknown("provider", &link.provider).into());
+        }
+        let issuer = self.issuer_of_subject(link)?;
+        self.delete_identity_mapping(&record);
+        if !link.subject.is_empty() {
+            let key = keys::identity(&issuer, &link.subject);
+            self.tx.put(key, link.name.as_bytes().to_vec());
+        }
+        record.identity = (!is_unlink).then(|| pb::Identity {
+            provider: link.provider.clone(),
+            subject: link.subject.clone(),
+            issuer,
+            ..pb::Identity::default()
+        });
+        if is_unlink {
+            record.expires_at_ms = 0;
+        }
+        self.store_account(&link.name, &record);
+        Ok(DONE)
+    }
+
+    /// Checks that the subject of `link` is valid and unused, and returns its issuer. The issuer is
+    /// empty for a link without a subject.
+    fn issuer_of_subject(&self, link: &pb::LinkAccount) -> Decision<String> {
+        if link.subject.is_empty() {
+            return Ok(String::new());
+        }
+        let Some(provider) = self.provider(&link.provider)? else {
+            return Err(unknown("provider", &link.provider).into());
+        };
+        if !is_valid_subject(&link.subject) {
+            return Err(invalid(format!(
+                "a subject must have at most {MAX_SUBJECT_BYTES} bytes and no NUL character"
+            ))
+            .into());
+        }
+        let issuer = provider.settings.issuer;
+        match self.tx.get(&keys::identity(&issuer, &link.subject))? {
+            Some(owner) if owner[..] != *link.name.as_bytes() => {
+                let owner = String::from_utf8_lossy(&owner);
+                let message = format!("this subject already belongs to the account {owner:?}");
+                Err(refuse(pb::Reason::NameTaken, message).into())
+            }
+            _ => Ok(issuer),
+        }
+    }
+
+    /// Deletes the mapping from the account's issuer and subject to its name.
+    pub(super) fn delete_identity_mapping(&mut self, record: &pb::AccountRecord) {
+        if let Some(identity) = record
+            .identity
+            .as_ref()
+            .filter(|identity| !identity.subject.is_empty())
+        {
+            self.tx
+                .delete(keys::identity(&identity.issuer, &identity.subject));
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Stores *reports*, which list the tags and digests that one Kubernetes cluster uses, and finds
+//! the images that they protect from automatic deletion.
+//!
+//! A report changes in several log entries. Each names the revision that it follows, so two
+//! concurrent updates cannot remove each other's references.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use crate::db::decode::{decode, invalid};
+use crate::model::fault::Fault;
+use crate::model::oci::{Digest, ImageName, Reference, referrers_tag};
+use crate::model::proto::state::v1 as pb;
+use crate::model::validation::check_report_name;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+
+/// The maximum number of references that one log entry adds and removes, so that it applies quickly.
+pub(crate) const MAX_CHANGES_PER_ENTRY: usize = 500;
+const MAX_REPORTS: usize = 1000;
+/// How many subjects lie at most between an artifact and its image, as for the signature of an SBOM.
+const MAX_SUBJECT_DEPTH: usize = 8;
+
+/// The names of reports.
+pub(crate) type Clusters = BTreeSet<String>;
+
+pub(crate) fn parse_clusters(value: &[u8]) -> Clusters {
+    let names = String::from_utf8_lossy(value);
+    names.split_terminator(',').map(str::to_owned).collect()
+}
+
+fn parse_images(texts: &[String]) -> Option<Vec<ImageName>> {
+    texts.iter().map(|text| text.parse().ok()).collect()
+}
+
+impl Apply<'_> {
+    pub(crate) fn update_in_use(&mut self, update: &pb::UpdateInUse) -> Decision {
+        let name = &update.name;
+        let is_valid = check_report_name(name).is_ok()
+            && update.added.len() + update.removed.len() <= MAX_CHANGES_PER_ENTRY;
+        let (true, Some(added), Some(removed)) = (
+            is_valid,
+            parse_images(&update.added),
+            parse_images(&update.removed),
+        ) else {
+            return Err(refuse(pb::Reason::Invalid, "invalid report").into());
+        };
+        let old: pb::InUseRecord = self
+            .tx
+            .message(&keys::in_use_report(name))?
+            .unwrap_or_default();
+        if old.revision != update.revision {
+            let message = format!("another request changed the report {name} at the same time");
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+        }
+        if old.revision == 0 && self.tx.scan(keys::IN_USE_REPORTS)?.len() >= MAX_REPORTS {
+            let message =
+                format!("the limit of {MAX_REPORTS} reports is reached; remove unused ones first");
+            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+        }
+        self.atomically(|apply| {
+            let mut references = old.references;
+            for image in &added {
+                references += u32::from(apply.set_listed(name, image, true)?);
+            }
+            for image in &removed {
+                references -= u32::from(apply.set_listed(name, image, false)?);
+            }
+            match update.record.clone() {
+                Some(record) => {
+                    let is_changed = !added.is_empty() || record.warm_regions != old.warm_regions;
+                    let record = pb::InUseRecord {
+                        revision: apply.index,
+                        changed: if is_changed { apply.index } else { old.changed },
+                        references,
+                        ..record
+                    };
+                    apply.tx.put_message(keys::in_use_report(name), &record);
+                }
+                None if references == 0 => apply.tx.delete(keys::in_use_report(name)),
+                None => return Err(refuse(pb::Reason::Invalid, "the report is not empty").into()),
+            }
+            Ok(DONE)
+        })
+    }
+
+    /// Adds an image to the report `name` or removes it. Returns whether that changed the report.
+    fn set_listed(&mut self, name: &str, image: &ImageName, is_listed: bool) -> io::Result<bool> {
+        let path = keys::image_path(image.repository.as_str(), &image.reference);
+        let (own, shared) = (
+            keys::of_path(&keys::reported_by(name), &path),
+            keys::of_path(keys::IN_USE_IMAGES, &path),
+        );
+        let mut clusters = parse_clusters(&self.tx.get(&shared)?.unwrap_or_default());
+        let is_changed = if is_listed {
+            self.tx.put(own, Vec::new());
+            clusters.insert(name.to_owned())
+        } else {
+            self.tx.delete(own);
+            clusters.remove(name)
+        };
+        if clusters.is_empty() {
+            self.tx.delete(shared);
+        } else {
+            self.tx.put(shared, Vec::from_iter(clusters).join(","));
+        }
+        Ok(is_changed)
+    }
+
+    /// Returns whether a report lists exactly this tag or digest.
+    pub(super) fn is_reported(&self, repository: &str, reference: Reference) -> io::Result<bool> {
+        Ok(self.tx.has(&keys::in_use(repository, &reference))?
+            && !Fault::ExpiresReportedImages.is_injected())
+    }
+
+    /// Returns the digest of a tag, or the last one that it had if it is deleted.
+    pub(crate) fn last_target(&self, repository: &str, tag: &str) -> io::Result<Option<Digest>> {
+        let records = match self.tag_record(repository, tag)? {
+            Some(current) => vec![current],
+            None => self.history(repository, tag)?,
+        };
+        Ok(records
+            .iter()
+            .rev()
+            .find_map(|record| record.digest.parse().ok()))
+    }
+
+    /// Returns the artifacts that tags such as `sha256-….sig` attach, or once attached, to `image`.
+    fn attached_by_history(&self, repository: &str, image: &Digest) -> io::Result<Vec<Digest>> {
+        let prefix = keys::of_path(
+            &keys::tag_histories(repository),
+            referrers_tag(image).as_bytes(),
+        );
+        let mut artifacts = Vec::new();
+        for (_, value) in self.tx.scan(&prefix)? {
+            artifacts.extend(
+                decode::<pb::TagRecord>("tag record", &value)?
+                    .digest
+                    .parse::<Digest>(),
+            );
+        }
+        Ok(artifacts)
+    }
+
+    /// Returns the reported manifests of a repository. A deleted platform that runs by digest also
+    /// needs its deleted indexes, which may carry its signature.
+    fn reported_roots(&self, repository: &str) -> io::Result<Vec<(Digest, Clusters)>> {
+        let (mut roots, mut deleted) = (Vec::new(), BTreeMap::new());
+        for (key, value) in self.tx.scan(&keys::in_use_of(repository))? {
+            let image = keys::take_image(&key[1..]).ok_or_else(|| invalid("invalid report key"))?;
+            let clusters = parse_clusters(&value);
+            let digest = match image.reference {
+                Reference::Tag(tag) => self.last_target(repository, tag.as_str())?,
+                Reference::Digest(digest) => {
+                    if self.tx.has(&keys::binned(repository, &digest))? {
+                        deleted.insert(digest.clone(), clusters.clone());
+                    }
+                    Some(digest)
+                }
+            };
+            roots.extend(digest.map(|digest| (digest, clusters)));
+        }
+        if !deleted.is_empty() {
+            for (key, _) in self.tx.scan(&keys::binned_of(repository))? {
+                let (_, index) = keys::take_repository_manifest(&key)
+                    .ok_or_else(|| invalid("invalid recycle bin key"))?;
+                for child in self.children(&index)? {
+                    roots.extend(
+                        deleted
+                            .get(&child)
+                            .map(|users| (index.clone(), users.clone())),
+                    );
+                }
+            }
+        }
+        Ok(roots)
+    }
+
+    /// Returns those `manifests` that belong to a reported image, with the reports. It also finds
+    /// the parts of images in the recycle bin, which have no records of their parents, so its cost
+    /// grows with the number of reported images in the repository.
+    pub(crate) fn reported_among(
+        &self,
+        repository: &str,
+        manifests: &[Digest],
+    ) -> io::Result<BTreeMap<Digest, Clusters>> {
+        let mut parts: BTreeMap<Digest, Clusters> = BTreeMap::new();
+        for (image, clusters) in self.reported_roots(repository)? {
+            let mut pending = vec![image];
+            while let Some(digest) = pending.pop() {
+                let known = parts.entry(digest.clone()).or_default();
+                if !clusters.is_subset(known) {
+                    known.extend(clusters.iter().cloned());
+                    pending.extend(self.children(&digest)?);
+                    if self.tx.has(&keys::binned(repository, &digest))? {
+                        pending.extend(self.attached_by_history(repository, &digest)?);
+                    }
+                }
+            }
+        }
+        let mut found: BTreeMap<Digest, Clusters> = BTreeMap::new();
+        for manifest in manifests.iter().filter(|_| !parts.is_empty()) {
+            let mut next = Some(manifest.clone());
+            for _ in 0..MAX_SUBJECT_DEPTH {
+                let Some(digest) = next else { break };
+                if let Some(clusters) = parts.get(&digest) {
+                    found
+                        .entry(manifest.clone())
+                        .or_default()
+                        .extend(clusters.iter().cloned());
+                }
+                next = self.manifest_record(&digest)?.subject.parse().ok();
+            }
+        }
+        Ok(found)
+    }
+}

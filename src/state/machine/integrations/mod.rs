@@ -1,0 +1,7 @@
+//! Commands for upstreams, webhooks, scanners and replication rules.
+
+pub(super) mod replication_rules;
+pub(super) mod scan_results;
+pub(super) mod transfers;
+pub(super) mod upstreams;
+pub(super) mod webhooks;

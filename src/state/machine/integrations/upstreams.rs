@@ -1,0 +1,130 @@
+//! Applies commands for the pull-through cache: upstream registries, tag revalidation, pull times
+//! and rate limits.
+//!
+//! Invariants:
+//! - No two upstreams claim the same name.
+//! - A revalidation is recorded only if the tag still has the digest that was compared.
+
+use std::io;
+
+use crate::model::oci::Digest;
+use crate::model::proto::state::v1 as pb;
+use crate::model::upstream::Upstream;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::images::provenance::Provenance;
+use crate::state::machine::version::VERSION_WITH_PROVENANCE;
+
+/// Bounds the upstream list, which every pull searches.
+const MAX_UPSTREAMS: usize = 100;
+/// The maximum number of regions whose rate limit is recorded per upstream.
+const MAX_RATE_LIMITS: usize = 100;
+
+impl Apply<'_> {
+    pub fn put_upstream(&mut self, put: &pb::PutUpstream) -> Decision {
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
+        let new = match Upstream::from_record(&put.name, put.upstream.clone().unwrap_or_default()) {
+            Ok(new) => new,
+            Err(error) => return invalid(error.to_string()),
+        };
+        let upstreams = self.upstreams()?;
+        let others = || upstreams.iter().filter(|other| other.name != new.name);
+        for other in others() {
+            if let Some(conflict) = new.conflict_with(other) {
+                // The stored message includes this text, so its wording must not change.
+                let stored = format!("{conflict} is of upstream {} already", other.name);
+                let shown = format!("{conflict} is already used by upstream {}", other.name);
+                return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+            }
+        }
+        if others().count() >= MAX_UPSTREAMS {
+            let stored = format!("there are {MAX_UPSTREAMS} upstreams; remove one first");
+            let shown =
+                format!("the limit of {MAX_UPSTREAMS} upstreams is reached; remove one first");
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+        }
+        let before = upstreams.iter().find(|before| before.name == new.name);
+        let mut record = new.settings;
+        // `allowances` are the rate limits that the upstream reported, which an update retains.
+        record.allowances = before.map_or(Vec::new(), |before| before.settings.allowances.clone());
+        self.tx.put_message(keys::upstream(&new.name), &record);
+        Ok(pb::outcome::Result::Done(pb::Done {
+            created: before.is_none(),
+        }))
+    }
+
+    pub fn remove_upstream(&mut self, remove: &pb::RemoveUpstream) -> Decision {
+        let key = keys::upstream(&remove.name);
+        if self.tx.get(&key)?.is_none() {
+            let message = format!("there is no upstream {:?}", remove.name);
+            return Err(refuse(pb::Reason::Invalid, message).into());
+        }
+        self.tx.delete(key);
+        Ok(DONE)
+    }
+
+    /// Records the result of revalidating a cached tag against its upstream. `gone` means that the
+    /// upstream no longer has the tag. `next` is a new upstream digest that is not served yet,
+    /// because it is younger than the policy's minimum age.
+    pub fn record_tag_check(&mut self, checked: &pb::CheckedTag) -> Decision {
+        if let Some(mut record) = self.tag_record(&checked.repository, &checked.tag)?
+            && record.digest == checked.digest
+            && record.checked_at_ms < checked.at_ms
+            && !(self.supports(VERSION_WITH_PROVENANCE)?
+                && Provenance::of_tag(&record) == Provenance::Pushed)
+        {
+            record.checked_at_ms = checked.at_ms;
+            record.gone = checked.gone;
+            if record.next != checked.next {
+                record.next.clone_from(&checked.next);
+                record.next_since_ms = if checked.next.is_empty() {
+                    0
+                } else {
+                    checked.at_ms
+                };
+            }
+            let key = keys::tag(&checked.repository, &checked.tag);
+            self.tx.put_message(key, &record);
+        }
+        Ok(DONE)
+    }
+
+    pub fn record_manifest_pull(&mut self, pulled: &pb::PulledManifest) -> Decision {
+        let Ok(digest) = pulled.digest.parse() else {
+            return Err(refuse(pb::Reason::Invalid, "not a digest").into());
+        };
+        self.update_pull_time(&pulled.repository, &digest, pulled.at_ms)?;
+        Ok(DONE)
+    }
+
+    /// Advances the last pull time of a manifest, if the repository has it.
+    pub fn update_pull_time(
+        &mut self,
+        repository: &str,
+        digest: &Digest,
+        at_ms: u64,
+    ) -> io::Result<()> {
+        let key = keys::repository_manifest(repository, digest);
+        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        if let Some(mut record) = record.filter(|record| record.pulled_at_ms < at_ms) {
+            record.pulled_at_ms = at_ms;
+            self.tx.put_message(key, &record);
+        }
+        Ok(())
+    }
+
+    /// Records the rate limit that an upstream last reported to one region.
+    pub fn record_rate_limit(&mut self, command: &pb::NoteAllowance) -> Decision {
+        let key = keys::upstream(&command.upstream);
+        let record: Option<pb::UpstreamRecord> = self.tx.message(&key)?;
+        if let (Some(mut record), Some(new)) = (record, &command.allowance) {
+            let rate_limits = &mut record.allowances;
+            rate_limits.retain(|existing| existing.region != new.region);
+            rate_limits.push(new.clone());
+            rate_limits.sort_by(|one, other| one.region.cmp(&other.region));
+            rate_limits.truncate(MAX_RATE_LIMITS);
+            self.tx.put_message(key, &record);
+        }
+        Ok(DONE)
+    }
+}

@@ -1,0 +1,233 @@
+//! Applies commands for joining the cluster: the CA that signs node certificates, and join tokens.
+//! Commands carry the wall-clock time of the region that proposed them.
+//!
+//! A *join token* is an expiring secret with which a new node obtains its certificate and joins one
+//! region. A *standby* is an extra node of an existing region that waits to replace its active
+//! node.
+
+use std::io;
+
+use crate::db::decode::decode;
+use crate::model::proto::state::v1 as pb;
+use crate::model::topology::RegionName;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+
+/// The maximum number of stored join tokens, far above any realistic number of regions.
+const MAX_JOIN_TOKENS: usize = 1000;
+/// How long an expired token is retained, so that it is reported as expired and not as unknown.
+const EXPIRED_TOKEN_RETENTION_MS: u64 = 24 * 3600 * 1000;
+const SECRET_HASH_BYTES: usize = 32;
+
+impl Apply<'_> {
+    /// Stores the CA unless there already is one, whose certificates must remain trusted.
+    pub fn put_ca(&mut self, put: &pb::PutCa) -> Decision {
+        if self.tx.get(keys::CA)?.is_some() {
+            return Ok(DONE);
+        }
+        if put.certificate.is_empty() || put.key.is_empty() {
+            return Err(refuse(pb::Reason::Invalid, "a CA without certificate or key").into());
+        }
+        let record = pb::CaRecord {
+            certificate: put.certificate.clone(),
+            key: put.key.clone(),
+        };
+        self.tx.put_message(keys::CA.to_vec(), &record);
+        Ok(pb::outcome::Result::Done(pb::Done { created: true }))
+    }
+
+    pub fn create_join_token(&mut self, create: &pb::CreateJoinToken) -> Decision {
+        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
+        if self.tx.get(keys::CA)?.is_none() {
+            return Err(refuse(
+                pb::Reason::NoCa,
+                "this cluster does not sign certificates itself, so it makes no join tokens",
+            )
+            .into());
+        }
+        if let Err(error) = create.region.parse::<RegionName>() {
+            return invalid(error.to_string());
+        }
+        if create.id.is_empty() || create.secret_hash.len() != SECRET_HASH_BYTES {
+            return invalid("a join token without an id or the hash of its secret".to_owned());
+        }
+        if create.expires_at_ms <= create.now_ms {
+            return invalid("a join token that has expired already".to_owned());
+        }
+        let nodes = self.nodes()?;
+        let is_member = nodes
+            .iter()
+            .any(|node| node.region.as_str() == create.region);
+        let message = match (create.role() == pb::Role::Standby, is_member) {
+            (true, true) | (false, false) => None,
+            (true, false) => Some((
+                "is not a member yet; add it first, with `roadstead region add`",
+                "is not a member; add it first with `roadstead region add`",
+            )),
+            (false, true) => Some((
+                "is a member already; remove it first, or add one under another name",
+                "is already a member; remove it first, or choose a different name",
+            )),
+        };
+        if let Some((stored, shown)) = message {
+            let refusal = refuse(
+                pb::Reason::JoinToken,
+                format!("region {} {stored}", create.region),
+            );
+            return Err(refusal
+                .shown_as(format!("region {} {shown}", create.region))
+                .into());
+        }
+        self.prune_expired_join_tokens(create.now_ms)?;
+        if self.tx.scan(keys::JOIN_TOKENS)?.len() >= MAX_JOIN_TOKENS {
+            let stored =
+                format!("{MAX_JOIN_TOKENS} join tokens wait to be used; revoke some first");
+            let shown = format!(
+                "the limit of {MAX_JOIN_TOKENS} join tokens is reached; revoke unused ones with \
+                 `roadstead region cancel-add`"
+            );
+            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+        }
+        let key = keys::join_token(&create.id);
+        if self.tx.get(&key)?.is_some() {
+            return invalid(format!("join token {} exists already", create.id));
+        }
+        let record = pb::JoinTokenRecord {
+            region: create.region.clone(),
+            role: create.role,
+            secret_hash: create.secret_hash.clone(),
+            expires_at_ms: create.expires_at_ms,
+            actor: create.actor.clone(),
+            ..pb::JoinTokenRecord::default()
+        };
+        self.tx.put_message(key, &record);
+        Ok(DONE)
+    }
+
+    /// Binds a join token to the first key that uses it. A standby token accepts any key, so that
+    /// a standby can rejoin with it after losing its disk.
+    pub fn use_join_token(&mut self, request: &pb::UseJoinToken) -> Decision {
+        self.prune_expired_join_tokens(request.now_ms)?;
+        let key = keys::join_token(&request.id);
+        let record: Option<pb::JoinTokenRecord> = self.tx.message(&key)?;
+        let mut record = validate_join_token(record, request)?;
+        record.key_hash = request.key_hash.clone();
+        record.node = request.node;
+        self.tx.put_message(key, &record);
+        Ok(DONE)
+    }
+
+    pub fn revoke_join_token(&mut self, revoke: &pb::RevokeJoinToken) -> Decision {
+        let key = keys::join_token(&revoke.id);
+        if self.tx.get(&key)?.is_none() {
+            let message = format!("there is no join token {:?}", revoke.id);
+            return Err(refuse(pb::Reason::JoinToken, message).into());
+        }
+        self.tx.delete(key);
+        Ok(DONE)
+    }
+
+    /// Blocks a region name for certificates from the operator's CA, or allows it again.
+    pub(crate) fn block_region(&mut self, block: &pb::BlockRegion) -> Decision {
+        if block.region.parse::<RegionName>().is_err() {
+            return Err(refuse(pb::Reason::Invalid, "invalid region name").into());
+        }
+        let key = keys::blocked_region(&block.region);
+        if block.blocked {
+            self.tx.put(key, Vec::new());
+        } else {
+            self.tx.delete(key);
+        }
+        Ok(DONE)
+    }
+
+    fn prune_expired_join_tokens(&mut self, now_ms: u64) -> io::Result<()> {
+        for (key, value) in self.tx.scan(keys::JOIN_TOKENS)? {
+            let record: pb::JoinTokenRecord = decode("join token", &value)?;
+            if record
+                .expires_at_ms
+                .saturating_add(EXPIRED_TOKEN_RETENTION_MS)
+                <= now_ms
+            {
+                self.tx.delete(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the token's record if the token admits the node.
+///
+/// Runs both before a join request is read and when the command is applied. In the first case the
+/// node's key is not known yet, and `key_hash` is empty.
+pub fn validate_join_token(
+    record: Option<pb::JoinTokenRecord>,
+    request: &pb::UseJoinToken,
+) -> Result<pb::JoinTokenRecord, Refusal> {
+    let invalid = |stored: String| refuse(pb::Reason::JoinToken, stored);
+    let stored_hint = "make another one with `roadstead region add`";
+    let hint = match record.as_ref().map(pb::JoinTokenRecord::role) {
+        Some(pb::Role::Standby) => "create a new token with `roadstead region add-node`",
+        Some(_) => "create a new token with `roadstead region add`",
+        None => {
+            "create a new token with `roadstead region add`, or with `roadstead region add-node` \
+             for a standby"
+        }
+    };
+    let Some(record) = record else {
+        let shown = format!(
+            "unknown join token {:?}: it was revoked, has expired, or belongs to another \
+             cluster; {hint}",
+            request.id
+        );
+        return Err(invalid(format!(
+            "join token {:?} is not known here: it was revoked, or expired long ago, or is of another cluster; {stored_hint}",
+            request.id
+        )).shown_as(shown));
+    };
+    if record.secret_hash != request.secret_hash {
+        let shown = format!(
+            "the secret of join token {:?} is incorrect; copy the complete token, or {hint}",
+            request.id
+        );
+        return Err(invalid(format!(
+            "the secret of join token {:?} is not the one that was given out; copy the whole token, or {stored_hint}",
+            request.id
+        )).shown_as(shown));
+    }
+    if record.expires_at_ms <= request.now_ms {
+        let ago = (request.now_ms - record.expires_at_ms) / 1000;
+        return Err(
+            invalid(format!("the join token expired {ago} s ago; {stored_hint}"))
+                .shown_as(format!("the join token expired {ago} s ago; {hint}")),
+        );
+    }
+    if record.region != request.region {
+        let shown = format!(
+            "the join token is for region {}, but this node is in region {}; {hint}",
+            record.region, request.region
+        );
+        return Err(invalid(format!(
+            "the join token is for region {}, and this node is of region {}; {stored_hint}",
+            record.region, request.region
+        ))
+        .shown_as(shown));
+    }
+    let is_single_use = record.role() != pb::Role::Standby;
+    if is_single_use
+        && !record.key_hash.is_empty()
+        && !request.key_hash.is_empty()
+        && record.key_hash != request.key_hash
+    {
+        let shown = format!(
+            "the join token was already used by node {:016x} with a different key, and is \
+             valid for only one node; {hint}",
+            record.node
+        );
+        return Err(invalid(format!(
+            "the join token was used already, by node {:016x} with another key; a token lets in one node: {stored_hint}",
+            record.node
+        )).shown_as(shown));
+    }
+    Ok(record)
+}

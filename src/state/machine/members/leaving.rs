@@ -1,0 +1,366 @@
+//! Applies the commands that take a node out of the cluster or change its role. Deciding them in
+//! the state machine ensures that all nodes agree.
+//!
+//! A node leaves in three steps. `Drain` marks it as *draining*, so that its blobs are replicated
+//! elsewhere. `Remove` starts the removal. `Forget` then deletes its *holder records*, which say
+//! which blobs it stores.
+//!
+//! Invariants:
+//! - After `Drain`, a node's replicas and receipts (its promises to keep a blob) no longer count.
+//! - Unless it is forced, a removal starts only when nothing depends on the node.
+//! - A removal cannot be canceled, and blocks the region's name for the operator's certificates.
+//! - The last voter and the last data region cannot be removed.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use crate::model::policy::Prefix;
+use crate::model::proto::state::v1 as pb;
+use crate::model::topology::{NodeId, Role};
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
+use crate::state::machine::placement::placements;
+use crate::state::machine::placement::placements::PlacementTable;
+use crate::state::machine::version;
+use crate::state::machine::version::VERSION_WITH_DRAINS;
+
+/// The maximum number of holder records that one `Forget` entry deletes, to keep it quick to apply.
+const FORGET_BATCH_SIZE: usize = 1000;
+
+/// How long after a drain clients may still rely on blobs that the node confirmed to them but that
+/// no manifest references yet.
+pub const UNFINISHED_PUSH_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
+
+const MAX_VOTERS: usize = 7;
+
+fn membership_refusal(message: String) -> Refusal {
+    refuse(pb::Reason::Membership, message)
+}
+
+impl Apply<'_> {
+    fn member(&self, id: u64) -> Decision<pb::NodeRecord> {
+        let record = self.tx.message(&keys::node(NodeId(id)))?;
+        let message = || format!("node {} is not a member", NodeId(id));
+        Ok(record.ok_or_else(|| membership_refusal(message()))?)
+    }
+
+    pub fn drain(&mut self, drain: &pb::Drain) -> Decision {
+        let mut record = self.member(drain.node)?;
+        let nodes = self.nodes()?;
+        let is_other_active_data_node =
+            |node: &NodeInfo| node.id.0 != drain.node && node.keeps_blobs() && !node.draining;
+        let is_target_data_node = |node: &NodeInfo| node.id.0 == drain.node && node.keeps_blobs();
+        if nodes.iter().any(is_target_data_node) && !nodes.iter().any(is_other_active_data_node) {
+            let message =
+                "it is the last region that keeps blobs and is not draining: add another one first";
+            return Err(membership_refusal(message.to_owned())
+                .shown_as("cannot drain the last active data region; add another data region first")
+                .into());
+        }
+        if drain.grace_ms == REMOTE_GRACE_MS {
+            self.check_remote(&NodeInfo::of(NodeId(drain.node), record.clone())?, &nodes)?;
+        }
+        if !record.draining {
+            record.draining = true;
+            record.drained_at_ms = self.log_time_ms()?;
+        }
+        record.grace_ms = drain.grace_ms;
+        self.tx.put_message(keys::node(NodeId(drain.node)), &record);
+        Ok(DONE)
+    }
+
+    /// Refuses to make `node` remote unless it is a learner that nothing depends on.
+    fn check_remote(&self, node: &NodeInfo, nodes: &[NodeInfo]) -> Decision<()> {
+        let has_standby = nodes
+            .iter()
+            .any(|other| other.region == node.region && other.id != node.id);
+        let others = placements::data_regions(nodes, Some(node.id), true);
+        let reason = if node.removing > 0 {
+            "it is being removed".to_owned()
+        } else if node.role != Role::Learner || node.target_role() != Role::Learner {
+            "it is not a learner; run `roadstead region demote` first".to_owned()
+        } else if has_standby {
+            "it has a standby, which could not take over; remove the standby first".to_owned()
+        } else if let Some((prefix, ack, regions)) = self.first_unsatisfiable_policy(&others)? {
+            format!(
+                "the policy of {prefix} (ack={ack} and regions={regions}) needs its replicas; add a region to the policy, or lower `ack`"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(membership_refusal(format!(
+            "cannot make region {} remote: {reason}",
+            node.region
+        ))
+        .into())
+    }
+
+    /// Cancels a drain, unless the removal has started.
+    pub fn cancel_drain(&mut self, cancel_drain: &pb::Resume) -> Decision {
+        let mut record = self.member(cancel_drain.node)?;
+        if record.removing > 0 {
+            let message = "its removal has begun, and cannot be taken back: let it end, then add the region anew";
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "the region is being removed, and a removal cannot be canceled; wait for it \
+                 to finish, then add the region again",
+                )
+                .into());
+        }
+        record.draining = false;
+        record.drained_at_ms = 0;
+        record.grace_ms = 0;
+        self.tx
+            .put_message(keys::node(NodeId(cancel_drain.node)), &record);
+        Ok(DONE)
+    }
+
+    /// Starts the removal of a node. Succeeds without effect if it has already started or finished.
+    pub fn remove(&mut self, remove: &pb::Remove) -> Decision {
+        let id = NodeId(remove.node);
+        if self.tx.has(&keys::removed(id))? {
+            return Ok(DONE);
+        }
+        let mut record = self.member(remove.node)?;
+        // `removing` is the log index at which the removal started, or 0.
+        if record.removing > 0 {
+            return Ok(DONE);
+        }
+        self.check_removal(id, &record, remove)?;
+        let node = NodeInfo::of(id, record.clone())?;
+        if node.target_role() != Role::Standby
+            && self.supports(version::VERSION_WITH_BLOCKED_REGIONS)?
+        {
+            self.tx
+                .put(keys::blocked_region(node.region.as_str()), Vec::new());
+        }
+        record.removing = self.index;
+        self.tx.put_message(keys::node(id), &record);
+        Ok(DONE)
+    }
+
+    /// Drains and removes a node, and refuses only if no amount of waiting would help. For use in a
+    /// dry run.
+    pub(crate) fn try_removal(&mut self, node: &NodeInfo, forced: bool) -> Decision<()> {
+        let (id, nodes) = (node.id.0, self.nodes()?);
+        if !node.draining {
+            self.drain(&pb::Drain {
+                node: id,
+                grace_ms: 0,
+            })?;
+        }
+        let remove = pb::Remove {
+            node: id,
+            forced: true,
+            vouches_for_nothing: false,
+        };
+        self.remove(&remove)?;
+        if forced || node.removing > 0 || !node.keeps_blobs() {
+            return Ok(());
+        }
+        self.check_policies_without(node.id, &nodes)
+    }
+
+    fn check_removal(
+        &self,
+        id: NodeId,
+        record: &pb::NodeRecord,
+        remove: &pb::Remove,
+    ) -> Decision<()> {
+        let nodes = self.nodes()?;
+        let role = NodeInfo::of(id, record.clone())?.target_role();
+        if role == Role::Standby {
+            return Ok(());
+        }
+        let remains = |node: &&NodeInfo| node.id != id && node.removing == 0;
+        if !nodes
+            .iter()
+            .filter(remains)
+            .any(|node| node.target_role().votes())
+        {
+            return Err(membership_refusal("it is the last voter".to_owned())
+                .shown_as("cannot remove the last voter")
+                .into());
+        }
+        let keeps_blobs = role.stores_blobs();
+        if keeps_blobs && !nodes.iter().filter(remains).any(NodeInfo::keeps_blobs) {
+            return Err(
+                membership_refusal("it is the last region that keeps blobs".to_owned())
+                    .shown_as("cannot remove the last data region")
+                    .into(),
+            );
+        }
+        if !record.draining {
+            return Err(
+                membership_refusal("it is not draining: drain it first".to_owned())
+                    .shown_as(
+                        "the region is not draining; drain it first with `roadstead region drain`",
+                    )
+                    .into(),
+            );
+        }
+        if remove.forced || !keeps_blobs {
+            return Ok(());
+        }
+        let under_replicated = self.under_replicated_without(id, &nodes)?;
+        if under_replicated.blobs > 0 {
+            let shown = format!(
+                "removing the region would leave {} blob(s) ({} bytes) under-replicated; wait \
+                 for replication to finish, or use `--force`",
+                under_replicated.blobs, under_replicated.bytes
+            );
+            return Err(membership_refusal(format!(
+                "{} blobs ({} bytes) have fewer copies elsewhere than they are to have: wait until they are copied, or force it",
+                under_replicated.blobs, under_replicated.bytes
+            )).shown_as(shown).into());
+        }
+        let window_end_ms = record
+            .drained_at_ms
+            .saturating_add(UNFINISHED_PUSH_WINDOW_MS);
+        // `vouches_for_nothing` means that the node has confirmed that no unfinished push relies on
+        // it.
+        if !remove.vouches_for_nothing && self.log_time_ms()? < window_end_ms {
+            let message = "clients may rely on what they pushed there and no manifest names yet, and it cannot be asked: \
+                       wait until it has been drained for 24 h, or force it";
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot confirm that the region holds no blobs of unfinished pushes; wait \
+                 until 24 h after the drain started, or use `--force`",
+                )
+                .into());
+        }
+        self.check_policies_without(id, &nodes)
+    }
+
+    /// Counts the referenced blobs that would be under-replicated without the node, including
+    /// those that it does not hold.
+    fn under_replicated_without(
+        &self,
+        id: NodeId,
+        nodes: &[NodeInfo],
+    ) -> io::Result<placements::UnderReplicated> {
+        let mut stored_placements = placements::read(&self.tx.scan(keys::PLACEMENTS)?, nodes)?;
+        stored_placements.extend(placements::read(
+            &self.tx.scan(keys::PLACEMENTS_WITHIN)?,
+            nodes,
+        )?);
+        let rows = PlacementTable {
+            placements: stored_placements,
+            policy: self.policy(&Prefix::All)?,
+            ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
+        };
+        Ok(rows.under_replicated_without(nodes, id))
+    }
+
+    /// Refuses if a policy would require more of its regions than remain without the node.
+    fn check_policies_without(&self, id: NodeId, nodes: &[NodeInfo]) -> Decision<()> {
+        let remaining =
+            placements::data_regions(nodes, Some(id), self.supports(VERSION_WITH_DRAINS)?);
+        match self.first_unsatisfiable_policy(&remaining)? {
+            None => Ok(()),
+            Some((prefix, ack, regions)) => {
+                let shown = format!(
+                    "too few regions would remain for the policy of {prefix} (ack={ack} and \
+                     regions={regions}); add a region to the policy, lower `ack`, or use \
+                     `--force`"
+                );
+                let stored = format!(
+                    "ack={ack} and regions={regions} count for {prefix}, and too few of these would be left: name another \
+                     region or set a lower ack, or force it"
+                );
+                Err(membership_refusal(stored).shown_as(shown).into())
+            }
+        }
+    }
+
+    /// Deletes one batch of a leaving node's holder records. Marks the node as `forgotten` when
+    /// none remain.
+    pub fn delete_holder_records_batch(&mut self, forget: &pb::Forget) -> Decision {
+        let id = NodeId(forget.node);
+        let mut record = self.member(forget.node)?;
+        if record.removing == 0 {
+            return Err(membership_refusal("its removal has not begun".to_owned()).into());
+        }
+        let mut has_holder_records = false;
+        if let Some(store) = self.store_of(id)? {
+            let prefix = keys::held_by(store);
+            for (key, _) in self.tx.first(&prefix, &prefix, FORGET_BATCH_SIZE)? {
+                has_holder_records = true;
+                if let Some((digest, _)) = keys::take_digest(&key[prefix.len()..]) {
+                    self.drop_holder(&digest, store)?;
+                }
+            }
+        }
+        if !has_holder_records {
+            record.forgotten = true;
+            self.tx.put_message(keys::node(id), &record);
+        }
+        Ok(DONE)
+    }
+
+    /// Requests a change between voter and learner. A later membership entry completes it.
+    pub fn set_role(&mut self, set: &pb::SetRole) -> Decision {
+        let mut record = self.member(set.node)?;
+        let requested = Role::from(set.role());
+        let nodes = self.nodes()?;
+        let current = nodes.iter().find(|node| node.id.0 == set.node);
+        let current = current.map_or(requested, NodeInfo::target_role);
+        if [current, requested].contains(&Role::Standby) {
+            let message = "a standby takes over by itself, and nothing else becomes one: see `roadstead region add-node`";
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot change a role to or from standby: standbys are added with `roadstead \
+                 region add-node` and take over automatically",
+                )
+                .into());
+        }
+        if current == Role::Witness || requested == Role::Witness {
+            let message = "a witness stays one, and nothing else becomes one: remove the region, and add it in its new role";
+            return Err(membership_refusal(message.to_owned())
+                .shown_as(
+                    "cannot change a role to or from witness; remove the region, then add it with \
+                 the new role",
+                )
+                .into());
+        }
+        if record.removing > 0 {
+            return Err(membership_refusal("it is being removed".to_owned())
+                .shown_as("cannot change the role of a region that is being removed")
+                .into());
+        }
+        if requested.votes()
+            && nodes
+                .iter()
+                .any(|node| node.id.0 == set.node && node.is_remote())
+        {
+            let message = "a remote region cannot vote; run `roadstead region remote --off` first";
+            return Err(membership_refusal(message.to_owned()).into());
+        }
+        let voters: BTreeSet<NodeId> = nodes
+            .iter()
+            .filter(|node| {
+                node.id.0 != set.node && node.removing == 0 && node.target_role().votes()
+            })
+            .map(|node| node.id)
+            .collect();
+        if !requested.votes() && voters.is_empty() {
+            return Err(membership_refusal("it is the last voter".to_owned())
+                .shown_as("cannot demote the last voter")
+                .into());
+        }
+        if requested.votes() && voters.len() >= MAX_VOTERS {
+            return Err(membership_refusal(format!(
+                "the cluster has {MAX_VOTERS} voters, which is the most"
+            ))
+            .shown_as(format!(
+                "the cluster already has the maximum of {MAX_VOTERS} voters"
+            ))
+            .into());
+        }
+        record.wanted_role = pb::Role::from(requested).into();
+        self.tx.put_message(keys::node(NodeId(set.node)), &record);
+        Ok(DONE)
+    }
+}

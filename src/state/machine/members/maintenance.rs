@@ -1,0 +1,130 @@
+//! Tracks the region that is out of service for maintenance or a drill, and stores drill reports.
+//!
+//! Invariants:
+//! - Maintenance cannot start while another region is in maintenance or draining, or if the voters
+//!   that are not down would have no quorum.
+//! - Maintenance expires after the requested time, so a caller that crashes cannot block others.
+//!
+//! A *drill* is a rehearsed outage of one region. A node is *draining* while it is being prepared
+//! for removal, and `gone` once the leader has declared it unreachable.
+
+use crate::model::proto::state::v1 as pb;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::version;
+
+/// The number of drill reports to retain.
+pub(crate) const MAX_DRILL_REPORTS: usize = 100;
+const MAX_REPORT_BYTES: usize = 64 << 10;
+const MAX_DURATION_MS: u64 = 24 * 60 * 60 * 1000;
+
+fn membership_refusal(message: String) -> Refusal {
+    refuse(pb::Reason::Membership, message)
+}
+
+/// Returns a node that prevents the maintenance of `region`.
+fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a NodeInfo> {
+    let others = || nodes.iter().filter(|node| node.region.as_str() != region);
+    let voters = nodes.iter().filter(|node| node.role.votes()).count();
+    let remaining = others().filter(|node| node.role.votes() && !node.gone);
+    let lacks_quorum = remaining.count() <= voters / 2;
+    let is_needed = |node: &NodeInfo| {
+        version < version::VERSION_WITH_QUORUM_MAINTENANCE || node.role.votes() && lacks_quorum
+    };
+    others().find(|node| node.gone && is_needed(node) || node.is_leaving() || node.removing > 0)
+}
+
+impl Apply<'_> {
+    /// Starts maintenance, or extends it if the ID matches the current one.
+    pub fn start_maintenance(&mut self, start: &pb::StartMaintenance) -> Decision {
+        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
+        };
+        let (now_ms, version) = (self.log_time_ms()?, version::of_cluster(&cluster));
+        let nodes = self.nodes()?;
+        if !nodes
+            .iter()
+            .any(|node| node.region.as_str() == start.region)
+        {
+            return Err(
+                membership_refusal(format!("there is no region {:?}", start.region)).into(),
+            );
+        }
+        let running = cluster
+            .maintenance
+            .filter(|record| is_running(record, now_ms));
+        let is_extension = running.as_ref().is_some_and(|record| record.id == start.id);
+        if let Some(other) = running.filter(|_| !is_extension) {
+            let shown = format!(
+                "region {} is out of service ({}, started by {}) for up to {} s more; only \
+                 one region can be out of service at a time",
+                other.region,
+                other.what,
+                other.actor,
+                (other.until_ms - now_ms).div_ceil(1000)
+            );
+            return Err(membership_refusal(format!(
+                "region {} is out of service ({}, by {}), for {} s more if it is not ended: one region at a time",
+                other.region,
+                other.what,
+                other.actor,
+                (other.until_ms - now_ms).div_ceil(1000)
+            )).shown_as(shown).into());
+        }
+        if let Some(other) = obstacle(&nodes, &start.region, version).filter(|_| !is_extension) {
+            return Err(membership_refusal(format!(
+                "region {} is lost, or drains: one region at a time",
+                other.region
+            ))
+            .shown_as(format!(
+                "region {} is down or draining; only one region can be out of service at a time",
+                other.region
+            ))
+            .into());
+        }
+        cluster.maintenance = Some(pb::MaintenanceRecord {
+            region: start.region.clone(),
+            id: start.id.clone(),
+            // Either "maintenance" or the name of a drill scenario.
+            what: start.what.clone(),
+            actor: start.actor.clone(),
+            until_ms: now_ms.saturating_add(start.for_ms.min(MAX_DURATION_MS)),
+            // Whether the region should give up leadership, or also its clients.
+            aside: start.aside,
+        });
+        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        Ok(DONE)
+    }
+
+    /// Ends maintenance and stores the drill report, if any. Succeeds if it has already ended.
+    pub fn end_maintenance(&mut self, end: &pb::EndMaintenance) -> Decision {
+        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
+        };
+        if end.report.len() > MAX_REPORT_BYTES {
+            let message = format!("a report of over {MAX_REPORT_BYTES} bytes");
+            let shown = format!("the drill report exceeds the limit of {MAX_REPORT_BYTES} bytes");
+            return Err(refuse(pb::Reason::Invalid, message).shown_as(shown).into());
+        }
+        cluster.maintenance = cluster.maintenance.filter(|record| record.id != end.id);
+        cluster.drill_passed_at_ms = cluster.drill_passed_at_ms.max(end.passed_at_ms);
+        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        if !end.report.is_empty() {
+            let reports = self.tx.scan(keys::DRILLS)?;
+            let excess = (reports.len() + 1).saturating_sub(MAX_DRILL_REPORTS);
+            for (key, _) in reports.into_iter().take(excess) {
+                self.tx.delete(key);
+            }
+            let report = end.report.clone();
+            self.tx
+                .put_message(keys::drill(self.index), &pb::DrillRecord { report });
+        }
+        Ok(DONE)
+    }
+}
+
+/// Returns whether the maintenance is in effect at log time `now_ms`.
+pub fn is_running(maintenance: &pb::MaintenanceRecord, now_ms: u64) -> bool {
+    maintenance.until_ms > now_ms
+}

@@ -1,0 +1,12 @@
+//! Commands for the cluster and its nodes: joining, leaving, failover and maintenance.
+
+pub(super) mod backups;
+pub(super) mod buckets;
+pub(super) mod cluster;
+pub(super) mod failover;
+pub(crate) mod joining;
+pub(super) mod leaving;
+pub(crate) mod lineage;
+pub(crate) mod maintenance;
+pub(crate) mod node_info;
+pub(super) mod nodes;
