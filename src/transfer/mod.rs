@@ -41,6 +41,7 @@ mod source;
 mod stored_rule;
 mod tag;
 mod target;
+pub(crate) mod translate;
 
 pub use archive::pack;
 pub use attributes::{AttributeFilter, parse_label, parse_platform};

@@ -3,7 +3,6 @@
 
 mod client;
 mod command;
-pub mod patterns;
 mod plan;
 mod replicate;
 mod replication;

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::cli::harbor::client::{HarborSnapshot, Project};
 use crate::cli::harbor::replication;
-use crate::cli::lifecycle::translate;
 use crate::cli::output::quoted;
+use crate::transfer::translate;
 
 /// One row of the migration plan.
 #[derive(Debug, PartialEq, serde::Serialize)]

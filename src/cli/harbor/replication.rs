@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 
-use crate::cli::harbor::patterns;
 use crate::cli::output::quoted;
 use crate::cli::transfer::Job;
 use crate::model::oci::RepositoryName;
+use crate::transfer::translate::patterns;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()

@@ -5,5 +5,4 @@ pub mod history;
 pub mod hold;
 pub mod recycle_bin;
 pub mod retention;
-pub mod translate;
 pub mod usage;

@@ -14,9 +14,9 @@ use crate::api::types::{
     Expire, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan, RetentionTag,
 };
 use crate::cli::connection::Client;
-use crate::cli::lifecycle::translate::{render as render_translation, rules as translate};
 use crate::cli::output::{Failure, Format, Progress};
 use crate::cli::{input, output};
+use crate::transfer::translate::{render as render_translation, rules as translate};
 
 /// Allows for a plan that evaluates every tag under the prefix.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

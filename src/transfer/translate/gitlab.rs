@@ -10,9 +10,9 @@
 
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::rule::{FirstMatch, Limit, any_tag, count, duration_days};
-use crate::cli::lifecycle::translate::tags::TagBounds;
-use crate::cli::lifecycle::translate::translated::{PLACEHOLDER, Translated};
+use crate::transfer::translate::rule::{FirstMatch, Limit, any_tag, count, duration_days};
+use crate::transfer::translate::tags::TagBounds;
+use crate::transfer::translate::translated::{PLACEHOLDER, Translated};
 
 /// Translates a cleanup policy. A disabled one yields only suggestions.
 pub fn translate(policy: &Value) -> Translated {

@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::rule::{
+use crate::model::policy::ALL;
+use crate::transfer::translate::rule::{
     FirstMatch, Limit, Rule, count, duration_days, keep_value, list, strings,
 };
-use crate::cli::lifecycle::translate::scope;
-use crate::cli::lifecycle::translate::scope::{Coverage, Parent};
-use crate::cli::lifecycle::translate::tags::TagBounds;
-use crate::cli::lifecycle::translate::translated::Translated;
-use crate::model::policy::ALL;
+use crate::transfer::translate::scope;
+use crate::transfer::translate::scope::{Coverage, Parent};
+use crate::transfer::translate::tags::TagBounds;
+use crate::transfer::translate::translated::Translated;
 
 /// A zot retention policy, with its `keepTags` entries translated into `keep` rules.
 struct Policy<'a> {

@@ -11,6 +11,7 @@ mod document;
 mod ecr;
 mod gitlab;
 mod harbor;
+pub mod patterns;
 mod rule;
 mod scope;
 mod tags;

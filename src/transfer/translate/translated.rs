@@ -4,8 +4,8 @@
 //! `keep` is Roadstead's retention policy: a list of rules such as `v*,*:newest=10`, which deletes
 //! each tag that no rule keeps.
 
-use crate::cli::lifecycle::translate::rule::{KEEP_ALL, Rule, keep_value};
 use crate::model::policy::{Keep, ancestors};
+use crate::transfer::translate::rule::{KEEP_ALL, Rule, keep_value};
 
 /// Stands for the prefix when the input does not name its repositories.
 pub const PLACEHOLDER: &str = "PREFIX";

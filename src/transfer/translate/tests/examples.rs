@@ -6,11 +6,11 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::lifecycle::translate::document::rules;
-use crate::cli::lifecycle::translate::tests::fixtures::{
+use crate::transfer::translate::document::rules;
+use crate::transfer::translate::tests::fixtures::{
     Image, deleted, ecr_rule, harbor_policy, harbor_rule,
 };
-use crate::cli::lifecycle::translate::translated::{PLACEHOLDER, render};
+use crate::transfer::translate::translated::{PLACEHOLDER, render};
 
 const COUNT: &str = "imageCountMoreThan";
 const AGE: &str = "sinceImagePushed";
@@ -318,7 +318,7 @@ fn rejects_invalid_file_with_cause() {
 #[test]
 fn detects_gitlab_policy_without_cadence() {
     let policy = r#"{"enabled": true, "keep_n": 5, "name_regex_delete": "dev-.*"}"#;
-    let translated = crate::cli::lifecycle::translate::rules(policy).unwrap();
-    let printed = crate::cli::lifecycle::translate::render(&translated);
+    let translated = crate::transfer::translate::rules(policy).unwrap();
+    let printed = crate::transfer::translate::render(&translated);
     assert!(printed.contains("dev-*:newest=5"), "{printed}");
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use regex::Regex;
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::tests::fixtures::{Image, TODAY};
+use crate::transfer::translate::tests::fixtures::{Image, TODAY};
 
 /// The names of the tags that a policy keeps.
 pub type Kept = BTreeSet<String>;

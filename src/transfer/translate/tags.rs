@@ -4,8 +4,8 @@
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind, Look, Repetition};
 
-use crate::cli::harbor::patterns;
-use crate::cli::lifecycle::translate::rule::{any_tag, distinct};
+use crate::transfer::translate::patterns;
+use crate::transfer::translate::rule::{any_tag, distinct};
 
 const MAX_GLOBS: usize = 64;
 const MAX_TAG_LENGTH: usize = 128;

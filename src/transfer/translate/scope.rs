@@ -3,9 +3,9 @@
 //! The literal start of each pattern becomes a prefix. A prefix governs the repository of that name
 //! and all repositories below it, except those under a longer prefix.
 
-use crate::cli::harbor::patterns;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::matches_glob;
+use crate::transfer::translate::patterns;
 
 /// How many of the repositories that a prefix governs are selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::rule::{Limit, Rule, any_tag, list, period};
-use crate::cli::lifecycle::translate::scope;
-use crate::cli::lifecycle::translate::scope::{Coverage, Parent};
-use crate::cli::lifecycle::translate::tags::TagBounds;
-use crate::cli::lifecycle::translate::translated::{PLACEHOLDER, Translated};
+use crate::transfer::translate::rule::{Limit, Rule, any_tag, list, period};
+use crate::transfer::translate::scope;
+use crate::transfer::translate::scope::{Coverage, Parent};
+use crate::transfer::translate::tags::TagBounds;
+use crate::transfer::translate::translated::{PLACEHOLDER, Translated};
 
 /// Translates a policy file, which may be an excerpt that has rules but no trigger.
 pub fn translate(policy: &Value) -> Translated {

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::rule::{FirstMatch, Limit, any_tag, count, period, strings};
-use crate::cli::lifecycle::translate::tags::TagBounds;
-use crate::cli::lifecycle::translate::translated::{PLACEHOLDER, Translated};
+use crate::transfer::translate::rule::{FirstMatch, Limit, any_tag, count, period, strings};
+use crate::transfer::translate::tags::TagBounds;
+use crate::transfer::translate::translated::{PLACEHOLDER, Translated};
 
 /// Translates the `rules` array of a lifecycle policy. Fails if ECR would reject the policy.
 pub fn translate(rules: &[Value]) -> Result<Translated, String> {

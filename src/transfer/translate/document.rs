@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::cli::lifecycle::translate::translated::Translated;
-use crate::cli::lifecycle::translate::{ecr, gitlab, harbor, zot};
+use crate::transfer::translate::translated::Translated;
+use crate::transfer::translate::{ecr, gitlab, harbor, zot};
 
 /// Translates a JSON policy file.
 pub fn rules(text: &str) -> Result<Translated, String> {

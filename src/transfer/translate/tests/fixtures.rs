@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::cli::lifecycle::translate::translated::Translated;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{Keep, RetentionDecision, TagFacts};
+use crate::transfer::translate::translated::Translated;
 
 pub const TODAY: u64 = 100;
 const DAY_MS: u64 = 24 * 3600 * 1000;

@@ -5,16 +5,16 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::cli::lifecycle::translate::document::rules;
-use crate::cli::lifecycle::translate::harbor;
-use crate::cli::lifecycle::translate::tags::TagBounds;
-use crate::cli::lifecycle::translate::tests::fixtures::{
+use crate::model::policy::{Keep, matches_glob};
+use crate::transfer::translate::document::rules;
+use crate::transfer::translate::harbor;
+use crate::transfer::translate::tags::TagBounds;
+use crate::transfer::translate::tests::fixtures::{
     Image, TODAY, deleted, ecr_rule, harbor_policy, harbor_rule,
 };
-use crate::cli::lifecycle::translate::tests::reference;
-use crate::cli::lifecycle::translate::tests::reference::Kept;
-use crate::cli::lifecycle::translate::translated::{PLACEHOLDER, Translated};
-use crate::model::policy::{Keep, matches_glob};
+use crate::transfer::translate::tests::reference;
+use crate::transfer::translate::tests::reference::Kept;
+use crate::transfer::translate::translated::{PLACEHOLDER, Translated};
 
 const SEEDS: u64 = 1000;
 const TAGS: &str = "latest v1 v1.0 v1.1 v2.0 v2-prod vnext 1.4.2 prod prod-1 eu-prod pr-1 pr-22 pr-x main main-2 dev abc1234 all";
