@@ -124,6 +124,18 @@ pub(crate) fn rebuild(
             },
         )
     })?;
+    each(found, keys::PENDING_TAGS, |key, value| {
+        let push: pb::EventRecord = decode("pending tag", &value)?;
+        change(to, |apply| {
+            let tag = apply
+                .tx
+                .message::<pb::TagRecord>(&keys::tag(&push.repository, &push.tag))?;
+            if tag.is_none_or(|tag| tag.digest != push.digest) {
+                apply.tx.delete(key.to_vec());
+            }
+            Ok(())
+        })
+    })?;
     each(found, keys::MANIFEST_BYTES, |key, _| {
         let (digest, _) = split_digest(&key[1..])?;
         change(to, |apply| apply.keep_orphan(found, &digest))
