@@ -48,8 +48,8 @@ mod tests {
 
     #[test]
     fn rejects_anything_but_a_host() {
-        for good in ["a.example", "localhost", "a:5000", "[::1]:5000"] {
-            assert!(good.parse::<Host>().is_ok(), "{good}");
+        for valid in ["a.example", "localhost", "a:5000", "[::1]:5000"] {
+            assert!(valid.parse::<Host>().is_ok(), "{valid}");
         }
         for bad in [
             "",
