@@ -287,7 +287,7 @@ fn every_command_in_docs_and_messages_exists() {
             count += 1;
             let words = captures[1].replace("\\\n", " ");
             let is_stored_text =
-                words == STORED_INVALID_COMMAND && name == "src/state/machine/deletion/holds.rs";
+                words == STORED_INVALID_COMMAND && name == "src/state/machine/refusal.rs";
             if let Some(word) = unknown_word(&root, &words).filter(|_| !is_stored_text) {
                 broken.push(format!("{name}: `{word}` in `roadstead {words}`"));
             }

@@ -12,7 +12,7 @@ use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
 use crate::state::machine::context::{Apply, DONE, catch_refusal};
-use crate::state::machine::secrets::secrets_changed;
+use crate::state::machine::refusal;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
 
@@ -88,7 +88,7 @@ impl Apply<'_> {
         }
         let unencrypted = self.refuse_unencrypted(body)?;
         let decision = match body {
-            _ if unencrypted => Err(secrets_changed().into()),
+            _ if unencrypted => Err(refusal::secrets_changed().into()),
             Body::EncryptSecrets(encrypt) => self.encrypt_secrets(encrypt),
             Body::CreateCluster(create) => self.create_cluster(create),
             Body::Boot(boot) => self.boot(command, boot),

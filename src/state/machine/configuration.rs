@@ -12,10 +12,10 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
-use crate::state::machine::access::accounts::{invalid, namespace_refusal, parse_grants, unknown};
-use crate::state::machine::access::administrators::last_administrator;
+use crate::state::machine::access::accounts::{namespace_refusal, parse_grants};
 use crate::state::machine::access::groups::MAX_GROUPS_PER_USER;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, catch_refusal};
+use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version;
 
 /// A refusal, with the position of the step that caused it, if a single step did.
@@ -78,7 +78,7 @@ impl Apply<'_> {
             )));
         }
         if self.admin_level(command.now_ms)? < level_before {
-            return Ok(Some((None, last_administrator())));
+            return Ok(Some((None, refusal::last_administrator())));
         }
         Ok(None)
     }
@@ -105,14 +105,10 @@ impl Apply<'_> {
     }
 
     fn configuration_step(&mut self, step: &pb::ConfigurationStep, checks_ack: bool) -> Decision {
-        let Some(body) = &step.body else {
-            return Err(invalid("a configuration step is empty").into());
-        };
+        let body = step.body.as_ref().ok_or_else(refusal::empty_step)?;
         let key = object_key(body);
         if step.prune && !self.tx.has(&keys::managed(&key))? {
-            return Err(invalid("not managed")
-                .shown_as("an object to prune was deleted or replaced after the plan was made")
-                .into());
+            return Err(refusal::not_managed().into());
         }
         let existed = self.tx.has(&key)?;
         let decision = match body {
@@ -149,7 +145,7 @@ impl Apply<'_> {
     fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy, checks_ack: bool) -> Decision {
         let settings = Settings::try_from(&set.set.clone().unwrap_or_default());
         let (Ok(prefix), Ok(settings)) = (set.prefix.parse::<Prefix>(), settings) else {
-            return Err(invalid("the policy or its prefix is not valid").into());
+            return Err(refusal::bad_policy().into());
         };
         let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
         let regions = settings.regions.as_ref();
@@ -164,19 +160,18 @@ impl Apply<'_> {
             _ => false,
         };
         let Some(mut record) = self.account(&update.name)?.filter(fits) else {
-            return Err(unknown("account", &update.name).into());
+            return Err(refusal::unknown("account", &update.name).into());
         };
         parse_grants(&update.grants)?;
         if let Some(refusal) = namespace_refusal(&update.grants) {
             return Err(refusal.into());
         }
         if update.groups.len() > MAX_GROUPS_PER_USER {
-            let message = format!("a user can be in at most {MAX_GROUPS_PER_USER} groups");
-            return Err(invalid(message).into());
+            return Err(refusal::too_many_memberships(MAX_GROUPS_PER_USER).into());
         }
         for group in &update.groups {
             if !self.tx.has(&keys::group(group))? {
-                return Err(unknown("group", group).into());
+                return Err(refusal::unknown("group", group).into());
             }
         }
         if let Some(secret) = &update.secret {
@@ -185,7 +180,7 @@ impl Apply<'_> {
             }
             let key = keys::secret(&secret.hash);
             if secret.hash.len() != 32 || self.tx.has(&key)? {
-                return Err(invalid("another account has the same secret").into());
+                return Err(refusal::secret_of_other_account().into());
             }
             self.tx.put(key, update.name.as_bytes().to_vec());
             record.secrets = vec![secret.clone()];

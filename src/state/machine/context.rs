@@ -6,6 +6,7 @@ use std::io;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
+use crate::state::machine::refusal::Refusal;
 use crate::state::machine::transaction::{Pending, Transaction};
 
 /// The context of the log entry that is being applied. Each command handler is a method on it.
@@ -22,53 +23,6 @@ pub struct Apply<'a> {
     /// Whether a user requested the deletion in progress, including the cleanup after it. Reports
     /// of images in use do not prevent such a deletion.
     pub is_manual_deletion: bool,
-}
-
-/// The rejection of a command.
-///
-/// The message given to [`refuse`] is stored in the replicated state and hashed. Once released, it
-/// must not change by a single byte, or nodes of different releases diverge. The same holds for
-/// any text from another module that the message includes. To reword a refusal, keep that message
-/// and add [`Refusal::shown_as`].
-///
-/// A retry of a request that was already applied receives the stored message.
-pub struct Refusal {
-    stored: pb::Refused,
-    shown: Option<String>,
-}
-
-/// Creates a refusal. `message` is replicated state: see [`Refusal`] before you edit one.
-pub fn refuse(reason: pb::Reason, message: impl Into<String>) -> Refusal {
-    let stored = pb::Refused {
-        reason: reason.into(),
-        message: message.into(),
-    };
-    Refusal {
-        stored,
-        shown: None,
-    }
-}
-
-impl Refusal {
-    /// Sets the message that users see. It is never stored, so it can change in any release.
-    pub fn shown_as(mut self, message: impl Into<String>) -> Refusal {
-        self.shown = Some(message.into());
-        self
-    }
-
-    /// Returns the refusal as it is recorded in the replicated state.
-    pub fn stored(&self) -> pb::Refused {
-        self.stored.clone()
-    }
-
-    /// Returns the refusal as it is reported to users.
-    pub fn shown(&self) -> pb::Refused {
-        let mut refused = self.stored();
-        if let Some(message) = &self.shown {
-            refused.message.clone_from(message);
-        }
-        refused
-    }
 }
 
 /// The reason why a command handler did not succeed.

@@ -20,6 +20,7 @@ mod integrations;
 pub(crate) mod members;
 pub(crate) mod placement;
 pub(crate) mod reads;
+pub(crate) mod refusal;
 mod requests;
 pub(crate) mod salvage;
 pub(crate) mod secrets;
@@ -33,7 +34,7 @@ pub use deletion::untagged::MAX_UNTAGGED_PER_ENTRY;
 pub use hash::StateHash;
 pub(crate) use images::tags::immutable_tag_refusal;
 pub use images::tags::{MAX_FORGOTTEN_TAGS, is_precondition_met};
-pub(crate) use integrations::transfers::{MAX_TRANSFER_NAME_BYTES, TRANSFERS_FULL};
+pub(crate) use integrations::transfers::MAX_TRANSFER_NAME_BYTES;
 pub use version::COMMAND_VERSION;
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use crate::model::fault::Fault;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, refuse};
+use crate::state::machine::context::Apply;
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version::COMMAND_VERSION;
 
 impl Apply<'_> {
@@ -23,16 +24,16 @@ impl Apply<'_> {
         body: &pb::command::Body,
     ) -> io::Result<Option<pb::Outcome>> {
         debug_assert!(command.version <= COMMAND_VERSION);
-        let reject = |apply: &Self, message: &str| {
-            let refused = refuse(pb::Reason::RequestSettled, message).shown();
-            Ok(Some(apply.outcome(pb::outcome::Result::Refused(refused))))
+        let reject = |apply: &Self, refusal: Refusal| {
+            let refused = pb::outcome::Result::Refused(refusal.shown());
+            Ok(Some(apply.outcome(refused)))
         };
         let Some(id) = command.request else {
-            return reject(self, "a command without a request id");
+            return reject(self, refusal::no_request_id());
         };
         self.proposer = NodeId(id.node);
         if !self.tx.has(&keys::node(self.proposer))? {
-            return reject(self, "proposed by a node that is not a member");
+            return reject(self, refusal::unknown_proposer());
         }
         let key = keys::requests(self.proposer);
         let mut requests = match body {
@@ -40,7 +41,7 @@ impl Apply<'_> {
             _ => self.tx.message(&key)?.unwrap_or_default(),
         };
         if id.boot != requests.boot {
-            return reject(self, "proposed by another start of its node");
+            return reject(self, refusal::other_boot());
         }
         for seq in &command.given_up {
             let outcome = keys::outcome(self.proposer, *seq);
@@ -59,7 +60,7 @@ impl Apply<'_> {
             self.tx.put_message(key, &requests);
         }
         if id.seq < requests.settled {
-            return reject(self, "answered before");
+            return reject(self, refusal::already_answered());
         }
         self.tx.message(&keys::outcome(self.proposer, id.seq))
     }

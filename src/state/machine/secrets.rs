@@ -15,7 +15,8 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::secret::{HasSecrets, Secret, split_ciphertext};
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 /// Stands for the CA in the list of discarded secrets.
 pub(crate) const LOST_CA: &str = "CA";
@@ -137,14 +138,6 @@ pub(crate) fn of_command(body: &mut Body) -> Vec<(Vec<u8>, Vec<Secret<'_>>)> {
     }
 }
 
-/// Refuses a command that was encrypted for an earlier state. The proposer encrypts it again.
-pub(crate) fn secrets_changed() -> Refusal {
-    refuse(
-        pb::Reason::PreconditionFailed,
-        "the secrets or their key changed meanwhile",
-    )
-}
-
 impl Apply<'_> {
     /// Calls `visit` with each stored secret and the key of its record, and stores the changes.
     /// Returns a fingerprint of the secrets as they were.
@@ -207,7 +200,7 @@ impl Apply<'_> {
                 secret.set(value);
             })?;
             if !is_valid || fingerprint != command.fingerprint {
-                return Err(secrets_changed().into());
+                return Err(refusal::secrets_changed().into());
             }
             let previous = std::mem::replace(&mut record.key_id, command.key_id.clone());
             record.previous_keys.push(previous);

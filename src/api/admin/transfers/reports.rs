@@ -14,7 +14,7 @@ use crate::consensus::WriteError;
 use crate::jobs::replication::{StoredReport, command_status, command_statuses, rule_status};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::machine::{MAX_TRANSFER_NAME_BYTES, TRANSFERS_FULL};
+use crate::state::machine::{MAX_TRANSFER_NAME_BYTES, refusal};
 use crate::util::budget::Budget;
 
 const TRANSFERS_PATH: &str = "/api/v1/transfers";
@@ -140,7 +140,10 @@ async fn record_progress(
     // the oldest, even one that this author may not evict.
     if view.evicts_protected_transfer(&name, &record)? {
         let hint = "ask an administrator to run `roadstead upgrade finalize`";
-        return Err(ApiError::conflict(TRANSFERS_FULL, hint));
+        return Err(ApiError::conflict(
+            refusal::transfers_full().to_string(),
+            hint,
+        ));
     }
     let command = pb::NoteTransfer {
         name,

@@ -6,8 +6,7 @@
 //!   because the account may have changed since the request was made.
 //! - A revoked secret no longer resolves to an account.
 //!
-//! A *grant* gives rights on the repositories that match a pattern. A refusal has two messages: one
-//! that is stored in the replicated state and must never change, and one for users (`shown_as`).
+//! A *grant* gives rights on the repositories that match a pattern.
 
 use std::io;
 
@@ -15,7 +14,8 @@ use crate::db::decode::decode;
 use crate::model::access::{AccountName, Grant, GroupName, Pattern, Rights, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, Refusal, invalid};
 use crate::state::machine::version;
 use crate::state::machine::version::VERSION_WITH_ISSUED_SECRETS;
 
@@ -28,40 +28,9 @@ const MAX_SECRETS: usize = 3;
 /// How long a retired signing key is retained: the longest token lifetime plus a margin.
 const RETIRED_KEY_RETENTION_MS: u64 = 100 * 24 * 3600 * 1000;
 
-pub(crate) fn invalid(reason: impl ToString) -> Refusal {
-    refuse(pb::Reason::Invalid, reason.to_string())
-}
-
-/// Returns the refusal for an object that does not exist or that the caller may not change.
-pub(crate) fn unknown(kind: &str, name: &str) -> Refusal {
-    refuse(
-        pb::Reason::NameUnknown,
-        format!("there is no {kind} {name:?} that you may change; list those that there are"),
-    )
-    .shown_as(format!(
-        "{kind} {name:?} does not exist, or you do not have permission to change it"
-    ))
-}
-
-/// Refuses an invalid account or group name. The stored message is the wording that `NameInvalid`
-/// had in cluster version 12, where `kind` is "an account" or "a group".
-pub(super) fn invalid_name(kind: &str, name: &str, error: impl ToString) -> Refusal {
-    let stored = if ["anonymous", "local", "everyone", "oidc", "token"].contains(&name) {
-        format!("{name:?} is a word of the registry itself; choose another name for {kind}")
-    } else {
-        let start: String = name.chars().take(40).collect();
-        format!(
-            "{start:?} is not a name of {kind}: use 1 to 128 of a-z, A-Z, 0-9 and . _ @ + \
-             - $, beginning with a letter or digit"
-        )
-    };
-    invalid(stored).shown_as(error.to_string())
-}
-
 pub(crate) fn parse_grants(records: &[pb::GrantRecord]) -> Result<Vec<Grant>, Refusal> {
     if records.len() > MAX_GRANTS {
-        return Err(invalid(format!("more than {MAX_GRANTS} grants"))
-            .shown_as(format!("too many grants: the limit is {MAX_GRANTS}")));
+        return Err(refusal::too_many_grants(MAX_GRANTS));
     }
     records
         .iter()
@@ -74,7 +43,7 @@ pub(crate) fn namespace_refusal(records: &[pb::GrantRecord]) -> Option<Refusal> 
     let has_it =
         |record: &pb::GrantRecord| Rights::from_bits(record.rights).has(Rights::PULL_NAMESPACE);
     let is_misplaced = records.iter().any(has_it);
-    is_misplaced.then(|| invalid("only a CI identity can have the pull-namespace permission"))
+    is_misplaced.then(refusal::misplaced_namespace_grant)
 }
 
 /// The permissions of the caller that requested a change.
@@ -152,11 +121,6 @@ impl CallerAuthority {
     }
 }
 
-fn secret_in_use() -> Refusal {
-    invalid("this secret is known already; make a new one")
-        .shown_as("the secret is already in use; generate a new one")
-}
-
 impl Apply<'_> {
     pub(crate) fn account(&self, name: &str) -> io::Result<Option<pb::AccountRecord>> {
         self.tx.message(&keys::account(name))
@@ -177,16 +141,14 @@ impl Apply<'_> {
         let found = self
             .account(name)?
             .filter(|record| caller.can_manage(name, record));
-        Ok(found.ok_or_else(|| unknown("account", name))?)
+        Ok(found.ok_or_else(|| refusal::unknown("account", name))?)
     }
 
     /// Validates a new account and the caller's permission to create it, and returns its record.
     fn validate_new_account(&self, put: &pb::PutAccount) -> Decision<pb::AccountRecord> {
-        let Some(record) = put.record.clone() else {
-            return Err(invalid("an account without a record").into());
-        };
+        let record = put.record.clone().ok_or_else(refusal::no_account_record)?;
         if let Err(error) = put.name.parse::<AccountName>() {
-            return Err(invalid_name("an account", &put.name, error).into());
+            return Err(refusal::invalid_name("an account", &put.name, error).into());
         }
         parse_grants(&record.grants)?;
         if let Some(refusal) =
@@ -196,7 +158,7 @@ impl Apply<'_> {
         }
         for group in &record.groups {
             if group.parse::<GroupName>().is_err() || !self.tx.has(&keys::group(group))? {
-                return Err(unknown("group", group).into());
+                return Err(refusal::unknown("group", group).into());
             }
         }
         let is_valid_for_kind = match record.kind() {
@@ -208,24 +170,16 @@ impl Apply<'_> {
             pb::AccountKind::Unspecified => false,
         };
         if !is_valid_for_kind || record.secrets.iter().any(|secret| secret.hash.len() != 32) {
-            return Err(invalid("an account without what its kind needs")
-                .shown_as("the account's credentials or groups are not valid for its kind")
-                .into());
+            return Err(refusal::wrong_account_kind().into());
         }
         if record.kind() == pb::AccountKind::Key {
             let owner = self.account(&record.owner)?;
             if owner.is_none_or(|owner| owner.kind() != pb::AccountKind::User) {
-                return Err(unknown("user", &record.owner).into());
+                return Err(refusal::unknown("user", &record.owner).into());
             }
         }
         if !CallerAuthority::of(put.authority.as_ref()).can_manage(&put.name, &record) {
-            let message = "you may make tokens for what you administer, and keys for yourself";
-            return Err(refuse(pb::Reason::NotAllowed, message)
-                .shown_as(
-                    "you can only create tokens for repositories that you administer, and access \
-                 keys for your own account",
-                )
-                .into());
+            return Err(refusal::may_not_create_account().into());
         }
         Ok(record)
     }
@@ -233,25 +187,15 @@ impl Apply<'_> {
     pub fn put_account(&mut self, put: &pb::PutAccount) -> Decision {
         let mut record = self.validate_new_account(put)?;
         if self.tx.has(&keys::account(&put.name))? {
-            let message = format!("the name {:?} is taken; choose another one", put.name);
-            let shown = format!("the name {:?} is already in use", put.name);
-            return Err(refuse(pb::Reason::NameTaken, message)
-                .shown_as(shown)
-                .into());
+            return Err(refusal::name_taken(&put.name).into());
         }
         let accounts = self.tx.scan(keys::ACCOUNTS)?;
         if accounts.len() >= MAX_ACCOUNTS {
-            return Err(invalid(format!(
-                "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
-            ))
-            .shown_as(format!(
-                "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
-            ))
-            .into());
+            return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
         }
         // `only_first` asks to create the account only if the registry has none yet.
         if put.only_first && !accounts.is_empty() {
-            return Err(refuse(pb::Reason::NameTaken, "there are accounts already").into());
+            return Err(refusal::not_first_account().into());
         }
         record.index = self.index;
         let is_admin = CallerAuthority::of(put.authority.as_ref()).is_registry_admin();
@@ -261,7 +205,7 @@ impl Apply<'_> {
         for secret in &record.secrets {
             let key = keys::secret(&secret.hash);
             if self.tx.has(&key)? {
-                return Err(secret_in_use().into());
+                return Err(refusal::secret_in_use().into());
             }
             self.tx.put(key, put.name.as_bytes().to_vec());
         }
@@ -319,13 +263,13 @@ impl Apply<'_> {
         let found = self.account(&set.name)?;
         let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
         match found.filter(|record| is_user(record) && may_change(record)) {
-            Some(_) if set.password.is_empty() => Err(invalid("no password is given").into()),
+            Some(_) if set.password.is_empty() => Err(refusal::no_password().into()),
             Some(mut record) => {
                 record.password.clone_from(&set.password);
                 self.store_account(&set.name, &record);
                 Ok(DONE)
             }
-            None => Err(unknown("user", &set.name).into()),
+            None => Err(refusal::unknown("user", &set.name).into()),
         }
     }
 
@@ -334,12 +278,10 @@ impl Apply<'_> {
         let mut record = self.manageable_account(&rotate.name, rotate.authority.as_ref())?;
         let key = keys::secret(&rotate.hash);
         if rotate.hash.len() != 32 || self.tx.has(&key)? {
-            return Err(secret_in_use().into());
+            return Err(refusal::secret_in_use().into());
         }
         if !matches!(record.kind(), pb::AccountKind::Token | pb::AccountKind::Key) {
-            return Err(invalid("only tokens and access keys are rotated")
-                .shown_as("only tokens and access keys can be rotated")
-                .into());
+            return Err(refusal::not_rotatable().into());
         }
         for secret in &mut record.secrets {
             secret.expires_at_ms = match secret.expires_at_ms {
@@ -379,7 +321,7 @@ impl Apply<'_> {
     /// Adds a signing key, retires the previous one, and deletes keys that were retired long ago.
     pub fn put_signing_key(&mut self, put: &pb::PutSigningKey) -> Decision {
         let Some(record) = put.record.clone().filter(|r| !r.pkcs8.is_empty()) else {
-            return Err(invalid("a signing key without a key").into());
+            return Err(refusal::empty_signing_key().into());
         };
         let stored = self.tx.scan(keys::SIGNING_KEYS)?;
         // `only_first` asks to add the key only if the registry has none yet.
@@ -387,7 +329,7 @@ impl Apply<'_> {
             return Ok(DONE);
         }
         if put.kid.is_empty() || put.kid.len() > 64 || self.tx.has(&keys::signing_key(&put.kid))? {
-            return Err(invalid("this key id is not one, or is taken").into());
+            return Err(refusal::bad_signing_key_id().into());
         }
         for (key, value) in stored {
             let mut old: pb::SigningKeyRecord = decode("signing key", &value)?;

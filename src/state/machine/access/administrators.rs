@@ -7,8 +7,7 @@ use crate::db::decode::decode;
 use crate::model::access::{Grant, Pattern, Rights, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::access::accounts::invalid;
-use crate::state::machine::context::{Apply, Refusal};
+use crate::state::machine::context::Apply;
 
 /// How reliably someone can still administer the registry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,14 +32,6 @@ fn admin_level_of(grants: &[pb::GrantRecord], now_ms: u64) -> AdminLevel {
         }
     });
     levels.max().unwrap_or(AdminLevel::Nobody)
-}
-
-/// Refuses a change that lowers the `AdminLevel`.
-pub(crate) fn last_administrator() -> Refusal {
-    invalid("last administrator").shown_as(
-        "the changes would remove the last administrator; keep a user who has a password \
-         and `*:admin`, without an expiry",
-    )
 }
 
 impl Apply<'_> {

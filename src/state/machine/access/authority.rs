@@ -16,9 +16,10 @@ use crate::model::access::{Grant, Pattern, Rights};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
-use crate::state::machine::access::accounts::{CallerAuthority, invalid, unknown};
-use crate::state::machine::access::administrators::{AdminLevel, last_administrator};
-use crate::state::machine::context::{Apply, Decision, Refusal, catch_refusal, refuse};
+use crate::state::machine::access::accounts::CallerAuthority;
+use crate::state::machine::access::administrators::AdminLevel;
+use crate::state::machine::context::{Apply, Decision, catch_refusal};
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version;
 
 /// Converts an expiry to a time that can be compared.
@@ -102,7 +103,7 @@ impl Apply<'_> {
             return Ok(decision);
         }
         if before.is_some() && Some(level(self)?) < before {
-            return Err(last_administrator().into());
+            return Err(refusal::last_administrator().into());
         }
         match body {
             Body::PutAccount(put) if caller.is_some() => {
@@ -181,12 +182,7 @@ impl Apply<'_> {
             .max(old_end_ms);
         let is_refused =
             rotate.keep_old_until_ms > rotate.now_ms && end_ms(rotate.expires_at_ms) > limit_ms;
-        Ok(is_refused.then(|| {
-            invalid("extends an old secret").shown_as(
-                "a temporary administrator issued the old secret, and would gain the new expiry too; \
-                 keep the expiry, or rotate without `--keep-old`",
-            )
-        }))
+        Ok(is_refused.then(refusal::extends_old_secret))
     }
 
     /// Returns until when the prefix administrator `caller` may give the access in `body`, or refuses
@@ -220,7 +216,7 @@ impl Apply<'_> {
                 if !set.group.is_empty()
                     && !CallerAuthority::of(Some(caller)).covers_all(&group(&set.group)?)
                 {
-                    return Err(unknown("group", &set.group).into());
+                    return Err(refusal::unknown("group", &set.group).into());
                 }
                 (
                     Vec::from_iter(set.grant.clone()),
@@ -241,15 +237,8 @@ impl Apply<'_> {
                     .ok()
                     .filter(|_| limit_ms > 0);
                 let end = end.and_then(|end| end.format(&Rfc3339).ok());
-                let shown = format!(
-                    "your admin permission on {} {}, and access that you give cannot last longer; \
-                     set an earlier expiry, or ask another administrator",
-                    grant.pattern,
-                    end.map_or("has ended".to_owned(), |end| format!("ends at {end}"))
-                );
-                return Err(refuse(pb::Reason::NotAllowed, "outlasts the issuer")
-                    .shown_as(shown)
-                    .into());
+                let ends = end.map_or("has ended".to_owned(), |end| format!("ends at {end}"));
+                return Err(refusal::outlasts_issuer(&grant.pattern, ends).into());
             }
         }
         Ok(until_ms)

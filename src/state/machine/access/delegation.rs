@@ -9,11 +9,8 @@ use crate::model::policy::{Delegate, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::access::accounts::CallerAuthority;
-use crate::state::machine::context::{Apply, Decision, Refusal, refuse};
-
-fn deny(message: String) -> Refusal {
-    refuse(pb::Reason::NotAllowed, message)
-}
+use crate::state::machine::context::{Apply, Decision};
+use crate::state::machine::refusal::{self, Refusal};
 
 impl Apply<'_> {
     pub fn change_delegated_policy(&mut self, change: &pb::ChangeDelegatedPolicy) -> Decision {
@@ -24,15 +21,11 @@ impl Apply<'_> {
             Settings::try_from(&record),
             unset,
         ) else {
-            let message = "the policy change has an invalid prefix, key or value";
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::bad_policy_change().into());
         };
         let pattern = Pattern::from(&prefix);
         if !CallerAuthority::of(change.authority.as_ref()).covers(&pattern) {
-            return Err(deny(format!(
-                "changing the policy of {prefix} requires the `{pattern}:admin` permission"
-            ))
-            .into());
+            return Err(refusal::may_not_change_policy(&prefix, &pattern).into());
         }
         let is_changed = |key: &Key| set.get(*key).is_some() || unset.contains(key);
         let changed: Vec<Key> = Key::all().filter(is_changed).collect();
@@ -57,27 +50,18 @@ impl Apply<'_> {
         for &key in changed {
             let is_retention = Delegate::RETENTION_KEYS.contains(&key);
             if !delegate.allows(key) {
-                let message = format!("changing {key} requires the `*:admin` permission");
                 if !is_retention {
-                    return Ok(Some(deny(message)));
+                    return Ok(Some(refusal::may_not_change_key(key)));
                 }
                 let tasks = if delegate.has_audit() {
                     "retention,audit"
                 } else {
                     "retention"
                 };
-                return Ok(Some(deny(format!(
-                    "{message}, because retention is not delegated for {prefix}; a registry \
-                     administrator can delegate it with `roadstead policy set {prefix} \
-                     delegate={tasks}`"
-                ))));
+                return Ok(Some(refusal::not_delegated(key, prefix, tasks)));
             }
             if is_retention && let Some(heir) = self.undelegated_heir(prefix, key)? {
-                return Ok(Some(deny(format!(
-                    "{heir} would inherit this change of {key}, but retention is not delegated \
-                     for it; change a longer prefix, or ask a registry administrator to set {key} \
-                     on {heir}"
-                ))));
+                return Ok(Some(refusal::undelegated_heir(heir, key)));
             }
         }
         Ok(None)

@@ -13,19 +13,13 @@ use crate::db::decode::decode;
 use crate::model::access::{Grant, GroupName, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::access::accounts::{
-    CallerAuthority, MAX_GRANTS, invalid, invalid_name, namespace_refusal, unknown,
-};
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::access::accounts::{CallerAuthority, MAX_GRANTS, namespace_refusal};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, Refusal, invalid};
 
 const MAX_GROUPS: usize = 2000;
 /// The maximum number of groups per user.
 pub(crate) const MAX_GROUPS_PER_USER: usize = 100;
-
-fn registry_admin_required(action: &str) -> Refusal {
-    let message = format!("only an admin of the whole registry (*:admin) may {action}");
-    refuse(pb::Reason::NotAllowed, message).shown_as("managing groups requires `*:admin`")
-}
 
 /// Returns `grants` with `grant` in place of the one for the same pattern. A grant without rights
 /// revokes that one. Refuses if there would be too many grants, or there is none to revoke.
@@ -37,7 +31,7 @@ fn replace_grant(
     let mut updated: Vec<_> = others.cloned().collect();
     if grant.rights == 0 {
         return if updated.len() == grants.len() {
-            Err(invalid(format!("there is no grant for {}", grant.pattern)))
+            Err(refusal::unknown_grant(&grant.pattern))
         } else {
             Ok(updated)
         };
@@ -46,8 +40,7 @@ fn replace_grant(
     if updated.len() <= MAX_GRANTS {
         Ok(updated)
     } else {
-        Err(invalid(format!("more than {MAX_GRANTS} grants"))
-            .shown_as(format!("too many grants: the limit is {MAX_GRANTS}")))
+        Err(refusal::too_many_grants(MAX_GRANTS))
     }
 }
 
@@ -58,36 +51,24 @@ impl Apply<'_> {
 
     pub fn put_group(&mut self, put: &pb::PutGroup) -> Decision {
         if !CallerAuthority::of(put.authority.as_ref()).is_registry_admin() {
-            return Err(registry_admin_required("make groups").into());
+            return Err(refusal::may_not_make_groups().into());
         }
-        let Some(record) = &put.record else {
-            return Err(invalid("a group without a record").into());
-        };
+        let record = put.record.as_ref().ok_or_else(refusal::no_group_record)?;
         if let Err(error) = put.name.parse::<GroupName>() {
-            return Err(invalid_name("a group", &put.name, error).into());
+            return Err(refusal::invalid_name("a group", &put.name, error).into());
         }
         for grant in &record.grants {
-            if let Err(error) = Grant::try_from(grant) {
-                return Err(invalid(error).into());
-            }
+            Grant::try_from(grant).map_err(invalid)?;
         }
         if let Some(refusal) = namespace_refusal(&record.grants) {
             return Err(refusal.into());
         }
         let key = keys::group(&put.name);
         if self.tx.has(&key)? {
-            let message = format!("there is a group {:?} already", put.name);
-            return Err(refuse(pb::Reason::NameTaken, message)
-                .shown_as(format!("group {:?} already exists", put.name))
-                .into());
+            return Err(refusal::group_exists(&put.name).into());
         }
         if self.tx.scan(keys::GROUPS)?.len() >= MAX_GROUPS || record.grants.len() > MAX_GRANTS {
-            return Err(invalid("there are too many groups, or too many grants")
-                .shown_as(format!(
-                    "too many groups or grants: the limits are {MAX_GROUPS} groups and \
-                 {MAX_GRANTS} grants per group"
-                ))
-                .into());
+            return Err(refusal::too_many_groups(MAX_GROUPS, MAX_GRANTS).into());
         }
         self.tx.put_message(key, record);
         Ok(DONE)
@@ -95,10 +76,10 @@ impl Apply<'_> {
 
     pub fn remove_group(&mut self, remove: &pb::RemoveGroup) -> Decision {
         if !CallerAuthority::of(remove.authority.as_ref()).is_registry_admin() {
-            return Err(registry_admin_required("remove groups").into());
+            return Err(refusal::may_not_remove_groups().into());
         }
         if self.group(&remove.name)?.is_none() {
-            return Err(unknown("group", &remove.name).into());
+            return Err(refusal::unknown("group", &remove.name).into());
         }
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
             let mut record: pb::AccountRecord = decode("account", &value)?;
@@ -115,23 +96,17 @@ impl Apply<'_> {
         let caller = CallerAuthority::of(set.authority.as_ref());
         let group = self.group(&set.group)?;
         if !group.is_some_and(|group| caller.covers_all(&group.grants)) {
-            return Err(unknown("group", &set.group).into());
+            return Err(refusal::unknown("group", &set.group).into());
         }
         let user = self.account(&set.account)?;
         let user = user.filter(|record| record.kind() == pb::AccountKind::User);
         let Some(mut record) = user else {
-            return Err(unknown("user", &set.account).into());
+            return Err(refusal::unknown("user", &set.account).into());
         };
         record.groups.retain(|group| *group != set.group);
         if set.member {
             if record.groups.len() >= MAX_GROUPS_PER_USER {
-                let message = format!("{} is in {MAX_GROUPS_PER_USER} groups already", set.account);
-                return Err(invalid(message)
-                    .shown_as(format!(
-                        "user {} has reached the limit of {MAX_GROUPS_PER_USER} groups",
-                        set.account
-                    ))
-                    .into());
+                return Err(refusal::groups_full(&set.account, MAX_GROUPS_PER_USER).into());
             }
             record.groups.push(set.group.clone());
         }
@@ -141,31 +116,17 @@ impl Apply<'_> {
 
     pub(super) fn set_grant(&mut self, set: &pb::SetGrant) -> Decision {
         let grant = set.grant.clone().unwrap_or_default();
-        let pattern: Pattern = match grant.pattern.parse() {
-            Ok(pattern) => pattern,
-            Err(error) => return Err(invalid(error).into()),
-        };
-        if grant.rights != 0
-            && let Err(error) = Grant::try_from(&grant)
-        {
-            return Err(invalid(error).into());
+        let pattern: Pattern = grant.pattern.parse().map_err(invalid)?;
+        if grant.rights != 0 {
+            Grant::try_from(&grant).map_err(invalid)?;
         }
         let caller = CallerAuthority::of(set.authority.as_ref());
         let is_revocation = grant.rights == 0;
         if !caller.covers(&pattern) {
-            let message =
-                format!("you may grant what you administer, and {pattern} is not all of it yours");
-            let shown = format!(
-                "changing grants for {pattern} requires admin permission on every repository \
-                 that it matches"
-            );
-            return Err(refuse(pb::Reason::NotAllowed, message)
-                .shown_as(shown)
-                .into());
+            return Err(refusal::may_not_grant(&pattern).into());
         }
         if !caller.covers_all(std::slice::from_ref(&grant)) {
-            let message = "granting the report permission requires `*:admin`";
-            return Err(refuse(pb::Reason::NotAllowed, message).into());
+            return Err(refusal::may_not_grant_report().into());
         }
         if let Some(refusal) = namespace_refusal(set.grant.as_slice())
             && self
@@ -181,7 +142,7 @@ impl Apply<'_> {
                     is_revocation || record.grants.is_empty() || caller.covers_all(&record.grants)
                 };
                 let Some(mut record) = self.group(name)?.filter(may_change) else {
-                    return Err(unknown("group", name).into());
+                    return Err(refusal::unknown("group", name).into());
                 };
                 record.grants = replace_grant(&record.grants, &grant)?;
                 self.tx.put_message(keys::group(name), &record);
@@ -193,25 +154,16 @@ impl Apply<'_> {
                         || caller.can_manage(name, record)
                 };
                 let Some(mut record) = self.account(name)?.filter(may_change) else {
-                    return Err(unknown("account", name).into());
+                    return Err(refusal::unknown("account", name).into());
                 };
-                record.grants = match replace_grant(&record.grants, &grant) {
-                    // An access key without grants would have all of its owner's permissions.
-                    Ok(grants) if grants.is_empty() && record.kind() == pb::AccountKind::Key => {
-                        let message =
-                            "the last grant of an access key stays; revoke the key instead";
-                        return Err(invalid(message).shown_as(
-                            "cannot remove the last grant of an access key; revoke the key instead",
-                        ).into());
-                    }
-                    Ok(grants) => grants,
-                    Err(refusal) => return Err(refusal.into()),
-                };
+                record.grants = replace_grant(&record.grants, &grant)?;
+                // An access key without grants would have all of its owner's permissions.
+                if record.grants.is_empty() && record.kind() == pb::AccountKind::Key {
+                    return Err(refusal::last_grant_of_key().into());
+                }
                 self.store_account(name, &record);
             }
-            _ => {
-                return Err(invalid("a grant is to an account or to a group, not both").into());
-            }
+            _ => return Err(refusal::ambiguous_grantee().into()),
         }
         Ok(DONE)
     }

@@ -14,9 +14,9 @@ use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
-use crate::state::machine::access::accounts::invalid;
 use crate::state::machine::access::administrators::AdminLevel;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
+use crate::state::machine::refusal;
 
 /// The number of parsed rules that a thread retains.
 const MAX_PARSED_RULES: usize = 256;
@@ -48,14 +48,12 @@ pub(crate) fn is_within(limit: Option<&Networks>, client: Option<IpAddr>) -> boo
 impl Apply<'_> {
     pub(crate) fn set_networks(&mut self, set: &pb::SetNetworks) -> Decision {
         if let Some(Err(error)) = set.networks.as_deref().map(Networks::parse_rule) {
-            return Err(invalid("invalid networks")
-                .shown_as(format!("the rule {error}"))
-                .into());
+            return Err(refusal::bad_networks(error).into());
         }
         self.atomically(|apply| match set.prefix.parse() {
             _ if set.prefix.is_empty() => apply.limit_account(set),
             Ok(prefix) => apply.set_anonymous_from(&prefix, set),
-            Err(_) => Err(invalid("invalid prefix").into()),
+            Err(_) => Err(refusal::bad_network_prefix().into()),
         })
     }
 

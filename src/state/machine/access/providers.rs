@@ -10,10 +10,9 @@ use crate::db::decode::decode;
 use crate::model::access::{AccountName, Provider, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::access::accounts::{
-    CallerAuthority, MAX_ACCOUNTS, invalid, invalid_name, unknown,
-};
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::access::accounts::{CallerAuthority, MAX_ACCOUNTS};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 
 const MAX_PROVIDERS: usize = 50;
@@ -33,18 +32,11 @@ impl Apply<'_> {
     }
 
     pub fn put_provider(&mut self, put: &pb::PutProvider) -> Decision {
-        let new = match Provider::from_record(&put.name, put.provider.clone().unwrap_or_default()) {
-            Ok(new) => new,
-            Err(error) => return Err(invalid(error).into()),
-        };
+        let record = put.provider.clone().unwrap_or_default();
+        let new = Provider::from_record(&put.name, record).map_err(invalid)?;
         let before = self.provider(&put.name)?;
         if before.is_none() && self.tx.scan(keys::PROVIDERS)?.len() >= MAX_PROVIDERS {
-            let message = format!("there are {MAX_PROVIDERS} providers; remove one first");
-            return Err(invalid(message)
-                .shown_as(format!(
-                    "the limit of {MAX_PROVIDERS} identity providers is reached; remove one first"
-                ))
-                .into());
+            return Err(refusal::too_many_providers(MAX_PROVIDERS).into());
         }
         let created = before.is_none();
         if before.is_some_and(|before| before.settings.issuer != new.settings.issuer) {
@@ -58,7 +50,7 @@ impl Apply<'_> {
     pub fn remove_provider(&mut self, remove: &pb::RemoveProvider) -> Decision {
         let key = keys::provider(&remove.name);
         if !self.tx.has(&key)? {
-            return Err(unknown("provider", &remove.name).into());
+            return Err(refusal::unknown("provider", &remove.name).into());
         }
         self.tx.delete(key);
         self.expire_provider_accounts(&remove.name, remove.now_ms)?;
@@ -97,12 +89,10 @@ impl Apply<'_> {
     /// Records a sign-in and extends the account's validity. The first sign-in creates the account.
     pub fn sign_in(&mut self, sign_in: &pb::SignIn) -> Decision {
         let Some(provider) = self.provider(&sign_in.provider)? else {
-            return Err(unknown("provider", &sign_in.provider).into());
+            return Err(refusal::unknown("provider", &sign_in.provider).into());
         };
         if !is_valid_subject(&sign_in.subject) {
-            return Err(invalid("the provider does not say who it is")
-                .shown_as("the identity provider did not return a valid subject for the user")
-                .into());
+            return Err(refusal::no_subject().into());
         }
         let key = keys::identity(&provider.settings.issuer, &sign_in.subject);
         let linked_name = self
@@ -164,31 +154,14 @@ impl Apply<'_> {
             if existing.identity.as_ref().is_some_and(awaits_first_sign_in) {
                 return Ok(existing);
             }
-            let message = format!(
-                "the name {name:?} is taken by somebody else here; if that is the same person, an admin links the account: roadstead user link {name} {}",
-                sign_in.provider
-            );
-            let shown = format!(
-                "the name {name:?} belongs to another account; if that account is yours, ask \
-                 an admin to link it: roadstead user link {name} {} --subject '{}'",
-                sign_in.provider,
-                sign_in.subject.replace('\'', r"'\''")
-            );
-            return Err(refuse(pb::Reason::NameTaken, message)
-                .shown_as(shown)
-                .into());
+            let subject = sign_in.subject.replace('\'', r"'\''");
+            return Err(refusal::unlinked_name(name, &sign_in.provider, subject).into());
         }
         if let Err(error) = name.parse::<AccountName>() {
-            return Err(invalid_name("an account", name, error).into());
+            return Err(refusal::invalid_name("an account", name, error).into());
         }
         if self.tx.scan(keys::ACCOUNTS)?.len() >= MAX_ACCOUNTS {
-            return Err(invalid(format!(
-                "there are {MAX_ACCOUNTS} accounts; remove some that are not used"
-            ))
-            .shown_as(format!(
-                "the limit of {MAX_ACCOUNTS} accounts is reached; remove unused accounts first"
-            ))
-            .into());
+            return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
         }
         Ok(pb::AccountRecord {
             kind: pb::AccountKind::User.into(),
@@ -202,27 +175,18 @@ impl Apply<'_> {
     /// Links a user to an identity provider, or unlinks it if the provider name is empty.
     pub(super) fn link_account(&mut self, link: &pb::LinkAccount) -> Decision {
         if !CallerAuthority::of(link.authority.as_ref()).is_registry_admin() {
-            let message = "only an admin of the whole registry (*:admin) may link accounts";
-            return Err(refuse(pb::Reason::NotAllowed, message)
-                .shown_as("linking or unlinking accounts requires `*:admin`")
-                .into());
+            return Err(refusal::may_not_link().into());
         }
         let is_user = |record: &pb::AccountRecord| record.kind() == pb::AccountKind::User;
         let Some(mut record) = self.account(&link.name)?.filter(is_user) else {
-            return Err(unknown("user", &link.name).into());
+            return Err(refusal::unknown("user", &link.name).into());
         };
         let is_unlink = link.provider.is_empty();
         if is_unlink && record.password.is_empty() {
-            let message = "without the provider nobody could log in as it: give it a password first (roadstead user password), or remove it";
-            return Err(invalid(message)
-                .shown_as(
-                    "cannot unlink a user who has no password; set one with `roadstead user \
-                 password`, or remove the user",
-                )
-                .into());
+            return Err(refusal::unlink_without_password().into());
         }
         if !is_unlink && !self.tx.has(&keys::provider(&link.provider))? {
-            return Err(unknown("provider", &link.provider).into());
+            return Err(refusal::unknown("provider", &link.provider).into());
         }
         let issuer = self.issuer_of_subject(link)?;
         self.delete_identity_mapping(&record);
@@ -250,20 +214,15 @@ impl Apply<'_> {
             return Ok(String::new());
         }
         let Some(provider) = self.provider(&link.provider)? else {
-            return Err(unknown("provider", &link.provider).into());
+            return Err(refusal::unknown("provider", &link.provider).into());
         };
         if !is_valid_subject(&link.subject) {
-            return Err(invalid(format!(
-                "a subject must have at most {MAX_SUBJECT_BYTES} bytes and no NUL character"
-            ))
-            .into());
+            return Err(refusal::bad_subject(MAX_SUBJECT_BYTES).into());
         }
         let issuer = provider.settings.issuer;
         match self.tx.get(&keys::identity(&issuer, &link.subject))? {
             Some(owner) if owner[..] != *link.name.as_bytes() => {
-                let owner = String::from_utf8_lossy(&owner);
-                let message = format!("this subject already belongs to the account {owner:?}");
-                Err(refuse(pb::Reason::NameTaken, message).into())
+                Err(refusal::subject_taken(String::from_utf8_lossy(&owner)).into())
             }
             _ => Ok(issuer),
         }

@@ -9,10 +9,11 @@ use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::webhook::Kind;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion};
 use crate::state::machine::deletion::removal::Request;
 use crate::state::machine::images::tags::is_precondition_met;
+use crate::state::machine::refusal;
 use crate::state::machine::version;
 use crate::state::machine::version::VERSION_WITH_BATCHED_DELETIONS;
 
@@ -25,20 +26,17 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.tag.parse::<Tag>(),
         ) else {
-            return Err(refuse(pb::Reason::Invalid, "not a repository name and tag").into());
+            return Err(refusal::not_a("repository name and tag").into());
         };
         let Some(record) = self.tag_record(repository.as_str(), tag.as_str())? else {
-            return Err(refuse(pb::Reason::TagUnknown, format!("tag {tag}")).into());
+            return Err(refusal::unknown_tag(&tag).into());
         };
         let precondition_failed = delete
             .precondition
             .as_ref()
             .is_some_and(|p| !is_precondition_met(p, Some(&record.digest)));
         if precondition_failed {
-            let message = format!("tag {tag} names {}", record.digest);
-            return Err(refuse(pb::Reason::PreconditionFailed, message)
-                .shown_as(format!("tag {tag} points to {}", record.digest))
-                .into());
+            return Err(refusal::tag_differs(&tag, &record.digest).into());
         }
         let request = Request {
             cause: Cause::RegistryApi,
@@ -54,30 +52,23 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.digest.parse::<Digest>(),
         ) else {
-            return Err(refuse(pb::Reason::Invalid, "not a repository name and digest").into());
+            return Err(refusal::not_a("repository name and digest").into());
         };
         let name = repository.as_str();
         if !self.tx.has(&keys::repository_manifest(name, &digest))? {
-            return Err(refuse(pb::Reason::ManifestUnknown, format!("manifest {digest}")).into());
+            return Err(refusal::unknown_manifest(&digest).into());
         }
         let precondition_failed = delete
             .precondition
             .as_ref()
             .is_some_and(|p| !is_precondition_met(p, Some(&delete.digest)));
         if precondition_failed {
-            return Err(
-                refuse(pb::Reason::PreconditionFailed, format!("manifest {digest}"))
-                    .shown_as(format!("manifest {digest} does not match the precondition"))
-                    .into(),
-            );
+            return Err(refusal::manifest_differs(&digest).into());
         }
         if self.supports(VERSION_WITH_BATCHED_DELETIONS)?
             && self.tags_of(name, &digest, MAX_DELETE_STEPS + 1)?.len() > MAX_DELETE_STEPS
         {
-            let message = format!(
-                "manifest {digest} has more than {MAX_DELETE_STEPS} tags; delete those first"
-            );
-            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+            return Err(refusal::too_many_tags(&digest, MAX_DELETE_STEPS).into());
         }
         let request = Request {
             cause: Cause::RegistryApi,
@@ -93,8 +84,7 @@ impl Apply<'_> {
     /// Executes one batch of a multi-step deletion. If any step is refused, nothing is deleted.
     pub fn delete_images(&mut self, delete: &pb::DeleteImages) -> Decision {
         if delete.steps.len() > MAX_DELETE_STEPS {
-            let message = format!("one entry deletes at most {MAX_DELETE_STEPS} items");
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::too_many_deleted(MAX_DELETE_STEPS).into());
         }
         self.atomically(|apply| {
             for step in &delete.steps {
@@ -112,7 +102,7 @@ impl Apply<'_> {
                 .then(|| step.tag.parse::<Tag>())
                 .transpose(),
         ) else {
-            return Err(refuse(pb::Reason::Invalid, "invalid repository, digest or tag").into());
+            return Err(refusal::bad_delete_step().into());
         };
         let deletion = tag
             .as_ref()
@@ -124,8 +114,7 @@ impl Apply<'_> {
             Deletion::Manifest(_) => !self.tags_of(repository.as_str(), &digest, 1)?.is_empty(),
         };
         if has_changed {
-            let message = format!("the tags of {repository}@{digest} changed during the deletion");
-            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+            return Err(refusal::tags_changed(&repository, &digest).into());
         }
         self.is_manual_deletion = step.cause() != Cause::Eviction;
         let request = Request {
@@ -176,10 +165,10 @@ impl Apply<'_> {
             delete.repository.parse::<RepositoryName>(),
             delete.digest.parse::<Digest>(),
         ) else {
-            return Err(refuse(pb::Reason::Invalid, "not a repository name and digest").into());
+            return Err(refusal::not_a("repository name and digest").into());
         };
         if self.link_count(repository.as_str(), &digest)? > 0 {
-            return Err(refuse(pb::Reason::BlobInUse, format!("a manifest names {digest}")).into());
+            return Err(refusal::blob_in_use(&digest).into());
         }
         let key = keys::unlinked(repository.as_str(), &digest);
         self.tx.put(key, self.index.to_be_bytes().to_vec());

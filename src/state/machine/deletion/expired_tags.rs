@@ -14,11 +14,12 @@ use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Effective;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::deletion::removal::Request;
 use crate::state::machine::deletion::untagged::MAX_BLOBS_PER_ENTRY;
 use crate::state::machine::images::links::RepositoryManifest;
+use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
 
 /// The maximum number of tags, and of manifests, per log entry, so that it applies quickly.
@@ -32,29 +33,22 @@ const HISTORY_ACTION: &str = "expire";
 impl Apply<'_> {
     pub fn expire_tags(&mut self, expire: &pb::ExpireTags) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
-            return Err(refuse(pb::Reason::Invalid, "not a repository name").into());
+            return Err(refusal::not_a("repository name").into());
         };
         if expire.tags.len() > MAX_EXPIRED_PER_ENTRY
             || expire.manifests.len() > MAX_EXPIRED_PER_ENTRY
         {
-            let message = format!("at most {MAX_EXPIRED_PER_ENTRY} tags expire at once");
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::too_many_expired(MAX_EXPIRED_PER_ENTRY, "tags").into());
         }
         let policy = self.policy(&(&repository).into())?;
         let is_paused = self.cluster()?.collection_pause.is_some();
         // Older cluster versions skip silently where newer ones refuse.
         let reports_refusals = self.supports(VERSION_WITH_DELETION_GUARD)?;
         if is_paused || policy.keep.value.as_str() != expire.keep {
-            let message = if is_paused {
-                "retention is suspended while garbage collection is paused; run `roadstead gc resume`"
-            } else {
-                "the retention rules changed after the plan was made; review the plan again"
-            };
-            let refusal = refuse(pb::Reason::PreconditionFailed, message);
-            return if reports_refusals {
-                Err(refusal.into())
-            } else {
-                Ok(DONE)
+            return match (reports_refusals, is_paused) {
+                (false, _) => Ok(DONE),
+                (true, true) => Err(refusal::retention_paused().into()),
+                (true, false) => Err(refusal::retention_changed().into()),
             };
         }
         let request = Request {

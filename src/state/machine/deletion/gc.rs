@@ -8,7 +8,8 @@
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 /// The maximum number of blob records that one log entry deletes, so that it applies quickly.
 pub const MAX_BLOBS_PER_ENTRY: usize = 1000;
@@ -17,8 +18,7 @@ impl Apply<'_> {
     /// Pauses or resumes garbage collection. A repeated pause retains the first actor and time.
     pub fn pause_collection(&mut self, pause: &pb::PauseCollection) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            let message = "the cluster is not created yet";
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::no_cluster().into());
         };
         let new_pause = || pb::CollectionPause {
             actor: pause.actor.clone(),
@@ -35,8 +35,7 @@ impl Apply<'_> {
     /// recorded as storing an unreferenced blob, so there is nothing else to clean up.
     pub fn forget_blobs(&mut self, forget: &pb::ForgetBlobs) -> Decision {
         if forget.digests.len() > MAX_BLOBS_PER_ENTRY {
-            let message = format!("at most {MAX_BLOBS_PER_ENTRY} blobs are forgotten at once");
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::too_many_forgotten_blobs(MAX_BLOBS_PER_ENTRY).into());
         }
         for digest in &forget.digests {
             let Ok(digest) = digest.parse::<Digest>() else {

@@ -14,13 +14,13 @@ use std::io;
 
 use crate::db::decode::invalid;
 use crate::model::oci::{Digest, Reference, RepositoryName, Tag, subject_of_tag};
-use crate::model::proto::state::v1 as pb;
 pub use crate::model::proto::state::v1::Cause;
 use crate::model::upstream::owner;
 use crate::state::keys;
-use crate::state::machine::context::{Abort, Apply, Refusal, refuse};
+use crate::state::machine::context::{Abort, Apply};
 use crate::state::machine::images::provenance::Provenance;
 use crate::state::machine::images::tags::immutable_tag_refusal;
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
 
 /// The maximum number of related manifests that a check reads. A manifest with more is not deleted.
@@ -37,13 +37,10 @@ pub enum Deletion<'a> {
 
 /// The reason why an item must not be deleted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message}")]
+#[error("{refusal}")]
 pub struct Protection {
     label: &'static str,
-    reason: pb::Reason,
-    message: String,
-    /// The wording that is recorded in the replicated state; see [`Refusal`].
-    stored_message: String,
+    refusal: Refusal,
 }
 
 /// The result of a deletion: a store failure, the guard's refusal, or `T`.
@@ -58,29 +55,14 @@ impl Protection {
         self.label
     }
 
-    fn new(label: &'static str, message: String) -> Protection {
-        Protection {
-            label,
-            reason: pb::Reason::Held,
-            stored_message: message.clone(),
-            message,
-        }
-    }
-
-    fn from_refusal(label: &'static str, refusal: &Refusal) -> Protection {
-        let stored = refusal.stored();
-        Protection {
-            label,
-            reason: stored.reason(),
-            message: refusal.shown().message,
-            stored_message: stored.message,
-        }
+    fn new(label: &'static str, refusal: Refusal) -> Protection {
+        Protection { label, refusal }
     }
 }
 
 impl From<Protection> for Refusal {
     fn from(protection: Protection) -> Refusal {
-        refuse(protection.reason, protection.stored_message).shown_as(protection.message)
+        protection.refusal
     }
 }
 
@@ -91,10 +73,8 @@ impl From<Protection> for Abort {
 }
 
 fn too_many_ancestors(repository: &RepositoryName, digest: &Digest) -> Protection {
-    let message = format!(
-        "more than {MAX_ANCESTORS} manifests reference {repository}@{digest}; delete those first"
-    );
-    Protection::new("in use", message)
+    let refusal = refusal::too_many_ancestors(MAX_ANCESTORS, repository, digest);
+    Protection::new("in use", refusal)
 }
 
 impl Apply<'_> {
@@ -154,7 +134,7 @@ impl Apply<'_> {
             _ => self.check_references(repository, deletion, digest)?,
         };
         let hold = self.legacy_hold(repository.as_str(), digest)?;
-        Ok(protection.or(hold.map(|refusal| Protection::from_refusal(ON_HOLD, &refusal))))
+        Ok(protection.or(hold.map(|refusal| Protection::new(ON_HOLD, refusal))))
     }
 
     /// Returns the manifest that the deletion concerns, or `None` if the tag does not exist.
@@ -196,7 +176,7 @@ impl Apply<'_> {
                 direct.or(self.immutable_parent_refusal(&policy, name, digest)?)
             }
         };
-        Ok(refusal.map(|refusal| Protection::from_refusal("immutable", &refusal)))
+        Ok(refusal.map(|refusal| Protection::new("immutable", refusal)))
     }
 
     /// Holds and pins cover an image together with its platforms and attached artifacts.
@@ -223,11 +203,10 @@ impl Apply<'_> {
         };
         for image in &images {
             if self.active_hold(name, image)?.is_some() {
-                let message = format!(
-                    "{name}@{image} is on hold, which protects its tags, platforms and signatures; \
-                     `roadstead hold list` shows who set the hold and when it ends"
-                );
-                return Ok(Some(Protection::new(ON_HOLD, message)));
+                return Ok(Some(Protection::new(
+                    ON_HOLD,
+                    refusal::on_hold(name, image),
+                )));
             }
         }
         for pin in &pins {
@@ -238,10 +217,7 @@ impl Apply<'_> {
                     .is_some_and(|pinned| images.contains(&pinned)),
             };
             if is_covered {
-                let message = format!(
-                    "{name}:{pin} is pinned; run `roadstead upstream unpin {name}:{pin}` first"
-                );
-                return Ok(Some(Protection::new("pinned", message)));
+                return Ok(Some(Protection::new("pinned", refusal::pinned(name, pin))));
             }
         }
         Ok(None)
@@ -268,9 +244,8 @@ impl Apply<'_> {
             // An index under a referrers tag only lists artifacts, and has one such tag.
             for tag in self.tags_of(name, index, 2)? {
                 if subject_of_tag(tag.as_str()).is_none_or(|subject| subject == *index) {
-                    let message =
-                        format!("manifest {digest} is part of {name}:{tag}; delete that tag first");
-                    return Ok(Some(Protection::new("part of an index", message)));
+                    let refusal = refusal::part_of_index(digest, name, tag);
+                    return Ok(Some(Protection::new("part of an index", refusal)));
                 }
             }
         }
@@ -287,14 +262,11 @@ impl Apply<'_> {
         let name = repository.as_str();
         Ok(match deletion {
             Deletion::Tag(tag) => self.attached_to(name, tag, digest)?.map(|image| {
-                let message =
-                    format!("tag {tag} is attached to {name}@{image}, which still exists");
-                Protection::new("attached to an image", message)
+                Protection::new("attached to an image", refusal::attached(tag, name, image))
             }),
-            Deletion::Manifest(_) => self.is_needed(name, digest)?.then(|| {
-                let message = format!("{name}@{digest} has a tag or belongs to another image");
-                Protection::new("in use", message)
-            }),
+            Deletion::Manifest(_) => self
+                .is_needed(name, digest)?
+                .then(|| Protection::new("in use", refusal::still_needed(name, digest))),
         })
     }
 
@@ -326,7 +298,7 @@ impl Apply<'_> {
             }
         }
         Ok(is_reported
-            .then(|| Protection::new("reported in use", format!("a cluster uses {name}@{digest}"))))
+            .then(|| Protection::new("reported in use", refusal::reported_in_use(name, digest))))
     }
 
     /// Only cached items may be evicted.
@@ -344,11 +316,7 @@ impl Apply<'_> {
             is_cached &=
                 Provenance::of_tag(&self.migrated_tag(name, record)?) == Provenance::Cached;
         }
-        Ok((!is_cached).then(|| {
-            let message =
-                format!("{name}@{digest} was pushed or imported, so it cannot be evicted");
-            Protection::new("not cached", message)
-        }))
+        Ok((!is_cached).then(|| Protection::new("not cached", refusal::not_cached(name, digest))))
     }
 }
 

@@ -9,7 +9,8 @@ use std::io;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, Refusal};
 
 /// The maximum number of parent indexes that a check reads. A manifest with more counts as held.
 const MAX_PARENT_INDEXES: usize = 2000;
@@ -21,20 +22,15 @@ impl Apply<'_> {
             set.repository.parse::<RepositoryName>(),
             set.digest.parse::<Digest>(),
         ) else {
-            let message = "not a repository name and digest";
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::not_a("repository name and digest").into());
         };
         let manifest_key = keys::repository_manifest(repository.as_str(), &digest);
         if set.until_ms > 0 && !self.tx.has(&manifest_key)? {
-            let message = format!("manifest {digest}");
-            return Err(refuse(pb::Reason::ManifestUnknown, message)
-                .shown_as(format!("manifest {digest} not found"))
-                .into());
+            return Err(refusal::nothing_to_hold(&digest).into());
         }
         let current = self.active_hold(repository.as_str(), &digest)?;
         if set.extend_only && current.is_some_and(|hold| hold.ends_at_ms > set.ends_at_ms) {
-            let message = "shortening a legal hold requires `*:admin`";
-            return Err(refuse(pb::Reason::NotAllowed, message).into());
+            return Err(refusal::may_not_shorten_hold().into());
         }
         let key = keys::hold(repository.as_str(), &digest);
         if set.until_ms == 0 {
@@ -62,7 +58,7 @@ impl Apply<'_> {
     }
 
     /// Checks holds as cluster versions below 13 do: on the manifest and its parent indexes, but
-    /// not on images that it is attached to. The stored message must not change.
+    /// not on images that it is attached to.
     pub(super) fn legacy_hold(
         &self,
         repository: &str,
@@ -76,14 +72,7 @@ impl Apply<'_> {
         let mut seen: BTreeSet<Digest> = pending.iter().cloned().collect();
         while let Some(next) = pending.pop() {
             if self.active_hold(repository, &next)?.is_some() || seen.len() > MAX_PARENT_INDEXES {
-                let message = format!(
-                    "{repository}@{next} is on hold, and {manifest} stays with it: `roadstead image holds` says until \
-                     when, and whom to ask"
-                );
-                return Ok(Some(refuse(pb::Reason::Held, message).shown_as(format!(
-                    "{manifest} is protected by a legal hold on {repository}@{next}; `roadstead \
-                     hold list` shows who set the hold and when it ends"
-                ))));
+                return Ok(Some(refusal::legacy_hold(repository, &next, manifest)));
             }
             let indexes = keys::indexes(repository, &next);
             for (key, _) in self.tx.first(&indexes, &indexes, MAX_PARENT_INDEXES)? {

@@ -13,7 +13,8 @@ use crate::model::oci::{Digest, ImageName, Reference, referrers_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::validation::check_report_name;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 /// The maximum number of references that one log entry adds and removes, so that it applies quickly.
 pub(crate) const MAX_CHANGES_PER_ENTRY: usize = 500;
@@ -43,20 +44,17 @@ impl Apply<'_> {
             parse_images(&update.added),
             parse_images(&update.removed),
         ) else {
-            return Err(refuse(pb::Reason::Invalid, "invalid report").into());
+            return Err(refusal::bad_report().into());
         };
         let old: pb::InUseRecord = self
             .tx
             .message(&keys::in_use_report(name))?
             .unwrap_or_default();
         if old.revision != update.revision {
-            let message = format!("another request changed the report {name} at the same time");
-            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+            return Err(refusal::report_changed(name).into());
         }
         if old.revision == 0 && self.tx.scan(keys::IN_USE_REPORTS)?.len() >= MAX_REPORTS {
-            let message =
-                format!("the limit of {MAX_REPORTS} reports is reached; remove unused ones first");
-            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+            return Err(refusal::too_many_reports(MAX_REPORTS).into());
         }
         self.atomically(|apply| {
             let mut references = old.references;
@@ -78,7 +76,7 @@ impl Apply<'_> {
                     apply.tx.put_message(keys::in_use_report(name), &record);
                 }
                 None if references == 0 => apply.tx.delete(keys::in_use_report(name)),
-                None => return Err(refuse(pb::Reason::Invalid, "the report is not empty").into()),
+                None => return Err(refusal::report_not_empty().into()),
             }
             Ok(DONE)
         })

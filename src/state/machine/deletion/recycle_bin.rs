@@ -18,11 +18,12 @@ use crate::model::fault::Fault;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::links::{RepositoryManifest, blobs, digests, set_demand};
 use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
 use crate::state::machine::images::tags::immutable_tag_refusal;
 use crate::state::machine::images::usage::NewContent;
+use crate::state::machine::refusal::{self, Refusal, invalid};
 use crate::state::machine::version::{VERSION_WITH_MERGED_BIN_ENTRIES, VERSION_WITH_RECYCLE_BIN};
 
 /// The maximum number of manifests, and of tags, per log entry, so that it applies quickly.
@@ -31,17 +32,11 @@ pub const MAX_RECYCLED_PER_ENTRY: usize = 100;
 /// A tag, its new digest, and the digest that it must have now (`None` for an undelete).
 type TagMove = (Tag, Digest, Option<Digest>);
 
-fn invalid(reason: impl ToString) -> Refusal {
-    refuse(pb::Reason::Invalid, reason.to_string())
-}
-
 fn parse(restore: &pb::Restore) -> Result<(RepositoryName, Vec<Digest>, Vec<TagMove>), Refusal> {
     if restore.manifests.len() > MAX_RECYCLED_PER_ENTRY
         || restore.tags.len() > MAX_RECYCLED_PER_ENTRY
     {
-        return Err(invalid(format!(
-            "at most {MAX_RECYCLED_PER_ENTRY} come back at once"
-        )));
+        return Err(refusal::too_many_restored(MAX_RECYCLED_PER_ENTRY));
     }
     let manifests = restore.manifests.iter().map(|digest| digest.parse());
     let manifests = manifests.collect::<Result<_, _>>().map_err(invalid)?;
@@ -162,10 +157,7 @@ impl Apply<'_> {
                 continue;
             }
             if !is_binned {
-                let message = format!("{name}@{digest} is not in the bin any more");
-                return Err(refuse(pb::Reason::ManifestUnknown, message)
-                    .shown_as(format!("{name}@{digest} is no longer in the recycle bin"))
-                    .into());
+                return Err(refusal::not_in_bin(name, digest).into());
             }
             missing.push(digest);
         }
@@ -259,10 +251,7 @@ impl Apply<'_> {
                 .tx
                 .has(&keys::repository_manifest(repository.as_str(), to))?;
         if !exists {
-            let message = format!("{repository}@{to} is not there any more");
-            return Err(refuse(pb::Reason::ManifestUnknown, message)
-                .shown_as(format!("{repository}@{to} no longer exists"))
-                .into());
+            return Err(refusal::target_gone(repository, to).into());
         }
         let current = self.tag_record(repository.as_str(), tag.as_str())?;
         let current = current.map(|current| current.digest);
@@ -270,13 +259,11 @@ impl Apply<'_> {
             return Ok(current.is_none());
         };
         if current != Some(from.to_string()) {
-            let reason = pb::Reason::PreconditionFailed;
-            return Err(match current {
-                Some(current) => refuse(reason, format!("tag {tag} names {current} by now"))
-                    .shown_as(format!("tag {tag} has changed and now points to {current}")),
-                None => refuse(reason, format!("tag {tag} does not exist any more")),
-            }
-            .into());
+            let refusal = match current {
+                Some(current) => refusal::tag_moved(tag, current),
+                None => refusal::tag_gone(tag),
+            };
+            return Err(refusal.into());
         }
         if from == to {
             return Ok(false);
@@ -319,10 +306,10 @@ impl Apply<'_> {
     /// were deleted again after the command was proposed. Only a user can purge a reported image.
     pub fn empty_bin(&mut self, empty: &pb::EmptyBin) -> Decision {
         let Ok(repository) = empty.repository.parse::<RepositoryName>() else {
-            return Err(invalid("not a repository name").into());
+            return Err(refusal::not_a("repository name").into());
         };
         if empty.manifests.len() > MAX_RECYCLED_PER_ENTRY {
-            return Err(invalid(format!("at most {MAX_RECYCLED_PER_ENTRY} go at once")).into());
+            return Err(refusal::too_many_purged(MAX_RECYCLED_PER_ENTRY).into());
         }
         let days = self.policy(&(&repository).into())?.bin_days.value;
         let is_paused = self.cluster()?.collection_pause.is_some();

@@ -10,10 +10,11 @@
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion};
 use crate::state::machine::deletion::removal::Request;
 use crate::state::machine::images::links::RepositoryManifest;
+use crate::state::machine::refusal;
 
 /// The maximum number of manifests per log entry, so that it applies quickly.
 pub const MAX_UNTAGGED_PER_ENTRY: usize = 100;
@@ -26,11 +27,10 @@ const POLICY_ACTOR: &str = "roadstead";
 impl Apply<'_> {
     pub fn expire_untagged(&mut self, expire: &pb::ExpireUntagged) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
-            return Err(refuse(pb::Reason::Invalid, "not a repository name").into());
+            return Err(refusal::not_a("repository name").into());
         };
         if expire.manifests.len() > MAX_UNTAGGED_PER_ENTRY {
-            let message = format!("at most {MAX_UNTAGGED_PER_ENTRY} manifests expire at once");
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::too_many_expired(MAX_UNTAGGED_PER_ENTRY, "manifests").into());
         }
         let cluster = self.cluster()?;
         let policy = self.policy(&(&repository).into())?;

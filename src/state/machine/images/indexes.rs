@@ -14,9 +14,10 @@ use crate::model::oci::{Digest, Tag};
 use crate::model::policy::{Effective, Immutable};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, Refusal, refuse};
+use crate::state::machine::context::Apply;
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::images::tags::immutable_tag_refusal;
+use crate::state::machine::refusal::{self, Refusal};
 
 /// The first command version that records parent indexes.
 const VERSION_WITH_PARENT_RECORDS: u32 = 3;
@@ -78,36 +79,16 @@ impl Apply<'_> {
                     let immutable_tag = tag
                         .ok()
                         .and_then(|tag| immutable_tag_refusal(policy, &tag, &index.to_string()));
-                    if let Some(immutable_tag) = immutable_tag {
-                        let message = format!(
-                            "manifest {manifest} is needed: {}",
-                            immutable_tag.stored().message
-                        );
-                        let shown = format!(
-                            "manifest {manifest} is part of an immutable image: {}",
-                            immutable_tag.shown().message
-                        );
-                        let refusal = refuse(pb::Reason::TagImmutable, message);
-                        return Ok(Some(refusal.shown_as(shown)));
+                    if let Some(tag) = immutable_tag {
+                        return Ok(Some(refusal::part_of_immutable_image(manifest, &tag)));
                     }
                 }
                 pending.push(index);
             }
             if budget == 0 {
                 let from = immutable.from.as_deref().unwrap_or_default();
-                let message = format!(
-                    "more than {MAX_KEYS_PER_CHECK} indexes and tags lead to manifest {manifest}, and any of them may be immutable \
-                     by policy {from:?}; delete indexes that name it, or have an operator run: roadstead policy unset \
-                     '{from}' immutable"
-                );
-                let shown = format!(
-                    "more than {MAX_KEYS_PER_CHECK} indexes and tags reference manifest {manifest}, too many to \
-                     check against the immutability policy of {from:?}; delete the indexes first, \
-                     or ask an admin to run: roadstead policy unset '{from}' immutable"
-                );
-                return Ok(Some(
-                    refuse(pb::Reason::TagImmutable, message).shown_as(shown),
-                ));
+                let refusal = refusal::too_many_indexes(MAX_KEYS_PER_CHECK, manifest, from);
+                return Ok(Some(refusal));
             }
         }
         Ok(None)

@@ -18,11 +18,12 @@ use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Effective;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, Decision};
 use crate::state::machine::images::links::{RepositoryManifest, set_demand};
 use crate::state::machine::images::provenance::Provenance;
 use crate::state::machine::images::tags::{immutable_tag_refusal, is_precondition_met};
 use crate::state::machine::images::usage::NewContent;
+use crate::state::machine::refusal::{self, Refusal, invalid};
 use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 
 /// The maximum size of a manifest.
@@ -43,15 +44,6 @@ struct Push {
     subject: Option<Digest>,
 }
 
-fn invalid<E: std::fmt::Display>(error: E) -> Refusal {
-    refuse(pb::Reason::Invalid, error.to_string())
-}
-
-fn too_large() -> Refusal {
-    invalid("more than one entry may carry")
-        .shown_as("the manifest is too large, or has too many references or tags")
-}
-
 impl Push {
     fn parse(put: &pb::PutManifest) -> Result<Push, Refusal> {
         let mut blobs = Vec::new();
@@ -61,23 +53,23 @@ impl Push {
         let digest: Digest = put.digest.parse().map_err(invalid)?;
         // Do not trust the proposer's check: a digest must never resolve to other bytes.
         if Digest::of(digest.algorithm(), &put.bytes) != digest {
-            return Err(invalid("the bytes do not have this digest"));
+            return Err(refusal::wrong_digest());
         }
         if put.bytes.len() > MAX_MANIFEST_BYTES
             || blobs.len() > MAX_ITEMS_PER_PUSH
             || put.tags.len() > MAX_ITEMS_PER_PUSH
         {
-            return Err(too_large());
+            return Err(refusal::manifest_too_large());
         }
         let distinct: BTreeSet<&Digest> = blobs.iter().map(|(digest, _)| digest).collect();
         if distinct.len() != blobs.len() {
-            return Err(invalid("a blob is named twice"));
+            return Err(refusal::duplicate_blob());
         }
         let mut absent = BTreeSet::new();
         for digest in &put.absent {
             let digest: Digest = digest.parse().map_err(invalid)?;
             if !distinct.contains(&digest) {
-                return Err(invalid("absent is a blob that the manifest does not name"));
+                return Err(refusal::unreferenced_absent_blob());
             }
             absent.insert(digest);
         }
@@ -120,22 +112,14 @@ fn tag_permission_refusal(
     tag: &Tag,
     current: Option<&pb::TagRecord>,
 ) -> Option<Refusal> {
-    let (is_denied, tag_state, right) = match current {
-        None => (put.may_not_create, "does not exist", "create"),
-        Some(current) if current.digest == put.digest => (false, "", ""),
-        Some(_) => (put.may_not_overwrite, "exists", "overwrite"),
-    };
-    is_denied.then(|| {
-        let message = format!(
-            "tag {tag} of {} {tag_state}, and {} has no right to {right} tags there",
-            put.repository, put.actor
-        );
-        refuse(pb::Reason::NotAllowed, message).shown_as(format!(
-            "tag {}:{tag} {tag_state}, and {} does not have permission to {right} tags in this \
-             repository",
-            put.repository, put.actor
-        ))
-    })
+    let (repository, actor) = (&put.repository, &put.actor);
+    match current {
+        None if put.may_not_create => Some(refusal::may_not_create_tag(repository, tag, actor)),
+        Some(current) if put.may_not_overwrite && current.digest != put.digest => {
+            Some(refusal::may_not_overwrite_tag(repository, tag, actor))
+        }
+        _ => None,
+    }
 }
 
 impl Apply<'_> {
@@ -144,13 +128,12 @@ impl Apply<'_> {
     pub fn put_manifest(&mut self, put: &pb::PutManifest) -> Decision {
         let push = Push::parse(put)?;
         if self.tracks_parent_indexes() && push.children.len() > MAX_ITEMS_PER_PUSH {
-            return Err(too_large().into());
+            return Err(refusal::manifest_too_large().into());
         }
         let repo_manifest = keys::repository_manifest(push.repository.as_str(), &push.digest);
         // `again` repeats a push only to link blobs that arrived after the manifest.
         if put.again && !self.tx.has(&repo_manifest)? {
-            let message = format!("manifest {} was deleted", push.digest);
-            return Err(refuse(pb::Reason::ManifestUnknown, message).into());
+            return Err(refusal::deleted_manifest(&push.digest).into());
         }
         if let (Some(precondition), Some(tag)) = (&put.precondition, push.tags.first()) {
             let current = self
@@ -160,13 +143,11 @@ impl Apply<'_> {
             let is_already_applied =
                 current.as_ref() == Some(&put.digest) && !precondition.if_match.is_empty();
             if !is_already_applied && !is_precondition_met(precondition, current.as_deref()) {
-                let reason = pb::Reason::PreconditionFailed;
-                return Err(match current {
-                    Some(current) => refuse(reason, format!("tag {tag} names {current}"))
-                        .shown_as(format!("tag {tag} points to {current}")),
-                    None => refuse(reason, format!("tag {tag} does not exist")),
-                }
-                .into());
+                let refusal = match current {
+                    Some(current) => refusal::tag_differs(tag, current),
+                    None => refusal::tag_absent(tag),
+                };
+                return Err(refusal.into());
             }
         }
         let policy = self.policy(&(&push.repository).into())?;
@@ -177,9 +158,7 @@ impl Apply<'_> {
                 && put.fetched
                 && current.as_ref().map(Provenance::of_tag) == Some(Provenance::Pushed)
             {
-                let message =
-                    format!("tag {tag} was pushed here and no longer follows the upstream");
-                return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+                return Err(refusal::tag_was_pushed(tag).into());
             }
             if let Some(refusal) = tag_permission_refusal(put, tag, current.as_ref()) {
                 return Err(refusal.into());
@@ -330,10 +309,7 @@ impl Apply<'_> {
         for digest in &push.absent {
             let key = keys::repository_manifest(push.repository.as_str(), digest);
             if !self.tx.has(&key)? {
-                return Ok(Some(refuse(
-                    pb::Reason::BlobsAbsent,
-                    format!("{digest} is not a blob of {}", push.repository),
-                )));
+                return Ok(Some(refusal::absent_blob(digest, &push.repository)));
             }
         }
         Ok(None)

@@ -8,7 +8,8 @@
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 const MAX_TAGS: usize = 1000;
 const MAX_PEER_BYTES: usize = 1024;
@@ -27,11 +28,7 @@ impl Apply<'_> {
             && record.tags.len() <= MAX_TAGS
             && record.tags.iter().all(is_valid_entry);
         if !is_valid {
-            let message = format!(
-                "a sync record needs a repository, a peer name of 1 to {MAX_PEER_BYTES} bytes, and at most \
-                 {MAX_TAGS} valid tags and digests"
-            );
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::bad_sync_record(MAX_PEER_BYTES, MAX_TAGS).into());
         }
         for entry in &record.tags {
             let key = keys::synced_tag(&record.repository, &record.peer, &entry.tag);

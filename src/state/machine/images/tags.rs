@@ -13,8 +13,9 @@ use crate::model::oci::{Digest, Tag};
 use crate::model::policy::Effective;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version::{VERSION_WITH_PROVENANCE, VERSION_WITH_TAG_HISTORY_DETAILS};
 
 /// The number of history entries to retain per tag.
@@ -39,17 +40,7 @@ pub fn immutable_tag_refusal(policy: &Effective, tag: &Tag, digest: &str) -> Opt
     let immutable = &policy.immutable;
     immutable.value.applies_to(tag).then(|| {
         let from = immutable.from.as_deref().unwrap_or_default();
-        let message = format!(
-            "tag {tag} is immutable and stays at {digest}: policy {from:?} sets immutable={}; push under another \
-             tag, or have an operator run: roadstead policy unset '{from}' immutable",
-            immutable.value.as_str()
-        );
-        let shown = format!(
-            "tag {tag} is immutable and points to {digest}: policy {from:?} sets immutable={}; push a different \
-             tag, or ask an admin to run: roadstead policy unset '{from}' immutable",
-            immutable.value.as_str()
-        );
-        refuse(pb::Reason::TagImmutable, message).shown_as(shown)
+        refusal::immutable_tag(tag, digest, from, immutable.value.as_str())
     })
 }
 
@@ -147,9 +138,7 @@ impl Apply<'_> {
     /// Deletes the history of those of the given tags that can no longer be restored.
     pub fn forget_history(&mut self, forget: &pb::ForgetHistory) -> Decision {
         if forget.tags.len() > MAX_FORGOTTEN_TAGS {
-            let message =
-                format!("one entry drops the history of at most {MAX_FORGOTTEN_TAGS} tags");
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::too_many_forgotten_tags(MAX_FORGOTTEN_TAGS).into());
         }
         for tag in &forget.tags {
             if self.is_history_obsolete(&forget.repository, tag)? {

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::Digest;
-use crate::model::policy::{ALL, Key, ancestors, quota_exceeded_message};
+use crate::model::policy::{ALL, Key, ancestors};
 use crate::model::proto::state::v1 as pb;
-use crate::model::units;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version::VERSION_WITH_USAGE;
 
 /// Roughly the number of links or tags that one backfill step reads.
@@ -48,29 +48,6 @@ impl<'a> NewContent<'a> {
         self.blobs.sort();
         self.blobs.dedup();
     }
-}
-
-/// Refuses a write that would exceed a quota. The stored message is the wording that
-/// [`quota_exceeded_message`] had in cluster version 12.
-fn quota_refusal(prefix: &str, key: Key, (used, added): (u64, u64), limit: u64) -> Refusal {
-    let format_amount = |amount: u64| match key {
-        Key::QuotaTags => format!("{amount} tags"),
-        _ => units::bytes(amount),
-    };
-    let stored = format!(
-        "{prefix} has {} of the {} that it may have, and this would add {}: delete \
-         what nobody needs, or have an operator raise {key}: roadstead policy set \
-         '{prefix}' {key}=…",
-        format_amount(used),
-        format_amount(limit),
-        format_amount(added)
-    );
-    refuse(pb::Reason::Quota, stored).shown_as(quota_exceeded_message(
-        prefix,
-        key,
-        (used, added),
-        limit,
-    ))
 }
 
 impl Apply<'_> {
@@ -203,7 +180,7 @@ impl Apply<'_> {
                 (Key::QuotaTags, usage.tags, tags, max_tags),
             ] {
                 if let Some(limit) = limit.filter(|limit| added > 0 && used + added > *limit) {
-                    return Ok(Some(quota_refusal(prefix, key, (used, added), limit)));
+                    return Ok(Some(refusal::over_quota(prefix, key, (used, added), limit)));
                 }
             }
         }

@@ -17,40 +17,27 @@ use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::sync::check_rule_name;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, invalid};
 
 const MAX_RULES: usize = 100;
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 const MAX_REPORT_BYTES: usize = 128 << 10;
 
-fn invalid(message: impl Into<String>) -> Decision {
-    Err(refuse(pb::Reason::Invalid, message).into())
-}
-
-fn unknown_rule() -> Refusal {
-    refuse(pb::Reason::Invalid, "the replication rule does not exist")
-}
-
 impl Apply<'_> {
     /// Stores a rule's settings. A change cancels the current run, and requests a new one unless
     /// the rule is now paused.
     pub fn put_replication_rule(&mut self, put: &pb::PutReplicationRule) -> Decision {
-        if let Err(reason) = check_rule_name(&put.name) {
-            return invalid(reason);
-        }
+        check_rule_name(&put.name).map_err(invalid)?;
         let settings = put.settings.clone().unwrap_or_default();
         if settings.encoded_len() > MAX_SETTINGS_BYTES {
-            return invalid(format!(
-                "the settings of a replication rule must not exceed {MAX_SETTINGS_BYTES} bytes"
-            ));
+            return Err(refusal::rule_too_large(MAX_SETTINGS_BYTES).into());
         }
         let key = keys::replication_rule(&put.name);
         let stored: Option<pb::ReplicationRuleRecord> = self.tx.message(&key)?;
         let created = stored.is_none();
         if created && self.tx.scan(keys::REPLICATION_RULES)?.len() >= MAX_RULES {
-            return invalid(format!(
-                "the limit of {MAX_RULES} replication rules is reached; remove one first"
-            ));
+            return Err(refusal::too_many_rules(MAX_RULES).into());
         }
         let mut record = stored.unwrap_or_default();
         if record.settings.as_ref() == Some(&settings) {
@@ -75,7 +62,7 @@ impl Apply<'_> {
     pub fn remove_replication_rule(&mut self, remove: &pb::RemoveReplicationRule) -> Decision {
         let key = keys::replication_rule(&remove.name);
         if !self.tx.has(&key)? {
-            return Err(unknown_rule().into());
+            return Err(refusal::unknown_rule().into());
         }
         self.tx.delete(key);
         Ok(DONE)
@@ -105,7 +92,7 @@ impl Apply<'_> {
     /// Stores the progress or the result of the current run.
     pub fn report_replication_run(&mut self, report: &pb::ReportReplicationRun) -> Decision {
         if report.report.len() > MAX_REPORT_BYTES {
-            return invalid(format!("a report must not exceed {MAX_REPORT_BYTES} bytes"));
+            return Err(refusal::run_report_too_large(MAX_REPORT_BYTES).into());
         }
         let index = self.index;
         self.update_replication_rule(&report.name, Some(report.revision), |record| {
@@ -152,11 +139,10 @@ impl Apply<'_> {
     ) -> Decision {
         let key = keys::replication_rule(name);
         let Some(mut record) = self.tx.message::<pb::ReplicationRuleRecord>(&key)? else {
-            return Err(unknown_rule().into());
+            return Err(refusal::unknown_rule().into());
         };
         if revision.is_some_and(|revision| revision != record.revision) {
-            let message = "the replication rule has changed";
-            return Err(refuse(pb::Reason::PreconditionFailed, message).into());
+            return Err(refusal::rule_changed().into());
         }
         update(&mut record);
         self.tx.put_message(key, &record);

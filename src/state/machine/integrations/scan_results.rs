@@ -16,8 +16,8 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
-use crate::state::machine::access::accounts::{invalid, unknown};
 use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version::{
     VERSION_WITH_INTERNAL_MANIFESTS, VERSION_WITH_SCANS_PER_SCANNER,
 };
@@ -28,22 +28,13 @@ const MAX_RESULT_BYTES: usize = 256 << 10;
 
 impl Apply<'_> {
     pub fn put_scanner(&mut self, put: &pb::PutScanner) -> Decision {
-        let mut new = match Scanner::from_record(&put.name, put.scanner.clone().unwrap_or_default())
-        {
-            Ok(new) => new,
-            Err(error) => return Err(invalid(error).into()),
-        };
+        let record = put.scanner.clone().unwrap_or_default();
+        let mut new = Scanner::from_record(&put.name, record).map_err(invalid)?;
         let key = keys::scanner(&put.name);
         let old: Option<pb::ScannerRecord> = self.tx.message(&key)?;
         let created = old.is_none();
         if created && self.tx.scan(keys::SCANNERS)?.len() >= MAX_SCANNERS {
-            return Err(invalid(format!(
-                "there are {MAX_SCANNERS} scanners; remove one first"
-            ))
-            .shown_as(format!(
-                "the limit of {MAX_SCANNERS} scanners is reached; remove one first"
-            ))
-            .into());
+            return Err(refusal::too_many(MAX_SCANNERS, "scanners").into());
         }
         if self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
             let unchanged = old.filter(|old| old.prefix == new.settings.prefix);
@@ -57,7 +48,7 @@ impl Apply<'_> {
     pub fn remove_scanner(&mut self, remove: &pb::RemoveScanner) -> Decision {
         let key = keys::scanner(&remove.name);
         if !self.tx.has(&key)? {
-            return Err(unknown("scanner", &remove.name).into());
+            return Err(refusal::unknown("scanner", &remove.name).into());
         }
         self.tx.delete(key);
         Ok(DONE)
@@ -67,16 +58,14 @@ impl Apply<'_> {
     /// cluster version 12.
     pub fn record_legacy_scan(&mut self, command: &pb::NoteVerdict) -> Decision {
         let Ok(digest) = command.digest.parse::<Digest>() else {
-            return Err(invalid("not a digest").into());
+            return Err(refusal::not_a("digest").into());
         };
         let is_too_large = command
             .findings
             .as_ref()
             .is_some_and(|findings| findings.encoded_len() > MAX_RESULT_BYTES);
         if is_too_large || command.signers.len() > MAX_SIGNERS {
-            return Err(invalid("more than is kept of one image")
-                .shown_as("the scan result is too large, or the image has too many signers")
-                .into());
+            return Err(refusal::legacy_scan_too_large().into());
         }
         if !self.tx.has(&keys::manifest(&digest))? {
             return Ok(DONE);
@@ -96,7 +85,7 @@ impl Apply<'_> {
     /// Records what a manifest's blobs contain, unless the manifest has been deleted meanwhile.
     pub(crate) fn record_inspection(&mut self, note: &pb::NoteInspection) -> Decision {
         let Ok(digest) = note.digest.parse::<Digest>() else {
-            return Err(invalid("the digest of the inspection is invalid").into());
+            return Err(refusal::bad_inspection().into());
         };
         if self.tx.has(&keys::manifest(&digest))? {
             self.tx.put_message(keys::inspection(&digest), note);
@@ -107,10 +96,10 @@ impl Apply<'_> {
     /// Records the outcome of a scan, unless the image or the scanner has been removed meanwhile.
     pub(crate) fn record_scan(&mut self, command: &pb::NoteScan) -> Decision {
         let (Ok(digest), Some(new)) = (command.digest.parse::<Digest>(), &command.scan) else {
-            return Err(invalid("the scan result or its digest is invalid").into());
+            return Err(refusal::bad_scan().into());
         };
         if new.encoded_len() > MAX_RESULT_BYTES {
-            return Err(invalid("the scan result is too large").into());
+            return Err(refusal::scan_too_large().into());
         }
         if !self.tx.has(&keys::manifest(&digest))? || !self.tx.has(&keys::scanner(&new.scanner))? {
             return Ok(DONE);

@@ -6,7 +6,8 @@ use std::io;
 use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_FAIR_TRANSFER_REPORTS;
 
 /// The maximum number of stored reports.
@@ -16,8 +17,6 @@ pub(crate) const MAX_TRANSFER_NAME_BYTES: usize = 300;
 /// How long a report is protected. During this time, another account can evict it only if its
 /// author has more reports than that account.
 const PROTECTION_MS: u64 = 7 * 24 * 3600 * 1000;
-pub(crate) const TRANSFERS_FULL: &str =
-    "the list of transfer reports is full of other accounts' recent reports";
 
 /// A report and its key.
 type StoredReport = (Vec<u8>, pb::TransferRecord);
@@ -48,13 +47,7 @@ impl Apply<'_> {
         let is_valid_name =
             !command.name.is_empty() && command.name.len() <= MAX_TRANSFER_NAME_BYTES;
         if !is_valid_name || record.report.len() > MAX_REPORT_BYTES {
-            let stored = format!(
-                "a name of 1 to {MAX_TRANSFER_NAME_BYTES} bytes is needed, and a report of at most {MAX_REPORT_BYTES}"
-            );
-            let shown = format!(
-                "the transfer name must have 1 to {MAX_TRANSFER_NAME_BYTES} bytes, and the report at most {MAX_REPORT_BYTES} bytes"
-            );
-            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+            return Err(refusal::bad_transfer(MAX_TRANSFER_NAME_BYTES, MAX_REPORT_BYTES).into());
         }
         let others = self.other_transfers(&command.name)?;
         if others.len() >= MAX_REPORTS {
@@ -66,9 +59,7 @@ impl Apply<'_> {
             } else {
                 others.first().map(|(key, _)| key)
             };
-            let Some(evicted) = evicted else {
-                return Err(refuse(pb::Reason::Quota, TRANSFERS_FULL).into());
-            };
+            let evicted = evicted.ok_or_else(refusal::transfers_full)?;
             self.tx.delete(evicted.clone());
         }
         self.tx.put_message(keys::transfer(&command.name), &record);

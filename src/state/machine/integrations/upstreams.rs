@@ -11,8 +11,9 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::Upstream;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::provenance::Provenance;
+use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 
 /// Bounds the upstream list, which every pull searches.
@@ -22,26 +23,17 @@ const MAX_RATE_LIMITS: usize = 100;
 
 impl Apply<'_> {
     pub fn put_upstream(&mut self, put: &pb::PutUpstream) -> Decision {
-        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
-        let new = match Upstream::from_record(&put.name, put.upstream.clone().unwrap_or_default()) {
-            Ok(new) => new,
-            Err(error) => return invalid(error.to_string()),
-        };
+        let record = put.upstream.clone().unwrap_or_default();
+        let new = Upstream::from_record(&put.name, record).map_err(invalid)?;
         let upstreams = self.upstreams()?;
         let others = || upstreams.iter().filter(|other| other.name != new.name);
         for other in others() {
             if let Some(conflict) = new.conflict_with(other) {
-                // The stored message includes this text, so its wording must not change.
-                let stored = format!("{conflict} is of upstream {} already", other.name);
-                let shown = format!("{conflict} is already used by upstream {}", other.name);
-                return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+                return Err(refusal::upstream_conflict(conflict, &other.name).into());
             }
         }
         if others().count() >= MAX_UPSTREAMS {
-            let stored = format!("there are {MAX_UPSTREAMS} upstreams; remove one first");
-            let shown =
-                format!("the limit of {MAX_UPSTREAMS} upstreams is reached; remove one first");
-            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+            return Err(refusal::too_many(MAX_UPSTREAMS, "upstreams").into());
         }
         let before = upstreams.iter().find(|before| before.name == new.name);
         let mut record = new.settings;
@@ -56,8 +48,7 @@ impl Apply<'_> {
     pub fn remove_upstream(&mut self, remove: &pb::RemoveUpstream) -> Decision {
         let key = keys::upstream(&remove.name);
         if self.tx.get(&key)?.is_none() {
-            let message = format!("there is no upstream {:?}", remove.name);
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::unknown_upstream(&remove.name).into());
         }
         self.tx.delete(key);
         Ok(DONE)
@@ -91,7 +82,7 @@ impl Apply<'_> {
 
     pub fn record_manifest_pull(&mut self, pulled: &pb::PulledManifest) -> Decision {
         let Ok(digest) = pulled.digest.parse() else {
-            return Err(refuse(pb::Reason::Invalid, "not a digest").into());
+            return Err(refusal::not_a("digest").into());
         };
         self.update_pull_time(&pulled.repository, &digest, pulled.at_ms)?;
         Ok(DONE)

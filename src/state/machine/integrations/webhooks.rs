@@ -15,8 +15,8 @@ use crate::model::oci::{Digest, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::webhook::{Kind, Webhook, awaits_pullable};
 use crate::state::keys;
-use crate::state::machine::access::accounts::{invalid, unknown};
 use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version::{VERSION_WITH_PULLABLE_EVENTS, VERSION_WITH_REJECTED_EVENTS};
 
 /// Bounds the webhook list, which every push reads.
@@ -46,19 +46,11 @@ impl Apply<'_> {
 
     /// Creates or updates a webhook. A new webhook receives only future events.
     pub fn put_webhook(&mut self, put: &pb::PutWebhook) -> Decision {
-        let new = match Webhook::from_record(&put.name, put.webhook.clone().unwrap_or_default()) {
-            Ok(new) => new,
-            Err(error) => return Err(invalid(error).into()),
-        };
+        let record = put.webhook.clone().unwrap_or_default();
+        let new = Webhook::from_record(&put.name, record).map_err(invalid)?;
         let before = self.webhook(&put.name)?;
         if before.is_none() && self.tx.scan(keys::WEBHOOKS)?.len() >= MAX_WEBHOOKS {
-            return Err(invalid(format!(
-                "there are {MAX_WEBHOOKS} webhooks; remove one first"
-            ))
-            .shown_as(format!(
-                "the limit of {MAX_WEBHOOKS} webhooks is reached; remove one first"
-            ))
-            .into());
+            return Err(refusal::too_many(MAX_WEBHOOKS, "webhooks").into());
         }
         let created = before.is_none();
         let (next, replay) = match before {
@@ -79,7 +71,7 @@ impl Apply<'_> {
     pub fn remove_webhook(&mut self, remove: &pb::RemoveWebhook) -> Decision {
         let key = keys::webhook(&remove.name);
         if !self.tx.has(&key)? {
-            return Err(unknown("webhook", &remove.name).into());
+            return Err(refusal::unknown("webhook", &remove.name).into());
         }
         self.tx.delete(key);
         for (key, _) in self.tx.scan(&keys::rejected_events(&remove.name))? {
@@ -92,30 +84,18 @@ impl Apply<'_> {
     /// given event, and updates from before that replay are ignored from then on.
     pub fn record_delivery(&mut self, command: &pb::NoteDelivery) -> Decision {
         let Some(mut record) = self.webhook(&command.name)? else {
-            return Err(unknown("webhook", &command.name).into());
+            return Err(refusal::unknown("webhook", &command.name).into());
         };
         let range = self.event_range()?;
         if command.again {
             if !(range.first..=range.next).contains(&command.next) {
-                let stored = format!(
-                    "there are events {} to {} still",
-                    range.first,
-                    range.next.saturating_sub(1)
-                );
-                let shown = if range.first < range.next {
-                    format!(
-                        "cannot replay from event {}: only events {} to {} are available",
-                        command.next,
-                        range.first,
-                        range.next - 1
-                    )
+                let last = range.next.saturating_sub(1);
+                let refusal = if range.first < range.next {
+                    refusal::replay_out_of_range(command.next, range.first, last)
                 } else {
-                    format!(
-                        "cannot replay from event {}: no events are available",
-                        command.next
-                    )
+                    refusal::nothing_to_replay(command.next, range.first, last)
                 };
-                return Err(invalid(stored).shown_as(shown).into());
+                return Err(refusal.into());
             }
             record.index = self.index;
             record.replay = self.index;
@@ -138,7 +118,7 @@ impl Apply<'_> {
     /// Records a rejected event and skips it. At the limit, deletes the lowest-numbered record.
     pub fn reject_event(&mut self, reject: &pb::RejectEvent) -> Decision {
         let Some(mut webhook) = self.webhook(&reject.name)? else {
-            return Err(unknown("webhook", &reject.name).into());
+            return Err(refusal::unknown("webhook", &reject.name).into());
         };
         let is_current = reject.replay == webhook.replay && reject.event >= webhook.next;
         let append_event: Option<pb::EventRecord> = self.tx.message(&keys::event(reject.event))?;
@@ -275,7 +255,7 @@ impl Apply<'_> {
         };
         let mut pushed: pb::EventRecord = decode("event", &pushed)?;
         if pushed.kind != Kind::Push.as_str() {
-            return Err(invalid("only what was pushed comes to be whole").into());
+            return Err(refusal::not_a_push_event().into());
         }
         for region in &announce.regions {
             if pushed.regions.contains(region) {

@@ -7,7 +7,8 @@
 
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 /// The number of ownership claims to retain. Only the latest two are needed, unless a marker write
 /// arrives late.
@@ -19,8 +20,7 @@ impl Apply<'_> {
         let nodes = self.nodes()?;
         let active = || nodes.iter().filter(|node| node.keeps_blobs());
         let Some(proposer) = active().find(|node| node.id == self.proposer) else {
-            let reason = "only the active node of a region can record its bucket";
-            return Err(refuse(pb::Reason::Membership, reason).into());
+            return Err(refusal::bucket_of_inactive_node().into());
         };
         // Removed regions are cleaned up here, because their records are unused in the meantime.
         for (key, _) in self.tx.scan(keys::BUCKETS)? {

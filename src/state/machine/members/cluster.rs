@@ -8,14 +8,15 @@ use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version;
 use crate::state::machine::version::{VERSION_WITH_PROVENANCE, VERSION_WITH_USAGE};
 
 impl Apply<'_> {
     pub fn create_cluster(&mut self, create: &pb::CreateCluster) -> Decision {
         if self.tx.has(keys::CLUSTER)? {
-            return Err(refuse(pb::Reason::Invalid, "the cluster exists already").into());
+            return Err(refusal::cluster_exists().into());
         }
         let record = pb::ClusterRecord {
             cluster_id: create.cluster_id.clone(),
@@ -39,17 +40,11 @@ impl Apply<'_> {
     /// The command has the target version, so that a node that does not support it stops here.
     pub fn raise_version(&mut self, raise: &pb::RaiseVersion) -> Decision {
         let Some(mut record) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            let message = "there is no cluster yet";
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            return Err(refusal::no_cluster_to_upgrade().into());
         };
         if raise.to != self.version || raise.to < version::of_cluster(&record) {
-            let message = format!(
-                "cluster version {} is raised to version {} by a command of version {}",
-                version::of_cluster(&record),
-                raise.to,
-                self.version
-            );
-            return Err(refuse(pb::Reason::Invalid, message).into());
+            let from = version::of_cluster(&record);
+            return Err(refusal::bad_upgrade(from, raise.to, self.version).into());
         }
         // Version 11 counts storage usage, so existing data must be counted in the background.
         if raise.to >= VERSION_WITH_USAGE && version::of_cluster(&record) < VERSION_WITH_USAGE {
@@ -68,14 +63,11 @@ impl Apply<'_> {
 
     /// Sets the preferred leader region. An empty name clears the preference.
     pub fn prefer_leader(&mut self, prefer: &pb::PreferLeader) -> Decision {
-        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            return invalid("the cluster is not created yet".to_owned());
+            return Err(refusal::no_cluster().into());
         };
         if !prefer.region.is_empty() {
-            if let Err(error) = prefer.region.parse::<RegionName>() {
-                return invalid(error.to_string());
-            }
+            prefer.region.parse::<RegionName>().map_err(invalid)?;
             let mut roles = Vec::new();
             for (_, value) in self.tx.scan(keys::NODES)? {
                 let record: pb::NodeRecord = decode("node record", &value)?;
@@ -85,13 +77,10 @@ impl Apply<'_> {
                 }
             }
             if roles.is_empty() {
-                return invalid(format!("there is no region {}", prefer.region));
+                return Err(refusal::unknown_region(&prefer.region).into());
             }
             if !roles.iter().any(|role| is_voting_role(*role)) {
-                return invalid(format!(
-                    "region {} is a learner and cannot lead: make it a voter first",
-                    prefer.region
-                ));
+                return Err(refusal::learner_cannot_lead(&prefer.region).into());
             }
         }
         cluster.preferred_region.clone_from(&prefer.region);

@@ -11,19 +11,20 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::refusal::{self, Refusal};
 
 /// Returns the reason why `standby` cannot replace `active`, or `None` if it can.
-fn failover_blocker(standby: &NodeInfo, active: &NodeInfo) -> Option<&'static str> {
+fn failover_blocker(standby: &NodeInfo, active: &NodeInfo) -> Option<Refusal> {
     if standby.region != active.region {
-        Some("it is of another region")
+        Some(refusal::standby_of_other_region())
     } else if standby.target_role() != Role::Standby || standby.removing > 0 {
-        Some("it does not stand by")
+        Some(refusal::not_a_standby())
     } else if !active.keeps_blobs() {
-        Some("the other node does not keep blobs")
+        Some(refusal::nothing_to_take_over())
     } else if active.draining || active.removing > 0 {
-        Some("its region is about to leave")
+        Some(refusal::failover_while_leaving())
     } else {
         None
     }
@@ -34,10 +35,10 @@ impl Apply<'_> {
         let nodes = self.nodes()?;
         let node = |id| nodes.iter().find(|node| node.id == NodeId(id));
         let (Some(standby), Some(active)) = (node(command.node), node(command.from)) else {
-            return Err(refuse(pb::Reason::Membership, "one of them is not a member").into());
+            return Err(refusal::failover_of_unknown_node().into());
         };
-        if let Some(reason) = failover_blocker(standby, active) {
-            return Err(refuse(pb::Reason::Membership, reason).into());
+        if let Some(refusal) = failover_blocker(standby, active) {
+            return Err(refusal.into());
         }
         self.swap_roles(standby.id, active)?;
         Ok(DONE)

@@ -11,7 +11,8 @@ use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal::{self, Refusal, invalid};
 
 /// The maximum number of stored join tokens, far above any realistic number of regions.
 const MAX_JOIN_TOKENS: usize = 1000;
@@ -26,7 +27,7 @@ impl Apply<'_> {
             return Ok(DONE);
         }
         if put.certificate.is_empty() || put.key.is_empty() {
-            return Err(refuse(pb::Reason::Invalid, "a CA without certificate or key").into());
+            return Err(refusal::empty_ca().into());
         }
         let record = pb::CaRecord {
             certificate: put.certificate.clone(),
@@ -37,60 +38,32 @@ impl Apply<'_> {
     }
 
     pub fn create_join_token(&mut self, create: &pb::CreateJoinToken) -> Decision {
-        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         if self.tx.get(keys::CA)?.is_none() {
-            return Err(refuse(
-                pb::Reason::NoCa,
-                "this cluster does not sign certificates itself, so it makes no join tokens",
-            )
-            .into());
+            return Err(refusal::no_ca().into());
         }
-        if let Err(error) = create.region.parse::<RegionName>() {
-            return invalid(error.to_string());
-        }
+        create.region.parse::<RegionName>().map_err(invalid)?;
         if create.id.is_empty() || create.secret_hash.len() != SECRET_HASH_BYTES {
-            return invalid("a join token without an id or the hash of its secret".to_owned());
+            return Err(refusal::incomplete_token().into());
         }
         if create.expires_at_ms <= create.now_ms {
-            return invalid("a join token that has expired already".to_owned());
+            return Err(refusal::token_created_expired().into());
         }
         let nodes = self.nodes()?;
         let is_member = nodes
             .iter()
             .any(|node| node.region.as_str() == create.region);
-        let message = match (create.role() == pb::Role::Standby, is_member) {
-            (true, true) | (false, false) => None,
-            (true, false) => Some((
-                "is not a member yet; add it first, with `roadstead region add`",
-                "is not a member; add it first with `roadstead region add`",
-            )),
-            (false, true) => Some((
-                "is a member already; remove it first, or add one under another name",
-                "is already a member; remove it first, or choose a different name",
-            )),
-        };
-        if let Some((stored, shown)) = message {
-            let refusal = refuse(
-                pb::Reason::JoinToken,
-                format!("region {} {stored}", create.region),
-            );
-            return Err(refusal
-                .shown_as(format!("region {} {shown}", create.region))
-                .into());
+        match (create.role() == pb::Role::Standby, is_member) {
+            (true, true) | (false, false) => {}
+            (true, false) => return Err(refusal::not_yet_a_member(&create.region).into()),
+            (false, true) => return Err(refusal::already_a_member(&create.region).into()),
         }
         self.prune_expired_join_tokens(create.now_ms)?;
         if self.tx.scan(keys::JOIN_TOKENS)?.len() >= MAX_JOIN_TOKENS {
-            let stored =
-                format!("{MAX_JOIN_TOKENS} join tokens wait to be used; revoke some first");
-            let shown = format!(
-                "the limit of {MAX_JOIN_TOKENS} join tokens is reached; revoke unused ones with \
-                 `roadstead region cancel-add`"
-            );
-            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+            return Err(refusal::too_many_tokens(MAX_JOIN_TOKENS).into());
         }
         let key = keys::join_token(&create.id);
         if self.tx.get(&key)?.is_some() {
-            return invalid(format!("join token {} exists already", create.id));
+            return Err(refusal::token_exists(&create.id).into());
         }
         let record = pb::JoinTokenRecord {
             region: create.region.clone(),
@@ -120,8 +93,7 @@ impl Apply<'_> {
     pub fn revoke_join_token(&mut self, revoke: &pb::RevokeJoinToken) -> Decision {
         let key = keys::join_token(&revoke.id);
         if self.tx.get(&key)?.is_none() {
-            let message = format!("there is no join token {:?}", revoke.id);
-            return Err(refuse(pb::Reason::JoinToken, message).into());
+            return Err(refusal::no_token_to_revoke(&revoke.id).into());
         }
         self.tx.delete(key);
         Ok(DONE)
@@ -130,7 +102,7 @@ impl Apply<'_> {
     /// Blocks a region name for certificates from the operator's CA, or allows it again.
     pub(crate) fn block_region(&mut self, block: &pb::BlockRegion) -> Decision {
         if block.region.parse::<RegionName>().is_err() {
-            return Err(refuse(pb::Reason::Invalid, "invalid region name").into());
+            return Err(refusal::bad_region_name().into());
         }
         let key = keys::blocked_region(&block.region);
         if block.blocked {
@@ -164,8 +136,6 @@ pub fn validate_join_token(
     record: Option<pb::JoinTokenRecord>,
     request: &pb::UseJoinToken,
 ) -> Result<pb::JoinTokenRecord, Refusal> {
-    let invalid = |stored: String| refuse(pb::Reason::JoinToken, stored);
-    let stored_hint = "make another one with `roadstead region add`";
     let hint = match record.as_ref().map(pb::JoinTokenRecord::role) {
         Some(pb::Role::Standby) => "create a new token with `roadstead region add-node`",
         Some(_) => "create a new token with `roadstead region add`",
@@ -174,44 +144,17 @@ pub fn validate_join_token(
              for a standby"
         }
     };
-    let Some(record) = record else {
-        let shown = format!(
-            "unknown join token {:?}: it was revoked, has expired, or belongs to another \
-             cluster; {hint}",
-            request.id
-        );
-        return Err(invalid(format!(
-            "join token {:?} is not known here: it was revoked, or expired long ago, or is of another cluster; {stored_hint}",
-            request.id
-        )).shown_as(shown));
-    };
+    let record = record.ok_or_else(|| refusal::unknown_token(&request.id, hint))?;
     if record.secret_hash != request.secret_hash {
-        let shown = format!(
-            "the secret of join token {:?} is incorrect; copy the complete token, or {hint}",
-            request.id
-        );
-        return Err(invalid(format!(
-            "the secret of join token {:?} is not the one that was given out; copy the whole token, or {stored_hint}",
-            request.id
-        )).shown_as(shown));
+        return Err(refusal::wrong_token_secret(&request.id, hint));
     }
     if record.expires_at_ms <= request.now_ms {
         let ago = (request.now_ms - record.expires_at_ms) / 1000;
-        return Err(
-            invalid(format!("the join token expired {ago} s ago; {stored_hint}"))
-                .shown_as(format!("the join token expired {ago} s ago; {hint}")),
-        );
+        return Err(refusal::token_expired(ago, hint));
     }
     if record.region != request.region {
-        let shown = format!(
-            "the join token is for region {}, but this node is in region {}; {hint}",
-            record.region, request.region
-        );
-        return Err(invalid(format!(
-            "the join token is for region {}, and this node is of region {}; {stored_hint}",
-            record.region, request.region
-        ))
-        .shown_as(shown));
+        let (expected, actual) = (&record.region, &request.region);
+        return Err(refusal::token_of_other_region(expected, actual, hint));
     }
     let is_single_use = record.role() != pb::Role::Standby;
     if is_single_use
@@ -219,15 +162,7 @@ pub fn validate_join_token(
         && !request.key_hash.is_empty()
         && record.key_hash != request.key_hash
     {
-        let shown = format!(
-            "the join token was already used by node {:016x} with a different key, and is \
-             valid for only one node; {hint}",
-            record.node
-        );
-        return Err(invalid(format!(
-            "the join token was used already, by node {:016x} with another key; a token lets in one node: {stored_hint}",
-            record.node
-        )).shown_as(shown));
+        return Err(refusal::token_used(format!("{:016x}", record.node), hint));
     }
     Ok(record)
 }

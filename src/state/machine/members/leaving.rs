@@ -18,11 +18,12 @@ use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 use crate::state::machine::placement::placements;
 use crate::state::machine::placement::placements::PlacementTable;
+use crate::state::machine::refusal;
 use crate::state::machine::version;
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 
@@ -35,15 +36,10 @@ pub const UNFINISHED_PUSH_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
 
 const MAX_VOTERS: usize = 7;
 
-fn membership_refusal(message: String) -> Refusal {
-    refuse(pb::Reason::Membership, message)
-}
-
 impl Apply<'_> {
     fn member(&self, id: u64) -> Decision<pb::NodeRecord> {
         let record = self.tx.message(&keys::node(NodeId(id)))?;
-        let message = || format!("node {} is not a member", NodeId(id));
-        Ok(record.ok_or_else(|| membership_refusal(message()))?)
+        Ok(record.ok_or_else(|| refusal::not_a_member(NodeId(id)))?)
     }
 
     pub fn drain(&mut self, drain: &pb::Drain) -> Decision {
@@ -53,11 +49,7 @@ impl Apply<'_> {
             |node: &NodeInfo| node.id.0 != drain.node && node.keeps_blobs() && !node.draining;
         let is_target_data_node = |node: &NodeInfo| node.id.0 == drain.node && node.keeps_blobs();
         if nodes.iter().any(is_target_data_node) && !nodes.iter().any(is_other_active_data_node) {
-            let message =
-                "it is the last region that keeps blobs and is not draining: add another one first";
-            return Err(membership_refusal(message.to_owned())
-                .shown_as("cannot drain the last active data region; add another data region first")
-                .into());
+            return Err(refusal::drain_of_last_region().into());
         }
         if drain.grace_ms == REMOTE_GRACE_MS {
             self.check_remote(&NodeInfo::of(NodeId(drain.node), record.clone())?, &nodes)?;
@@ -77,37 +69,25 @@ impl Apply<'_> {
             .iter()
             .any(|other| other.region == node.region && other.id != node.id);
         let others = placements::data_regions(nodes, Some(node.id), true);
-        let reason = if node.removing > 0 {
-            "it is being removed".to_owned()
+        let refusal = if node.removing > 0 {
+            refusal::remote_during_removal(&node.region)
         } else if node.role != Role::Learner || node.target_role() != Role::Learner {
-            "it is not a learner; run `roadstead region demote` first".to_owned()
+            refusal::remote_voter(&node.region)
         } else if has_standby {
-            "it has a standby, which could not take over; remove the standby first".to_owned()
+            refusal::remote_with_standby(&node.region)
         } else if let Some((prefix, ack, regions)) = self.first_unsatisfiable_policy(&others)? {
-            format!(
-                "the policy of {prefix} (ack={ack} and regions={regions}) needs its replicas; add a region to the policy, or lower `ack`"
-            )
+            refusal::remote_needed_by_policy(&node.region, prefix, ack, regions)
         } else {
             return Ok(());
         };
-        Err(membership_refusal(format!(
-            "cannot make region {} remote: {reason}",
-            node.region
-        ))
-        .into())
+        Err(refusal.into())
     }
 
     /// Cancels a drain, unless the removal has started.
     pub fn cancel_drain(&mut self, cancel_drain: &pb::Resume) -> Decision {
         let mut record = self.member(cancel_drain.node)?;
         if record.removing > 0 {
-            let message = "its removal has begun, and cannot be taken back: let it end, then add the region anew";
-            return Err(membership_refusal(message.to_owned())
-                .shown_as(
-                    "the region is being removed, and a removal cannot be canceled; wait for it \
-                 to finish, then add the region again",
-                )
-                .into());
+            return Err(refusal::removal_has_begun().into());
         }
         record.draining = false;
         record.drained_at_ms = 0;
@@ -180,41 +160,23 @@ impl Apply<'_> {
             .filter(remains)
             .any(|node| node.target_role().votes())
         {
-            return Err(membership_refusal("it is the last voter".to_owned())
-                .shown_as("cannot remove the last voter")
-                .into());
+            return Err(refusal::removal_of_last_voter().into());
         }
         let keeps_blobs = role.stores_blobs();
         if keeps_blobs && !nodes.iter().filter(remains).any(NodeInfo::keeps_blobs) {
-            return Err(
-                membership_refusal("it is the last region that keeps blobs".to_owned())
-                    .shown_as("cannot remove the last data region")
-                    .into(),
-            );
+            return Err(refusal::removal_of_last_region().into());
         }
         if !record.draining {
-            return Err(
-                membership_refusal("it is not draining: drain it first".to_owned())
-                    .shown_as(
-                        "the region is not draining; drain it first with `roadstead region drain`",
-                    )
-                    .into(),
-            );
+            return Err(refusal::not_draining().into());
         }
         if remove.forced || !keeps_blobs {
             return Ok(());
         }
         let under_replicated = self.under_replicated_without(id, &nodes)?;
         if under_replicated.blobs > 0 {
-            let shown = format!(
-                "removing the region would leave {} blob(s) ({} bytes) under-replicated; wait \
-                 for replication to finish, or use `--force`",
-                under_replicated.blobs, under_replicated.bytes
+            return Err(
+                refusal::not_drained(under_replicated.blobs, under_replicated.bytes).into(),
             );
-            return Err(membership_refusal(format!(
-                "{} blobs ({} bytes) have fewer copies elsewhere than they are to have: wait until they are copied, or force it",
-                under_replicated.blobs, under_replicated.bytes
-            )).shown_as(shown).into());
         }
         let window_end_ms = record
             .drained_at_ms
@@ -222,14 +184,7 @@ impl Apply<'_> {
         // `vouches_for_nothing` means that the node has confirmed that no unfinished push relies on
         // it.
         if !remove.vouches_for_nothing && self.log_time_ms()? < window_end_ms {
-            let message = "clients may rely on what they pushed there and no manifest names yet, and it cannot be asked: \
-                       wait until it has been drained for 24 h, or force it";
-            return Err(membership_refusal(message.to_owned())
-                .shown_as(
-                    "cannot confirm that the region holds no blobs of unfinished pushes; wait \
-                 until 24 h after the drain started, or use `--force`",
-                )
-                .into());
+            return Err(refusal::unfinished_pushes().into());
         }
         self.check_policies_without(id, &nodes)
     }
@@ -261,16 +216,7 @@ impl Apply<'_> {
         match self.first_unsatisfiable_policy(&remaining)? {
             None => Ok(()),
             Some((prefix, ack, regions)) => {
-                let shown = format!(
-                    "too few regions would remain for the policy of {prefix} (ack={ack} and \
-                     regions={regions}); add a region to the policy, lower `ack`, or use \
-                     `--force`"
-                );
-                let stored = format!(
-                    "ack={ack} and regions={regions} count for {prefix}, and too few of these would be left: name another \
-                     region or set a lower ack, or force it"
-                );
-                Err(membership_refusal(stored).shown_as(shown).into())
+                Err(refusal::needed_by_policy(prefix, ack, regions).into())
             }
         }
     }
@@ -281,7 +227,7 @@ impl Apply<'_> {
         let id = NodeId(forget.node);
         let mut record = self.member(forget.node)?;
         if record.removing == 0 {
-            return Err(membership_refusal("its removal has not begun".to_owned()).into());
+            return Err(refusal::removal_has_not_begun().into());
         }
         let mut has_holder_records = false;
         if let Some(store) = self.store_of(id)? {
@@ -308,35 +254,20 @@ impl Apply<'_> {
         let current = nodes.iter().find(|node| node.id.0 == set.node);
         let current = current.map_or(requested, NodeInfo::target_role);
         if [current, requested].contains(&Role::Standby) {
-            let message = "a standby takes over by itself, and nothing else becomes one: see `roadstead region add-node`";
-            return Err(membership_refusal(message.to_owned())
-                .shown_as(
-                    "cannot change a role to or from standby: standbys are added with `roadstead \
-                 region add-node` and take over automatically",
-                )
-                .into());
+            return Err(refusal::standby_role().into());
         }
         if current == Role::Witness || requested == Role::Witness {
-            let message = "a witness stays one, and nothing else becomes one: remove the region, and add it in its new role";
-            return Err(membership_refusal(message.to_owned())
-                .shown_as(
-                    "cannot change a role to or from witness; remove the region, then add it with \
-                 the new role",
-                )
-                .into());
+            return Err(refusal::witness_role().into());
         }
         if record.removing > 0 {
-            return Err(membership_refusal("it is being removed".to_owned())
-                .shown_as("cannot change the role of a region that is being removed")
-                .into());
+            return Err(refusal::role_during_removal().into());
         }
         if requested.votes()
             && nodes
                 .iter()
                 .any(|node| node.id.0 == set.node && node.is_remote())
         {
-            let message = "a remote region cannot vote; run `roadstead region remote --off` first";
-            return Err(membership_refusal(message.to_owned()).into());
+            return Err(refusal::remote_cannot_vote().into());
         }
         let voters: BTreeSet<NodeId> = nodes
             .iter()
@@ -346,18 +277,10 @@ impl Apply<'_> {
             .map(|node| node.id)
             .collect();
         if !requested.votes() && voters.is_empty() {
-            return Err(membership_refusal("it is the last voter".to_owned())
-                .shown_as("cannot demote the last voter")
-                .into());
+            return Err(refusal::demotion_of_last_voter().into());
         }
         if requested.votes() && voters.len() >= MAX_VOTERS {
-            return Err(membership_refusal(format!(
-                "the cluster has {MAX_VOTERS} voters, which is the most"
-            ))
-            .shown_as(format!(
-                "the cluster already has the maximum of {MAX_VOTERS} voters"
-            ))
-            .into());
+            return Err(refusal::too_many_voters(MAX_VOTERS).into());
         }
         record.wanted_role = pb::Role::from(requested).into();
         self.tx.put_message(keys::node(NodeId(set.node)), &record);

@@ -10,18 +10,15 @@
 
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, Refusal, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::refusal;
 use crate::state::machine::version;
 
 /// The number of drill reports to retain.
 pub(crate) const MAX_DRILL_REPORTS: usize = 100;
 const MAX_REPORT_BYTES: usize = 64 << 10;
 const MAX_DURATION_MS: u64 = 24 * 60 * 60 * 1000;
-
-fn membership_refusal(message: String) -> Refusal {
-    refuse(pb::Reason::Membership, message)
-}
 
 /// Returns a node that prevents the maintenance of `region`.
 fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a NodeInfo> {
@@ -39,7 +36,7 @@ impl Apply<'_> {
     /// Starts maintenance, or extends it if the ID matches the current one.
     pub fn start_maintenance(&mut self, start: &pb::StartMaintenance) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
+            return Err(refusal::no_cluster_to_maintain().into());
         };
         let (now_ms, version) = (self.log_time_ms()?, version::of_cluster(&cluster));
         let nodes = self.nodes()?;
@@ -47,41 +44,19 @@ impl Apply<'_> {
             .iter()
             .any(|node| node.region.as_str() == start.region)
         {
-            return Err(
-                membership_refusal(format!("there is no region {:?}", start.region)).into(),
-            );
+            return Err(refusal::no_region_to_maintain(&start.region).into());
         }
         let running = cluster
             .maintenance
             .filter(|record| is_running(record, now_ms));
         let is_extension = running.as_ref().is_some_and(|record| record.id == start.id);
         if let Some(other) = running.filter(|_| !is_extension) {
-            let shown = format!(
-                "region {} is out of service ({}, started by {}) for up to {} s more; only \
-                 one region can be out of service at a time",
-                other.region,
-                other.what,
-                other.actor,
-                (other.until_ms - now_ms).div_ceil(1000)
-            );
-            return Err(membership_refusal(format!(
-                "region {} is out of service ({}, by {}), for {} s more if it is not ended: one region at a time",
-                other.region,
-                other.what,
-                other.actor,
-                (other.until_ms - now_ms).div_ceil(1000)
-            )).shown_as(shown).into());
+            let seconds = (other.until_ms - now_ms).div_ceil(1000);
+            let (region, kind, actor) = (&other.region, &other.what, &other.actor);
+            return Err(refusal::other_maintenance(region, kind, actor, seconds).into());
         }
         if let Some(other) = obstacle(&nodes, &start.region, version).filter(|_| !is_extension) {
-            return Err(membership_refusal(format!(
-                "region {} is lost, or drains: one region at a time",
-                other.region
-            ))
-            .shown_as(format!(
-                "region {} is down or draining; only one region can be out of service at a time",
-                other.region
-            ))
-            .into());
+            return Err(refusal::other_region_down(&other.region).into());
         }
         cluster.maintenance = Some(pb::MaintenanceRecord {
             region: start.region.clone(),
@@ -100,12 +75,10 @@ impl Apply<'_> {
     /// Ends maintenance and stores the drill report, if any. Succeeds if it has already ended.
     pub fn end_maintenance(&mut self, end: &pb::EndMaintenance) -> Decision {
         let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
-            return Err(membership_refusal("the cluster is not created yet".to_owned()).into());
+            return Err(refusal::no_cluster_to_maintain().into());
         };
         if end.report.len() > MAX_REPORT_BYTES {
-            let message = format!("a report of over {MAX_REPORT_BYTES} bytes");
-            let shown = format!("the drill report exceeds the limit of {MAX_REPORT_BYTES} bytes");
-            return Err(refuse(pb::Reason::Invalid, message).shown_as(shown).into());
+            return Err(refusal::drill_report_too_large(MAX_REPORT_BYTES).into());
         }
         cluster.maintenance = cluster.maintenance.filter(|record| record.id != end.id);
         cluster.drill_passed_at_ms = cluster.drill_passed_at_ms.max(end.passed_at_ms);

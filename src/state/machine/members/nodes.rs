@@ -13,7 +13,8 @@ use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
 
 /// The maximum that one tick advances log time, however long the leader was silent.
 const MAX_TICK_MS: u64 = 120_000;
@@ -97,18 +98,7 @@ impl Apply<'_> {
         let stored: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
         let acknowledged = stored.map_or(0, |record| record.acknowledged);
         if boot.last_log < acknowledged {
-            let shown = format!(
-                "the log ended at entry {} at startup, but this node had acknowledged entry \
-                 {acknowledged}",
-                boot.last_log
-            );
-            return Err(refuse(
-                pb::Reason::LogLost,
-                format!(
-                    "its log ended at entry {} at its start, but it acknowledged entry {acknowledged}",
-                    boot.last_log
-                ),
-            ).shown_as(shown).into());
+            return Err(refusal::log_lost(boot.last_log, acknowledged).into());
         }
         self.update_proposer(|record| {
             if id.boot > record.boot {
@@ -134,14 +124,11 @@ impl Apply<'_> {
 
     /// Sets or clears a region's geographic location, in ten-thousandths of a degree.
     pub fn set_region_location(&mut self, put: &pb::PlaceRegion) -> Decision {
-        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
         let is_valid_location = |place: &pb::Place| {
             place.latitude.abs() <= 900_000 && place.longitude.abs() <= 1_800_000
         };
         if !put.place.as_ref().is_none_or(is_valid_location) {
-            let stored = "a latitude is within 90 degrees, a longitude within 180";
-            let shown = "latitude must be between -90 and 90, and longitude between -180 and 180";
-            return Err(refuse(pb::Reason::Invalid, stored).shown_as(shown).into());
+            return Err(refusal::bad_location().into());
         }
         let mut region_exists = false;
         for (key, value) in self.tx.scan(keys::NODES)? {
@@ -159,7 +146,7 @@ impl Apply<'_> {
         if region_exists {
             Ok(DONE)
         } else {
-            invalid(format!("there is no region {}", put.region))
+            Err(refusal::unknown_region(&put.region).into())
         }
     }
 
@@ -167,7 +154,7 @@ impl Apply<'_> {
     pub fn set_gone(&mut self, node: NodeId, gone: bool) -> Decision {
         let key = keys::node(node);
         let Some(mut record) = self.tx.message::<pb::NodeRecord>(&key)? else {
-            return Err(refuse(pb::Reason::Invalid, format!("node {node} is not a member")).into());
+            return Err(refusal::unknown_node(node).into());
         };
         record.gone = gone;
         self.tx.put_message(key, &record);

@@ -13,10 +13,10 @@ use crate::model::policy::{ALL, Key, Prefix, Regions, Settings, resolve};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
-use crate::state::machine::context::Refusal;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::placement::placements;
+use crate::state::machine::refusal::{self, Refusal, invalid};
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 
 /// The maximum number of prefixes with a policy. Keeps the list readable for an operator.
@@ -47,17 +47,10 @@ fn is_unsatisfiable(
 
 impl Apply<'_> {
     pub fn set_policy(&mut self, set: &pb::SetPolicy) -> Decision {
-        let invalid = |message: String| Err(refuse(pb::Reason::Invalid, message).into());
-        let prefix: Prefix = match set.prefix.parse() {
-            Ok(prefix) => prefix,
-            Err(error) => return invalid(format!("{error}")),
-        };
-        let changes = match Settings::try_from(&set.set.clone().unwrap_or_default()) {
-            Ok(changes) => changes,
-            Err(error) => return invalid(error.to_string()),
-        };
+        let prefix: Prefix = set.prefix.parse().map_err(invalid)?;
+        let changes = Settings::try_from(&set.set.clone().unwrap_or_default()).map_err(invalid)?;
         if changes.is_empty() {
-            return invalid("no key is set".to_owned());
+            return Err(refusal::empty_policy().into());
         }
         let mut settings = self.settings_of(prefix.as_str())?.unwrap_or_default();
         settings.merge(changes.clone());
@@ -83,30 +76,15 @@ impl Apply<'_> {
         settings: &Settings,
         checks_ack: bool,
     ) -> Decision {
-        let invalid = |message: String| refuse(pb::Reason::Invalid, message);
         let before = self.settings_of(prefix.as_str())?;
         if before.is_none() && self.tx.scan(keys::POLICIES)?.len() >= MAX_POLICIES {
-            let refusal = invalid(format!(
-                "{MAX_POLICIES} prefixes have a policy; unset one first"
-            ));
-            return Err(refusal
-                .shown_as(format!(
-                    "the limit of {MAX_POLICIES} prefixes with a policy is reached; unset one first"
-                ))
-                .into());
+            return Err(refusal::too_many_policies(MAX_POLICIES).into());
         }
         let before = before.unwrap_or_default();
         if let Some(regions) = new_regions
             && let Some(unknown) = self.unknown_region(regions)?
         {
-            let refusal = invalid(format!(
-                "there is no region {unknown}; `roadstead status` shows those that there are"
-            ));
-            return Err(refusal
-                .shown_as(format!(
-                    "there is no region {unknown}; `roadstead status` lists the regions"
-                ))
-                .into());
+            return Err(refusal::unknown_policy_region(unknown).into());
         }
         if checks_ack {
             return self.change_policy(prefix, &before, settings);
@@ -116,15 +94,9 @@ impl Apply<'_> {
     }
 
     pub fn unset_policy(&mut self, unset: &pb::UnsetPolicy) -> Decision {
-        let prefix: Prefix = match unset.prefix.parse() {
-            Ok(prefix) => prefix,
-            Err(error) => return Err(refuse(pb::Reason::Invalid, format!("{error}")).into()),
-        };
+        let prefix: Prefix = unset.prefix.parse().map_err(invalid)?;
         let keys: Result<Vec<Key>, _> = unset.keys.iter().map(|key| key.parse()).collect();
-        let keys = match keys {
-            Ok(keys) => keys,
-            Err(error) => return Err(refuse(pb::Reason::Invalid, error.to_string()).into()),
-        };
+        let keys = keys.map_err(invalid)?;
         let before = self.settings_of(prefix.as_str())?.unwrap_or_default();
         let mut settings = before.clone();
         for key in keys {
@@ -171,15 +143,8 @@ impl Apply<'_> {
             let (prefix, ack, regions) = &requirement;
             let within = within(&data_regions, regions);
             if is_unsatisfiable(&requirement, &data_regions) && !previous.contains(&requirement) {
-                let message = format!(
-                    "ack={ack} and regions={regions} would count for {prefix}, but only {within} of these regions \
-                     keep blobs: name more regions, or set a lower ack in the same command"
-                );
-                return Ok(Some((prefix.clone(), refuse(pb::Reason::Invalid, message).shown_as(format!(
-                    "ack={ack} and regions={regions} would apply to {prefix}, but only {within} \
-                     of these regions can store blobs; list more regions, or lower `ack` in the \
-                     same command"
-                )))));
+                let refusal = refusal::unsatisfiable_ack(prefix, ack, regions, within);
+                return Ok(Some((prefix.clone(), refusal)));
             }
         }
         Ok(None)

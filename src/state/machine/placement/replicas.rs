@@ -22,9 +22,10 @@ use crate::model::policy::{CopyRules, Effective, Prefix, Regions, ReplicaRequire
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
-use crate::state::machine::context::{Apply, DONE, Decision, refuse};
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::placement::placements;
+use crate::state::machine::refusal;
 use crate::state::machine::version;
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 
@@ -233,9 +234,7 @@ impl Apply<'_> {
         let rules = self.copy_rules()?;
         for receipt in &record_replicas.receipts {
             let Ok(digest) = receipt.digest.parse::<Digest>() else {
-                return Err(
-                    refuse(pb::Reason::Invalid, format!("digest {:?}", receipt.digest)).into(),
-                );
+                return Err(refusal::bad_receipt(&receipt.digest).into());
             };
             let blob = self.blob_record(&digest)?;
             let Some(blob) = blob.filter(|blob| blob.refs > 0 && blob.size == receipt.size) else {
