@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, submit};
 use crate::consensus::Metadata;
+use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::protection_delay::ProtectionDelay;
@@ -22,8 +23,6 @@ use crate::state::query::Untagged;
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::tasks::Tasks;
 
-/// The number of repositories that are read at once.
-const PAGE_SIZE: usize = 100;
 /// The actor of these deletions in the audit log.
 const ACTOR: &str = "roadstead";
 
@@ -83,25 +82,25 @@ impl Job for UntaggedExpiry {
 
     async fn run(&mut self) -> Result<(), JobError> {
         let mut failures = Failures::default();
-        let mut after: Option<String> = None;
-        loop {
-            let view = self.metadata.view();
-            let policies = view.policies()?;
-            let is_enabled = policies
-                .iter()
-                .any(|(_, settings)| settings.untagged_days > Some(0));
-            if !is_enabled || view.collection_pause()?.is_some() {
-                return failures.into_result();
+        let view = self.metadata.view();
+        if view
+            .policies()?
+            .iter()
+            .all(|(_, settings)| settings.untagged_days <= Some(0))
+        {
+            return Ok(());
+        }
+        for name in
+            paged(|last: Option<&String>, limit| view.repositories(last.map(String::as_str), limit))
+        {
+            if view.collection_pause()?.is_some() {
+                break;
             }
-            let names = view.repositories(after.as_deref(), PAGE_SIZE)?;
-            for name in names.iter().flat_map(|name| name.parse::<RepositoryName>()) {
+            if let Ok(name) = name?.parse::<RepositoryName>() {
                 failures.record(&name, self.expire(&view, &name).await);
             }
-            match names.last() {
-                Some(last) if names.len() == PAGE_SIZE => after = Some(last.clone()),
-                _ => return failures.into_result(),
-            }
         }
+        failures.into_result()
     }
 }
 

@@ -333,7 +333,7 @@ impl Links {
     /// The caller must hold the digest's lock.
     pub fn remove_all(&self, digest: &Digest) -> io::Result<()> {
         let local = self.node.metadata.local();
-        let links = local.prefix_page(&prefix(digest), None, usize::MAX)?;
+        let links = local.all(&prefix(digest))?;
         let mut batch = Batch::default();
         links.iter().for_each(|(key, _)| batch.delete(key.to_vec()));
         batch.delete(stored_key(digest));

@@ -112,7 +112,7 @@ impl Sessions {
             }
         };
         let (mut live, mut orphaned) = (HashMap::new(), Batch::default());
-        for (key, value) in tree.prefix_page(RECORD_PREFIX, None, usize::MAX)? {
+        for (key, value) in tree.all(RECORD_PREFIX)? {
             let id = String::from_utf8_lossy(&key[RECORD_PREFIX.len()..]).into_owned();
             let record = UploadRecord::decode(value).map_err(io::Error::other)?;
             match staging.parked_len(&record.file)? {

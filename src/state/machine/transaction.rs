@@ -65,7 +65,7 @@ impl<'a> Pending<'a> {
         if let Some(pairs) = self.scan_cache.borrow().get(prefix) {
             return Ok(pairs.clone());
         }
-        let pairs = self.tree.prefix_page(prefix, None, usize::MAX)?;
+        let pairs = self.tree.all(prefix)?;
         let pairs: Rc<[Pair]> = pairs.into();
         let mut scan_cache = self.scan_cache.borrow_mut();
         scan_cache.insert(prefix.to_vec(), pairs.clone());

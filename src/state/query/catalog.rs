@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use crate::db::decode::invalid;
+use crate::db::kv::paging::paged;
 use crate::model::access::{Pattern, Principal, Rights};
 use crate::model::oci::RepositoryName;
 use crate::state::query::view::View;
-
-/// The number of names to read at a time.
-const PAGE_SIZE: usize = 1000;
 
 /// Returns the name ranges that a pattern covers. The flag is true for a name prefix and false for
 /// an exact name.
@@ -63,22 +62,21 @@ impl View {
                     }
                     cursor.clone_from(&start);
                 }
-                while is_prefix && taken < limit {
-                    let page = self.repositories(Some(&cursor), PAGE_SIZE)?;
-                    let Some(last) = page.last().cloned() else {
-                        break;
-                    };
-                    for name in page.iter().filter(|name| name.starts_with(&start)) {
-                        let Ok(parsed) = name.parse() else { continue };
-                        if taken < limit && may_see(&parsed)? {
-                            found.insert(name.clone());
-                            taken += 1;
-                        }
-                    }
-                    if page.len() < PAGE_SIZE || !last.starts_with(&start) {
+                if !is_prefix {
+                    continue;
+                }
+                let page = |last: Option<&String>, limit| {
+                    self.repositories(Some(last.unwrap_or(&cursor)), limit)
+                };
+                for name in paged(page) {
+                    let name = name?;
+                    if taken == limit || !name.starts_with(&start) {
                         break;
                     }
-                    cursor = last;
+                    if may_see(&name.parse().map_err(invalid)?)? {
+                        found.insert(name);
+                        taken += 1;
+                    }
                 }
             }
         }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use crate::db::kv::paging::paged;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -19,7 +20,6 @@ use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::placement::placements::Placement;
 use crate::state::query::view::View;
 
-const PAGE_SIZE: usize = 1000;
 /// The maximum number of keys that one search for tags reads.
 const MAX_KEYS_PER_SEARCH: usize = 500_000;
 
@@ -127,32 +127,31 @@ impl View {
         };
         let mut scanned_nodes = BTreeSet::new();
         for node in lost {
-            let mut after: Option<Digest> = None;
-            while remaining_blobs > 0 && !search.risk.truncated {
-                let page = self.held_by(*node, after.as_ref(), PAGE_SIZE)?;
-                for (digest, _) in &page {
-                    let Some(blob) = self.blob(digest)? else {
-                        continue;
-                    };
-                    let mut elsewhere = blob
-                        .holders
-                        .iter()
-                        .filter(|h| survivors.0.contains(&h.node));
-                    let is_first = blob
-                        .holders
-                        .iter()
-                        .all(|holder| !scanned_nodes.contains(&holder.node));
-                    if !is_first || elsewhere.clone().any(|holder| holder.counted) {
-                        continue;
-                    }
-                    remaining_blobs = remaining_blobs.saturating_sub(1);
-                    if elsewhere.next().is_none() {
-                        search.collect_blob_tags(digest)?;
-                    }
+            let page = |last: Option<&(Digest, _)>, limit| {
+                self.held_by(*node, last.map(|(digest, _)| digest), limit)
+            };
+            for held in paged(page) {
+                if remaining_blobs == 0 || search.risk.truncated {
+                    break;
                 }
-                match page.last() {
-                    Some((last, _)) if page.len() == PAGE_SIZE => after = Some(last.clone()),
-                    _ => break,
+                let digest = &held?.0;
+                let Some(blob) = self.blob(digest)? else {
+                    continue;
+                };
+                let mut elsewhere = blob
+                    .holders
+                    .iter()
+                    .filter(|h| survivors.0.contains(&h.node));
+                let is_first = blob
+                    .holders
+                    .iter()
+                    .all(|holder| !scanned_nodes.contains(&holder.node));
+                if !is_first || elsewhere.clone().any(|holder| holder.counted) {
+                    continue;
+                }
+                remaining_blobs = remaining_blobs.saturating_sub(1);
+                if elsewhere.next().is_none() {
+                    search.collect_blob_tags(digest)?;
                 }
             }
             scanned_nodes.insert(*node);
@@ -204,35 +203,17 @@ struct Search<'a> {
 impl Search<'_> {
     /// Collects the tags that need the blob, in every repository that links it.
     fn collect_blob_tags(&mut self, blob: &Digest) -> io::Result<()> {
-        let mut after: Option<Digest> = None;
-        loop {
-            let manifests = self.view.manifests_with(blob, after.as_ref(), PAGE_SIZE)?;
-            let mut after_repository: Option<String> = None;
-            loop {
-                let links = keys::links(blob);
-                let repositories =
-                    self.view
-                        .names(&links, after_repository.as_deref(), PAGE_SIZE)?;
-                for repository in &repositories {
-                    for manifest in &manifests {
-                        self.collect_manifest_tags(repository, manifest)?;
-                        if self.risk.truncated {
-                            return Ok(());
-                        }
-                    }
+        let view = self.view;
+        for repository in view.all_names(keys::links(blob)) {
+            let repository = repository?;
+            for manifest in paged(|last, limit| view.manifests_with(blob, last, limit)) {
+                self.collect_manifest_tags(&repository, &manifest?)?;
+                if self.risk.truncated {
+                    return Ok(());
                 }
-                match repositories.last() {
-                    Some(last) if repositories.len() == PAGE_SIZE => {
-                        after_repository = Some(last.clone())
-                    }
-                    _ => break,
-                }
-            }
-            match manifests.last() {
-                Some(last) if manifests.len() == PAGE_SIZE => after = Some(last.clone()),
-                _ => return Ok(()),
             }
         }
+        Ok(())
     }
 
     /// Collects the tags of a manifest and of all indexes that contain it.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::db::decode::{decode, invalid};
+use crate::db::kv::paging::paged;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
@@ -63,6 +64,13 @@ impl View {
         let pairs = self.tree.prefix_page(prefix, after.as_deref(), limit)?;
         let name = |key: &Bytes| String::from_utf8(key[prefix.len()..].to_vec()).map_err(invalid);
         pairs.iter().map(|(key, _)| name(key)).collect()
+    }
+
+    /// Like [`Self::names`], for all keys under `prefix`.
+    pub(super) fn all_names(&self, prefix: Vec<u8>) -> impl Iterator<Item = io::Result<String>> {
+        paged(move |last: Option<&String>, limit| {
+            self.names(&prefix, last.map(String::as_str), limit)
+        })
     }
 
     /// Returns the digests that follow `prefix` in a page of the keys under it.
