@@ -6,6 +6,7 @@
 mod fields;
 mod jobs;
 pub(crate) mod log;
+mod log_filter;
 mod scanners;
 mod store;
 
@@ -152,7 +153,7 @@ const LIBRARY_LEVELS: &str = "openraft=error,openraft::raft=off,openraft::core::
 /// name the modules of earlier releases.
 fn log_filter(level: &str) -> EnvFilter {
     if level.contains('=') {
-        EnvFilter::new(crate::compat::log_filter::translate(level))
+        EnvFilter::new(log_filter::translate(level))
     } else {
         EnvFilter::new(format!("{level},{LIBRARY_LEVELS}"))
     }
