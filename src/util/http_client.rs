@@ -1,25 +1,42 @@
-//! The HTTP client for external services that an administrator configures: identity providers,
-//! webhook receivers and scanners. It never follows redirects, and every request has a timeout.
+//! Builds HTTP clients, and decides which certificate authorities each one trusts.
 
 use std::error::Error;
 use std::time::Duration;
 
-use reqwest::{Certificate, Client, redirect};
+use reqwest::{Certificate, Client, ClientBuilder, redirect};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Builds a client. `ca` is a PEM bundle that replaces the system roots unless it is empty.
-pub fn client(ca: &str, timeout: Duration) -> Result<Client, String> {
-    let mut builder = Client::builder()
+/// What happens to the system's root certificates when a CA is configured.
+pub enum SystemRoots {
+    Replaced,
+    /// For registries, whose token services and redirects can be on public hosts.
+    Kept,
+}
+
+/// Starts a client for an external service. `ca` is a PEM bundle, or empty for the system roots.
+pub fn external(ca: &str, roots: SystemRoots) -> reqwest::Result<ClientBuilder> {
+    let builder = Client::builder()
         .user_agent(concat!("roadstead/", env!("CARGO_PKG_VERSION")))
-        .redirect(redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(timeout);
-    if !ca.is_empty() {
-        let trusted = Certificate::from_pem_bundle(ca.as_bytes());
-        builder = builder
-            .tls_certs_only(trusted.map_err(|error| format!("invalid CA certificate: {error}"))?);
-    }
+        .redirect(redirect::Policy::none());
+    let trusted = Certificate::from_pem_bundle(ca.as_bytes())?;
+    Ok(match roots {
+        _ if ca.is_empty() => builder,
+        SystemRoots::Replaced => builder.tls_certs_only(trusted),
+        SystemRoots::Kept => builder.tls_certs_merge(trusted),
+    })
+}
+
+/// Starts a client for plain HTTP to Roadstead itself. It needs no proxy and no system roots.
+pub fn direct() -> ClientBuilder {
+    Client::builder().no_proxy().tls_certs_only([])
+}
+
+/// Builds the client for an identity provider, a webhook receiver or a scanner.
+pub fn client(ca: &str, timeout: Duration) -> Result<Client, String> {
+    let builder = external(ca, SystemRoots::Replaced);
+    let builder = builder.map_err(|error| format!("invalid CA certificate: {error}"))?;
+    let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout);
     builder.build().map_err(describe_error)
 }
 

@@ -15,6 +15,7 @@ use crate::cli::connection::docker_config;
 use crate::cli::output::Failure;
 use crate::model::policy::admission::CLI_PRODUCT;
 use crate::net::server::admin_socket::socket_path;
+use crate::util::http_client;
 use crate::util::unix_socket::socket_address;
 
 const DEFAULT_SERVER: &str = "http://127.0.0.1:5000";
@@ -182,10 +183,8 @@ fn open_socket(data_dir: &Path) -> Result<Client, Failure> {
         socket_address(&socket).map_err(|error| Failure::file("open", data_dir, &error))?;
     // The client can open connections until the command exits.
     std::mem::forget(dir_handle);
-    let http = reqwest::Client::builder()
+    let http = http_client::direct()
         .connect_timeout(CONNECT_TIMEOUT)
-        .no_proxy()
-        .tls_certs_only([])
         .unix_socket(address);
     // The host name is a placeholder: every request goes to the socket.
     let servers = vec!["http://localhost".to_owned()];

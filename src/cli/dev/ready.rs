@@ -17,6 +17,7 @@ use crate::cli::dev::plan::{Plan, Region};
 use crate::cli::dev::settings::MAX_VOTERS;
 use crate::cli::output::Failure;
 use crate::net::server::admin_socket::socket_path;
+use crate::util::http_client;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than other requests, because the server holds a write until a leader is elected.
@@ -49,7 +50,7 @@ impl Clients {
     pub fn new(plan: &Plan) -> Result<Clients, Failure> {
         let mut clients = BTreeMap::new();
         for region in &plan.regions {
-            let mut builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+            let mut builder = http_client::direct();
             if let Some(admin) = &plan.admin {
                 let socket = socket_path(&region.data_dir);
                 builder = if socket.as_os_str().len() <= MAX_SOCKET_PATH_LEN {

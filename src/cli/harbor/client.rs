@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use reqwest::{Certificate, Client, StatusCode};
+use reqwest::{Client, StatusCode, redirect};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::Value;
 
 use crate::cli::connection::RemoteRegistryArgs;
 use crate::cli::output::{Failure, error_chain};
+use crate::util::http_client::{self, SystemRoots};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_SIZE: usize = 100;
@@ -45,13 +46,11 @@ pub struct HarborClient {
 
 impl HarborClient {
     pub fn new(address: &str, login: &RemoteRegistryArgs) -> Result<HarborClient, Failure> {
-        let mut http = Client::builder().timeout(REQUEST_TIMEOUT);
-        if let Some(ca) = login.ca()? {
-            let invalid_ca = |error| Failure::failed("read --registry-cacert", &error);
-            for certificate in Certificate::from_pem_bundle(ca.as_bytes()).map_err(invalid_ca)? {
-                http = http.add_root_certificate(certificate);
-            }
-        }
+        let http = http_client::external(&login.ca()?.unwrap_or_default(), SystemRoots::Kept);
+        let http = http.map_err(|error| Failure::failed("read --registry-cacert", &error))?;
+        let http = http
+            .redirect(redirect::Policy::default())
+            .timeout(REQUEST_TIMEOUT);
         let user = login.registry_user.clone();
         Ok(HarborClient {
             http: http

@@ -18,6 +18,7 @@ use crate::transfer::{
     Counts, ImagePath, ImageSelector, NameFilter, Source, SyncPass, Target, Transfer,
     TransferError, read_list,
 };
+use crate::util::http_client::{self, SystemRoots};
 
 const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,11 +54,8 @@ fn check_source(source: Result<Source, TransferError>) -> Result<Source, Failure
 
 /// Returns whether `address` completes an HTTPS request. Fails if its certificate is not trusted.
 async fn supports_tls(address: &str, ca: &str) -> anyhow::Result<bool> {
-    let http = reqwest::Client::builder()
-        .timeout(TLS_PROBE_TIMEOUT)
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_certs_merge(reqwest::Certificate::from_pem_bundle(ca.as_bytes())?)
-        .build()?;
+    let http = http_client::external(ca, SystemRoots::Kept)?;
+    let http = http.timeout(TLS_PROBE_TIMEOUT).build()?;
     match http
         .get(format!("{address}/v2/"))
         .send()

@@ -22,6 +22,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::net::remote::Remote;
 use crate::transfer::{Counts, FIRST_REPORT_DELAY, REPORT_INTERVAL, StoredRule, TransferReport};
+use crate::util::http_client;
 use crate::util::tasks::Tasks;
 use crate::util::unix_socket::socket_address;
 
@@ -150,10 +151,8 @@ impl Run {
     fn connect(&self, address: PathBuf) -> Result<Remote, Box<dyn std::error::Error>> {
         let mut headers = HeaderMap::new();
         headers.insert(Who::RULE_HEADER, HeaderValue::from_str(&self.name)?);
-        let http = reqwest::Client::builder()
+        let http = http_client::direct()
             .connect_timeout(CONNECT_TIMEOUT)
-            .no_proxy()
-            .tls_certs_only([])
             .unix_socket(address)
             // Pull policies treat a rule like an administrator's `import` or `export`.
             .user_agent(format!("{CLI_PRODUCT}/{}", env!("CARGO_PKG_VERSION")))

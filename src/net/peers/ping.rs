@@ -28,6 +28,7 @@ use crate::net::peers::link::Links;
 use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::relay::MAX_TUNNELS;
 use crate::net::peers::route::Channel;
+use crate::util::http_client;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
@@ -45,8 +46,6 @@ impl Peers {
         tls: Option<PeerTls>,
         tasks: &Tasks,
     ) -> reqwest::Result<Peers> {
-        // Do not require system CA certificates.
-        let request_factory = reqwest::Client::builder().no_proxy().tls_certs_only([]);
         let inner = Inner {
             dialer: Dialer {
                 identity,
@@ -54,7 +53,7 @@ impl Peers {
                 tls,
                 faults: LinkFaults::default(),
             },
-            request_factory: request_factory.build()?,
+            request_factory: http_client::direct().build()?,
             links: Links::default(),
             storage_check: OnceLock::new(),
             tunnels: Arc::new(Semaphore::new(MAX_TUNNELS)),

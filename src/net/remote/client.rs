@@ -22,6 +22,7 @@ use crate::net::remote::error::{ErrorResponse, RemoteError, error_chain};
 use crate::net::remote::redirects;
 use crate::net::remote::request::RemoteRequest;
 use crate::net::remote::token::{CATALOG_SCOPE, Login, TokenCache};
+use crate::util::http_client::{self, SystemRoots};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a request, including login and retries. Excludes streaming a blob's content.
@@ -55,20 +56,19 @@ impl Remote {
     pub fn new(address: &str, login: Option<Login>, ca: &str) -> Result<Remote, RemoteError> {
         let invalid = |reason: String| RemoteError::Wrong(address.to_owned(), reason);
         let has_tls = address.starts_with("https:");
-        let build = |http: reqwest::ClientBuilder| {
-            let mut http = http
-                .user_agent(concat!("roadstead/", env!("CARGO_PKG_VERSION")))
+        let builder = || {
+            let http = http_client::external(ca, SystemRoots::Kept)?;
+            Ok(http
                 .redirect(redirects::policy(has_tls))
-                .connect_timeout(CONNECT_TIMEOUT);
-            if !ca.is_empty() {
-                let trusted = reqwest::Certificate::from_pem_bundle(ca.as_bytes());
-                http = http.tls_certs_merge(trusted.map_err(|error| invalid(error_chain(error)))?);
-            }
-            http.build().map_err(|error| invalid(error_chain(error)))
+                .connect_timeout(CONNECT_TIMEOUT))
         };
-        let remote = Remote::own(build(reqwest::Client::builder())?, address, login)?;
+        let build = |http: reqwest::Result<reqwest::ClientBuilder>| {
+            http.and_then(reqwest::ClientBuilder::build)
+                .map_err(|error| invalid(error_chain(error)))
+        };
+        let remote = Remote::own(build(builder())?, address, login)?;
         Ok(Remote {
-            http: build(reqwest::Client::builder().read_timeout(READ_TIMEOUT))?,
+            http: build(builder().map(|http| http.read_timeout(READ_TIMEOUT)))?,
             is_own: false,
             ..remote
         })

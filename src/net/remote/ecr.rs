@@ -10,12 +10,13 @@ use std::time::Duration;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::HttpRequestBody;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
-use reqwest::{StatusCode, Url, redirect};
+use reqwest::{StatusCode, Url};
 use secrecy::SecretString;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::net::remote::error::{RemoteError, error_chain};
+use crate::util::http_client::{self, SystemRoots};
 
 const OPERATION: &str = "AmazonEC2ContainerRegistry_V20150921.GetAuthorizationToken";
 const PASSWORD_LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -51,10 +52,10 @@ impl Ecr {
         credentials: AwsCredentialProvider,
     ) -> Result<Ecr, RemoteError> {
         let invalid = |reason: String| RemoteError::Wrong(endpoint.to_owned(), reason);
-        // A redirect would carry the session token to another host.
-        let http = reqwest::Client::builder().redirect(redirect::Policy::none());
+        // It follows no redirect, which would carry the session token to another host.
+        let http = http_client::external("", SystemRoots::Kept).and_then(|http| http.build());
         Ok(Ecr {
-            http: http.build().map_err(|error| invalid(error.to_string()))?,
+            http: http.map_err(|error| invalid(error.to_string()))?,
             endpoint: Url::parse(endpoint).map_err(|error| invalid(error.to_string()))?,
             region: region.to_owned(),
             credentials,
