@@ -9,9 +9,11 @@
 //! have been deleted, and its lease for serving reads without the leader has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use openraft::ChangeMembers;
 
 use crate::consensus::leader::leadership::{Leader, Leadership};
@@ -102,7 +104,7 @@ impl Reconciler {
             };
             if let Err(reason) = self.apply_next_change(&leadership).await {
                 tracing::info!(
-                    why = reason,
+                    why = %reason,
                     "failed to apply a membership change; will retry"
                 );
                 delay = RETRY_DELAY;
@@ -111,11 +113,11 @@ impl Reconciler {
     }
 
     /// Applies one change, if any is due. The error is a reason for the log.
-    async fn apply_next_change(&self, leadership: &Leadership) -> Result<(), String> {
+    async fn apply_next_change(&self, leadership: &Leadership) -> anyhow::Result<()> {
         let _guard = self.change_lock.lock().await;
         let metrics = self.node.raft_metrics();
         let members = metrics.membership_config.membership();
-        let nodes = self.node.view().nodes().map_err(|e| e.to_string())?;
+        let nodes = self.node.view().nodes()?;
         match next_step(members, &nodes, self.node.peers.new_addresses()) {
             None => Ok(()),
             Some(Step::CompleteJointConsensus) => {
@@ -138,7 +140,7 @@ impl Reconciler {
         members: &Membership,
         id: NodeId,
         address: String,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(node) = members.get_node(&id.0) else {
             return Ok(());
         };
@@ -157,7 +159,7 @@ impl Reconciler {
         leadership: &Leadership,
         members: &Membership,
         id: NodeId,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         if id == self.node.id() {
             return self.step_down().await;
         }
@@ -165,10 +167,10 @@ impl Reconciler {
         while !self.is_forgotten(id)? {
             let step = Body::Forget(pb::Forget { node: id.0 });
             let step = self.writes.write(step, Budget::new(FORGET_TIMEOUT)).await;
-            match step.map_err(|error| error.to_string())?.result {
+            match step?.result {
                 Some(Outcome::Done(_)) => {}
-                Some(Outcome::Refused(refused)) => return Err(refused.message),
-                _ => return Err(format!("the replica records of node {id} were not deleted")),
+                Some(Outcome::Refused(refused)) => bail!(refused.message),
+                _ => bail!("the replica records of node {id} were not deleted"),
             }
         }
         // The node's lease must have expired before the entry that removes it is written.
@@ -194,21 +196,21 @@ impl Reconciler {
 
     /// Fails if stalled volumes would leave the voters without a quorum once `leaving` has no vote.
     /// The change could not be committed, and would block every later write.
-    fn check_remaining_voters(&self, members: &Membership, leaving: NodeId) -> Result<(), String> {
+    fn check_remaining_voters(&self, members: &Membership, leaving: NodeId) -> anyhow::Result<()> {
         let remaining = members.voter_ids().map(NodeId).filter(|id| *id != leaving);
         let (stalled, working): (Vec<_>, Vec<_>) =
             remaining.partition(|id| self.node.peers.has_stalled_metadata(*id));
         match stalled.first() {
-            Some(id) if stalled.len() >= working.len() => Err(format!(
+            Some(id) if stalled.len() >= working.len() => bail!(
                 "the remaining voters need node {id} for a quorum, but its metadata volume is stalled"
-            )),
+            ),
             _ => Ok(()),
         }
     }
 
     /// Returns whether all records of the node's replicas have been deleted.
-    fn is_forgotten(&self, id: NodeId) -> Result<bool, String> {
-        let node = self.node.view().node(id).map_err(|e| e.to_string())?;
+    fn is_forgotten(&self, id: NodeId) -> io::Result<bool> {
+        let node = self.node.view().node(id)?;
         Ok(node.is_none_or(|node| node.forgotten))
     }
 
@@ -217,7 +219,7 @@ impl Reconciler {
         members: &Membership,
         id: NodeId,
         role: Role,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(node) = members.get_node(&id.0) else {
             return Ok(());
         };
@@ -230,9 +232,7 @@ impl Reconciler {
         let is_voter = members.voter_ids().any(|voter| voter == id.0);
         let change = match (is_voter, role.votes()) {
             (false, true) if !self.node.has_caught_up(id) => {
-                return Err(format!(
-                    "node {id} must catch up before it can become a voter"
-                ));
+                bail!("node {id} must catch up before it can become a voter");
             }
             (false, true) => vec![node, ChangeMembers::AddVoterIds(ids)],
             (true, false) if id == self.node.id() => return self.step_down().await,
@@ -249,12 +249,9 @@ impl Reconciler {
     }
 
     /// Transfers leadership, so that the next leader can remove or demote this node.
-    async fn step_down(&self) -> Result<(), String> {
-        let Some(to) = self.placement.successor() else {
-            return Err(
-                "this node is the leader, and no other voter is ready to take over".to_owned(),
-            );
-        };
+    async fn step_down(&self) -> anyhow::Result<()> {
+        let to = self.placement.successor();
+        let to = to.context("this node is the leader, and no other voter is ready to take over")?;
         let reason = "this node's membership is changing";
         self.placement.transfer_or_reelect(to, reason).await;
         Ok(())
@@ -267,11 +264,11 @@ impl Reconciler {
         &self,
         change: ChangeMembers<u64, Node>,
         retain: bool,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let raft = self.node.raft.clone();
         let change = async move { raft.change_membership(change, retain).await };
-        let changed = self.node.tasks.run_to_completion(change).await;
-        changed.map(|_| ()).map_err(|error| error.to_string())
+        self.node.tasks.run_to_completion(change).await?;
+        Ok(())
     }
 }
 
