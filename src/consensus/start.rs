@@ -44,6 +44,7 @@ use crate::net::peers::{Identity, Peers};
 use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
+use crate::util::clock::milliseconds;
 use crate::util::disk_io::may_block;
 use crate::util::keyring::Keyring;
 use crate::util::shared::share;
@@ -305,7 +306,6 @@ fn check_version(view: &View) -> Result<(), StartError> {
 
 /// Builds the openraft configuration.
 fn raft_config(timing: Timing) -> Result<Config, openraft::ConfigError> {
-    let milliseconds = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: "roadstead".to_owned(),
         heartbeat_interval: milliseconds(timing.heartbeat),

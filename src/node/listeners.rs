@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, any};
+use http::{StatusCode, header};
 use tokio::net::{TcpListener, TcpStream};
 use tower::Service;
 
@@ -16,7 +18,6 @@ use crate::net::peers::introduction::{ANY_NODE, Introducer, Trust};
 use crate::net::server;
 use crate::net::server::{Connection, Frontend, Limits, ListenError, Routes, Server};
 use crate::node::config::Config;
-use crate::node::drill::refuse_clients;
 use crate::node::error::NodeError;
 use crate::node::member::Member;
 
@@ -146,4 +147,12 @@ fn warn_if_unencrypted(config: &Config) {
              registry.cert and registry.key, or put it behind a TLS proxy"
         );
     }
+}
+
+/// Responds to registry clients while a drill has taken this region offline. They display the message.
+async fn refuse_clients() -> impl IntoResponse {
+    let message = "this region is offline for a drill; use another region";
+    let body = serde_json::json!({"errors": [{"code": "UNAVAILABLE", "message": message}]});
+    let headers = [(header::RETRY_AFTER, "5")];
+    (StatusCode::SERVICE_UNAVAILABLE, headers, axum::Json(body))
 }

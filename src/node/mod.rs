@@ -8,7 +8,6 @@ mod bootstrap_guard;
 pub mod certificates;
 pub mod config;
 mod directory;
-mod drill;
 mod error;
 mod first_node;
 mod handover;

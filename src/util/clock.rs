@@ -50,6 +50,11 @@ pub(super) fn set_wall_offset(offset_ms: u64) {
 /// decisions. Credential expiry uses `Peers::wall_ms`.
 pub fn wall_ms() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = u64::try_from(since_epoch.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let now_ms = milliseconds(since_epoch.unwrap_or_default());
     now_ms.saturating_add(WALL_OFFSET_MS.get().copied().unwrap_or(0))
+}
+
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
+pub(crate) fn milliseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,8 +1,9 @@
-//! Escapes characters that would let untrusted text control a terminal or forge output.
+//! Escapes characters that would let untrusted text control a terminal or a shell, or forge output.
 //!
-//! The CLI's output functions, the node's log and the audit log apply these functions to all text.
+//! The CLI's output functions, the node's log and the audit log escape all text.
 
 use std::borrow::Cow;
+use std::ffi::OsStr;
 use std::fmt::Write;
 
 /// Returns whether `c` is a C0 or C1 control, DEL, a Unicode line break or a bidirectional control.
@@ -69,6 +70,17 @@ pub(crate) fn non_breaking_space_hint(text: &str) -> String {
     })
 }
 
+/// Quotes `word`, if necessary, so that a POSIX shell reads it as one literal argument.
+pub fn quoted(word: &(impl AsRef<OsStr> + ?Sized)) -> String {
+    let text = word.as_ref().to_string_lossy();
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-+=:@,".contains(c);
+    if !text.is_empty() && text.chars().all(is_safe) {
+        text.into_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,5 +100,13 @@ mod tests {
         let escaped = escape_json(&json);
         assert!(!escaped.contains(is_unsafe), "{escaped}");
         assert_eq!(serde_json::from_str::<String>(&escaped).unwrap(), HOSTILE);
+    }
+
+    #[test]
+    fn quotes_only_when_necessary() {
+        assert_eq!(quoted("/a/b-c"), "/a/b-c");
+        assert_eq!(quoted("/a b/it's"), r"'/a b/it'\''s'");
+        assert_eq!(quoted("keep=a|b"), "'keep=a|b'");
+        assert_eq!(quoted(""), "''");
     }
 }

@@ -15,8 +15,7 @@ use axum::response::{IntoResponse, Response};
 use tokio_util::io::ReaderStream;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error,
-    milliseconds, unavailable,
+    Access, Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error, unavailable,
 };
 use crate::api::types::{BackupReport, BackupState, RegionBlobStore};
 use crate::model::oci::Digest;
@@ -25,6 +24,7 @@ use crate::registry::Error;
 use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
+use crate::util::clock::milliseconds;
 use crate::util::clock::wall_ms;
 
 const BACKUP_PATH: &str = "/api/v1/backup";

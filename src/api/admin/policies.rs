@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, PathParam, QueryParams, Route,
-    milliseconds, parse_query,
+    parse_query,
 };
 use crate::api::admin::configuration::{
     check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step,
@@ -33,6 +33,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::View;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
+use crate::util::clock::milliseconds;
 
 const POLICY_PATH: &str = "/api/v1/policies/{*prefix}";
 

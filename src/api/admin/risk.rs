@@ -10,12 +10,13 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, QueryParams, Route, milliseconds, node_statuses,
-    parse_optional, parse_query, serving, unpullable_in_use,
+    Access, Api, ApiError, ApiResult, QueryParams, Route, node_statuses, parse_optional,
+    parse_query, serving, unpullable_in_use,
 };
 use crate::api::types::{RegionLoss, RegionRisk, RiskReport, UnmetPush};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::{NodeInfo, UnderReplicatedPush};
+use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![

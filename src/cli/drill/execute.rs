@@ -26,12 +26,13 @@ use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
-use crate::cli::drill::probe::{Measurements, Server, milliseconds};
+use crate::cli::drill::probe::{Measurements, Server};
 use crate::cli::drill::{probe, report, shared_name};
 use crate::cli::output::{Failure, Format, with_elapsed_time};
 use crate::cli::selftest::Image;
 use crate::cli::{output, selftest};
 use crate::model::topology::RegionName;
+use crate::util::clock::milliseconds;
 use crate::util::clock::wall_ms;
 
 /// How often the fault is renewed. It expires ten seconds after the last renewal.

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use crate::api::types::DrillCheck;
 use crate::cli::drill::image_probe::{Attempt, Operation};
-use crate::cli::drill::probe::milliseconds;
 use crate::cli::drill::report::format_seconds;
+use crate::util::clock::milliseconds;
 
 /// How much longer than before a stall a push may take. Waiting for a stalled replica takes 5 s.
 const MAX_PUSH_DELAY: Duration = Duration::from_secs(3);

@@ -15,6 +15,7 @@ use crate::api::types::DrillRegion;
 use crate::cli::connection::Client;
 use crate::cli::selftest::{Content, Image};
 use crate::cli::{output, selftest};
+use crate::util::clock::milliseconds;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for checking whether a region has a manifest.
@@ -198,10 +199,6 @@ impl Measurements {
             lost_pushes,
         }
     }
-}
-
-pub fn milliseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::types::DrillCheck;
-use crate::cli::drill::probe::{Attempt, Server, milliseconds};
+use crate::cli::drill::probe::{Attempt, Server};
 use crate::cli::drill::report::format_seconds;
+use crate::util::clock::milliseconds;
 
 pub const NONE_RECOGNIZED: &str = "note: the failover of a shared host name is not measured; to measure it, \
     put it first in `--server`, followed by the URL of every region\n\n";

@@ -7,7 +7,6 @@ pub(super) mod failure;
 mod format;
 mod print;
 mod progress;
-mod shell;
 
 pub use columns::Columns;
 pub use confirm::confirm;
@@ -15,6 +14,6 @@ pub use failure::{Failure, error_chain};
 pub use format::{or_dash, staleness_warning, time};
 pub use print::{Format, eprint, json, print, report, table};
 pub use progress::{Progress, with_elapsed_time};
-pub use shell::quoted;
 
 pub use crate::model::units::{approximate_duration, bytes, duration};
+pub use crate::util::terminal::quoted;

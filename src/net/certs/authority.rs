@@ -16,8 +16,8 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 
 use crate::model::topology::RegionName;
-use crate::net::certs::host::DOMAIN;
 use crate::net::certs::leaf::NodeBinding;
+use crate::net::certs::tls::DOMAIN;
 use crate::util::tuning::Tuning;
 
 const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

@@ -10,7 +10,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::certs::host::DOMAIN;
+use crate::net::certs::tls::DOMAIN;
 
 const URI_SCHEME: &str = "roadstead://";
 

@@ -8,7 +8,6 @@
 
 mod authority;
 mod files;
-mod host;
 mod join_secret;
 mod join_token;
 mod leaf;
@@ -24,7 +23,6 @@ mod verify;
 
 pub use authority::{Authority, SubjectNames, key_hash, lifetime, new_key, signing_request};
 pub use files::{CertFiles, FileError, PeerFiles, certificates, certified, write_private};
-pub use host::{host, parse_host};
 pub(crate) use join_secret::join_secret_material;
 pub use join_token::{JoinToken, TokenInvalid};
 pub use leaf::{NodeBinding, PeerCertificate, Report};
@@ -34,4 +32,5 @@ pub(crate) use peer_tls::ClientHello;
 pub use peer_tls::{PeerTls, Wire};
 pub use probe::{probe_certificate, read_server_name};
 pub use store::{Store, certificate_pem};
+pub use tls::{host, parse_host};
 pub use verify::rejection_reason;

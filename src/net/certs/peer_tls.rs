@@ -22,10 +22,9 @@ use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::files;
 use crate::net::certs::files::PeerFiles;
-use crate::net::certs::host::{DOMAIN, host, parse_host};
 use crate::net::certs::leaf::{PeerCertificate, first_to_expire};
 use crate::net::certs::material::{Material, SharedMaterial};
-use crate::net::certs::tls::{HANDSHAKE_TIMEOUT, provider};
+use crate::net::certs::tls::{DOMAIN, HANDSHAKE_TIMEOUT, host, parse_host, provider};
 use crate::net::certs::verify::Verifier;
 use crate::util::tasks::Tasks;
 

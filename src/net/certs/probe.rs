@@ -12,10 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::certs::host::DOMAIN;
 use crate::net::certs::leaf::PeerCertificate;
 use crate::net::certs::peer_tls::ClientHello;
-use crate::net::certs::tls::provider;
+use crate::net::certs::tls::{DOMAIN, provider};
 
 /// Returns the server's certificate without verifying it. The caller must apply a timeout.
 pub async fn probe_certificate<S>(stream: S) -> io::Result<PeerCertificate>

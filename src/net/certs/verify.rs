@@ -17,10 +17,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-use crate::net::certs::host::{DOMAIN, parse_host};
 use crate::net::certs::leaf::PeerCertificate;
 use crate::net::certs::material::{SharedMaterial, check_server_chain};
-use crate::net::certs::tls::provider;
+use crate::net::certs::tls::{DOMAIN, parse_host, provider};
 
 /// Verifies both server and client certificates of peers.
 #[derive(Debug)]

@@ -5,7 +5,6 @@
 //! other have to come from one call.
 
 pub mod accounts;
-mod backups;
 mod blobs;
 mod buckets;
 mod catalog;
@@ -46,7 +45,6 @@ mod usage;
 pub(crate) mod view;
 mod webhooks;
 
-pub(crate) use backups::LastBackups;
 pub use blobs::{Blob, Holder};
 pub use completeness::Incomplete;
 pub use gc::{BlobReferences, GcPause};
@@ -67,6 +65,7 @@ pub use sync_ledger::SyncPeer;
 pub use under_replicated::UnderReplicatedPush;
 pub use untagged::Untagged;
 pub use upstreams::CachedImage;
+pub(crate) use view::LastBackups;
 pub use view::{Cluster, View};
 
 pub use crate::state::machine::members::node_info::NodeInfo;

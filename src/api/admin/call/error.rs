@@ -186,6 +186,9 @@ pub fn internal_error(operation: &str, error: &io::Error) -> ApiError {
     )
 }
 
+/// A JSON response body, or an error response.
+pub type ApiResult<T> = Result<Json<T>, ApiError>;
+
 #[cfg(test)]
 mod tests {
     use super::*;

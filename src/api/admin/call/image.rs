@@ -15,12 +15,12 @@ use axum::http::StatusCode;
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::caller::Caller;
 use crate::api::admin::call::error::{ApiError, login_unavailable};
-use crate::api::admin::call::result::milliseconds;
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName};
 use crate::state::View;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
+use crate::util::clock::milliseconds;
 
 const HINT: &str =
     "list tags with `roadstead image list`, or repositories with `roadstead repo list`";

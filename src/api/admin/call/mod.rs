@@ -11,7 +11,6 @@ mod image;
 mod in_use;
 mod nodes;
 mod query;
-mod result;
 mod route;
 
 pub use api::*;
@@ -24,5 +23,4 @@ pub use image::{parse_image_or_repository, *};
 pub(crate) use in_use::unpullable_in_use;
 pub use nodes::*;
 pub use query::*;
-pub use result::*;
 pub use route::*;

@@ -15,9 +15,7 @@ use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
 use http::request::Parts;
 
-use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, milliseconds,
-};
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::drills::fault::set_fault;
 use crate::api::admin::drills::plan::make_plan;
 use crate::api::admin::drills::running::{HINT, describe, end, running};
@@ -26,6 +24,7 @@ use crate::api::types::{
 };
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::util::clock::milliseconds;
 
 const DRILLS_PATH: &str = "/api/v1/drills";
 const DRILL_PATH: &str = "/api/v1/drills/{id}";

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::api::admin::call::{Api, ApiError, active_node, milliseconds};
+use crate::api::admin::call::{Api, ApiError, active_node};
 use crate::api::admin::drills::running::HINT;
 use crate::api::types::{Maintenance, Scenario};
 use crate::cluster::simulated_faults::simulate_fault;
@@ -18,6 +18,7 @@ use crate::model::proto::state::v1::Blank;
 use crate::model::topology::Role;
 use crate::net::peers::PeerError;
 use crate::state::query::NodeInfo;
+use crate::util::clock::milliseconds;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a call is retried. The call itself may have to cross the faulty link, and must still

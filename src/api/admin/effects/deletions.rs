@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::api::admin::call::{Api, ApiError, milliseconds};
+use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::effects::transition::{Transition, examples};
 use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::db::kv::paging::paged;
@@ -13,6 +13,7 @@ use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::policy::{Keep, Key, Prefix};
 use crate::model::upstream::Upstream;
 use crate::state::{Cause, Deletion};
+use crate::util::clock::milliseconds;
 
 /// Immutability overrides `keep`, so it decides which tags expire too.
 const TAG_KEYS: &[Key] = &[Key::Keep, Key::Immutable];

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, Page, PathParam, QueryParams, REPOSITORY_PARAM,
-    Route, allowed_actions, find_confirmed, invalid_image, milliseconds, parse_query,
+    Route, allowed_actions, find_confirmed, invalid_image, parse_query,
 };
 use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
@@ -16,6 +16,7 @@ use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, TagOrder};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
+use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -7,8 +7,8 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, QueryParams, Route, milliseconds,
-    parse_optional, parse_query,
+    Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, QueryParams, Route, parse_optional,
+    parse_query,
 };
 use crate::api::admin::images::scan_results::describe_finding;
 use crate::api::types::{
@@ -20,6 +20,7 @@ use crate::model::oci::{Digest, Tag};
 use crate::model::policy::Prefix;
 use crate::state::View;
 use crate::state::query::{ManifestLocation, SearchQuery};
+use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![

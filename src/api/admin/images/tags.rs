@@ -5,7 +5,7 @@ use axum::extract::State;
 
 use crate::api::admin::call::{
     Access, Api, ApiResult, Caller, IMAGE_PARAM, MAX_IMAGE_PARTS, Page, PathParam, QueryParams,
-    Route, invalid_image, milliseconds, resolve_image_path, too_large,
+    Route, invalid_image, resolve_image_path, too_large,
 };
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
 use crate::api::types::{Extent, Images, Where, WhereRegion, WithUsers};
@@ -13,6 +13,7 @@ use crate::model::access::Rights;
 use crate::model::oci::{ImageName, Reference, RepositoryName};
 use crate::model::topology::RegionName;
 use crate::state::query::Copies;
+use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, milliseconds, node_statuses,
-    parse_optional, parse_query, serving,
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, node_statuses, parse_optional,
+    parse_query, serving,
 };
 use crate::api::types::{Report, ReportedProblem, Reports};
 use crate::model::access::Rights;
@@ -22,6 +22,7 @@ use crate::state::View;
 use crate::state::machine::deletion::in_use::Clusters;
 use crate::state::query::Serving;
 use crate::state::query::in_use::is_overdue;
+use crate::util::clock::milliseconds;
 
 const HINT: &str = "list the reports with `roadstead in-use list`";
 /// A page ends after this time, because a pull policy may need a blob from another region.

@@ -1,5 +1,5 @@
-//! Applies commands that change the cluster record: creation, version upgrades and the preferred
-//! leader region.
+//! Applies commands that change the cluster record: creation, version upgrades, the times of backups
+//! and the preferred leader region.
 //!
 //! The *cluster version* is the highest command version that nodes may propose. An operator raises
 //! it after all nodes have been upgraded.
@@ -58,6 +58,20 @@ impl Apply<'_> {
         }
         record.version = raise.to;
         self.tx.put_message(keys::CLUSTER.to_vec(), &record);
+        Ok(DONE)
+    }
+
+    /// Replaces the recorded time even with an earlier one, so that a wrong clock has no lasting
+    /// effect.
+    pub fn record_backup(&mut self, backup: &pb::RecordBackup) -> Decision {
+        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+            return Err(refusal::no_cluster().into());
+        };
+        cluster.metadata_backup_at_ms = backup.taken_at_ms;
+        if backup.with_blobs {
+            cluster.full_backup_at_ms = backup.taken_at_ms;
+        }
+        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
         Ok(DONE)
     }
 

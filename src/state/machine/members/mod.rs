@@ -1,6 +1,5 @@
 //! Commands for the cluster and its nodes: joining, leaving, failover and maintenance.
 
-pub(super) mod backups;
 pub(super) mod buckets;
 pub(super) mod cluster;
 pub(super) mod failover;
