@@ -8,33 +8,12 @@ use serde_json::Value;
 
 use crate::cli::connection::RemoteRegistryArgs;
 use crate::cli::output::{Failure, error_chain};
+use crate::transfer::translate::harbor_plan::{HarborSnapshot, Project};
 use crate::util::http_client::{self, SystemRoots};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_SIZE: usize = 100;
 const MAX_PAGES: usize = 1000;
-
-/// The configuration of a Harbor server, as the JSON that its API returns.
-#[derive(Debug, Default)]
-pub struct HarborSnapshot {
-    pub projects: Vec<Project>,
-    pub robots: Vec<Value>,
-    pub users: Vec<Value>,
-    pub quotas: Vec<Value>,
-    pub replications: Vec<Value>,
-}
-
-/// A Harbor project with its members and tag rules.
-#[derive(Debug, Default)]
-pub struct Project {
-    /// The project's entry in `/projects`.
-    pub info: Value,
-    pub members: Vec<Value>,
-    /// The tag immutability rules.
-    pub immutable_rules: Vec<Value>,
-    /// The retention policy, or null if there is none.
-    pub retention: Value,
-}
 
 /// A client for one Harbor server.
 pub struct HarborClient {

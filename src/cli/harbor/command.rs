@@ -15,11 +15,12 @@ use crate::api::types::{
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
-use crate::cli::harbor::plan::{Change, Step, steps};
 use crate::cli::harbor::replicate::ReplicateArgs;
+use crate::cli::harbor::replication;
 use crate::cli::harbor::secrets;
 use crate::cli::output::{Failure, Format, Progress};
 use crate::cli::{input, output};
+use crate::transfer::translate::harbor_plan::{Change, Step, steps};
 use crate::util::clock::wall_ms;
 
 const AFTER_HELP: &str = "\
@@ -82,7 +83,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     let mut progress = Progress::new("harbor");
     let snapshot = harbor.snapshot(|project| progress.update(project)).await;
     progress.finish();
-    let mut steps = steps(&snapshot?, &secrets, wall_ms() / 1000);
+    let mut steps = steps(&snapshot?, &secrets, wall_ms() / 1000, replication::command);
     skip_existing(&client, &mut steps).await?;
     if args.dry_run || format == Format::Table {
         format.show(&steps, |steps| render(steps))?;

@@ -3,7 +3,6 @@
 
 mod client;
 mod command;
-mod plan;
 mod replicate;
 mod replication;
 mod secrets;

@@ -153,6 +153,11 @@ mod tests {
                  # deletions are not replicated # disabled in Harbor",
             ),
             (
+                json!({"dest_registry": remote, "trigger": {"type": "event_based"}, "enabled": true,
+                    "filters": [{"type": "name", "value": "team/**"}, {"type": "tag", "value": "v*"}]}),
+                "roadstead export https://other.example --only 'team/*:v*' --only-new --every 5m",
+            ),
+            (
                 json!({"src_registry": remote, "dest_namespace": "--link"}),
                 r#"invalid destination namespace "--link""#,
             ),

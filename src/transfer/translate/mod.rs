@@ -1,5 +1,5 @@
 //! Translates the retention policies of Harbor, ECR, GitLab and zot into `keep` and `untagged`
-//! policies.
+//! policies, and Harbor's projects and accounts into a migration plan.
 //!
 //! Invariant: a translated policy never deletes a tag that the original keeps. A rule without an
 //! exact equivalent keeps every tag that it might select, and the difference is reported.
@@ -11,6 +11,7 @@ mod document;
 mod ecr;
 mod gitlab;
 mod harbor;
+pub mod harbor_plan;
 pub mod patterns;
 mod rule;
 mod scope;
@@ -21,5 +22,4 @@ mod translated;
 mod zot;
 
 pub use document::rules;
-pub use harbor::{immutable_globs, project as harbor_project};
 pub use translated::render;

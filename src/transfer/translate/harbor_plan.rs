@@ -9,10 +9,30 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::cli::harbor::client::{HarborSnapshot, Project};
-use crate::cli::harbor::replication;
-use crate::cli::output::quoted;
-use crate::transfer::translate;
+use crate::transfer::translate::harbor;
+use crate::util::terminal::quoted;
+
+/// The configuration of a Harbor server, as the JSON that its API returns.
+#[derive(Debug, Default)]
+pub struct HarborSnapshot {
+    pub projects: Vec<Project>,
+    pub robots: Vec<Value>,
+    pub users: Vec<Value>,
+    pub quotas: Vec<Value>,
+    pub replications: Vec<Value>,
+}
+
+/// A Harbor project with its members and tag rules.
+#[derive(Debug, Default)]
+pub struct Project {
+    /// The project's entry in `/projects`.
+    pub info: Value,
+    pub members: Vec<Value>,
+    /// The tag immutability rules.
+    pub immutable_rules: Vec<Value>,
+    /// The retention policy, or null if there is none.
+    pub retention: Value,
+}
 
 /// One row of the migration plan.
 #[derive(Debug, PartialEq, serde::Serialize)]
@@ -140,7 +160,7 @@ impl PlanBuilder {
             let selector = &rule["tag_selectors"][0];
             let pattern = text(&selector["pattern"]);
             let scope = text(&rule["scope_selectors"]["repository"][0]["pattern"]);
-            match translate::immutable_globs(rule) {
+            match harbor::immutable_globs(rule) {
                 Some(exact) => globs.extend(exact),
                 None => {
                     let item = format!("immutable tags of {name}");
@@ -154,8 +174,7 @@ impl PlanBuilder {
         if !globs.is_empty() {
             self.add_policy(name, "immutable", globs.join(","));
         }
-        let retention =
-            translate::harbor_project(name, &project.retention, &project.immutable_rules);
+        let retention = harbor::project(name, &project.retention, &project.immutable_rules);
         for policy in retention.policies {
             self.add_policy(&policy.prefix, "keep", policy.keep);
         }
@@ -222,10 +241,12 @@ fn robot_grants(robot: &Value) -> Vec<String> {
 ///
 /// `secrets` maps the names in Harbor's database to password hashes. The database omits the prefix
 /// of robot names, such as `robot$`, so a robot uses the longest name that is a suffix of its own.
+/// `command` returns the command that replaces a replication policy, or the reason that none does.
 pub fn steps(
     snapshot: &HarborSnapshot,
     secrets: &BTreeMap<String, String>,
     now_s: u64,
+    command: fn(&Value) -> Result<String, String>,
 ) -> Vec<Step> {
     let mut steps = PlanBuilder(Vec::new());
     for project in &snapshot.projects {
@@ -295,7 +316,7 @@ pub fn steps(
     for policy in &snapshot.replications {
         steps.add_manual(
             format!("replication {}", text(&policy["name"])),
-            replication::command(policy).unwrap_or_else(|reason| reason),
+            command(policy).unwrap_or_else(|reason| reason),
         );
     }
     steps.0
@@ -311,7 +332,12 @@ mod tests {
         let secrets = secrets
             .iter()
             .map(|name| ((*name).to_owned(), "$h".to_owned()));
-        let steps = steps(snapshot, &secrets.collect(), 1000);
+        let steps = steps(snapshot, &secrets.collect(), 1000, |policy| {
+            Ok(format!(
+                "roadstead export {}",
+                text(&policy["dest_registry"]["url"])
+            ))
+        });
         let line = |step: &Step| format!("{} | {} | {}", step.what, step.to, step.state);
         steps.iter().map(line).collect()
     }
@@ -372,9 +398,7 @@ mod tests {
             users: vec![json!({"username": "admin", "sysadmin_flag": true})],
             quotas: vec![json!({"ref": {"name": "team"}, "hard": {"storage": 1000}})],
             replications: vec![
-                json!({"name": "out", "dest_registry": {"id": 3, "url": "https://partner.example.com"},
-                "filters": [{"type": "name", "value": "team/**"}, {"type": "tag", "value": "v*"}],
-                "trigger": {"type": "event_based"}, "enabled": true}),
+                json!({"name": "out", "dest_registry": {"id": 3, "url": "https://partner.example.com"}}),
             ],
         };
         let secrets = ["ann", "team+ci", "ci"];
@@ -393,7 +417,7 @@ mod tests {
                 "robot robot$team+ci | team/*:pull,push | new".to_owned(),
                 "robot robot$team+new | secret not found in `--secrets`; create a new one with `roadstead token create` | by hand"
                     .to_owned(),
-                "replication out | roadstead export https://partner.example.com --only 'team/*:v*' --only-new --every 5m | by hand"
+                "replication out | roadstead export https://partner.example.com | by hand"
                     .to_owned(),
             ]
         );
