@@ -1,6 +1,5 @@
 //! Errors from opening the blob store and from reading a blob.
 //!
-//! A standby is a further node of a region, which shares the region's bucket and can take over.
 //! Adopting a directory or bucket prefix takes it over from its previous owner.
 
 use std::io;

@@ -6,8 +6,8 @@
 //! so clients receive exactly what was pushed (P8).
 //!
 //! The nodes of a region share its bucket. The active node (`Claim::Keeps`, `keeps`) writes and
-//! deletes objects, and a standby (`Claim::Reads`) only reads them. A receipt is this node's
-//! promise to keep a blob, which a pin enforces. An inventory compares the files with the metadata.
+//! deletes objects, and a standby (`Claim::Reads`) only reads them. An inventory compares the files
+//! with the metadata.
 
 use std::io;
 use std::ops::Range;

@@ -1,5 +1,5 @@
 //! Cluster maintenance: joining and enrolling nodes, detecting failures, failing over to standby
-//! (spare) nodes, repairing under-replicated blobs, and scheduling background jobs.
+//! nodes, repairing under-replicated blobs, and scheduling background jobs.
 
 pub mod enrollment;
 mod failover;

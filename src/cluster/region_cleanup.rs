@@ -1,7 +1,7 @@
 //! The `region-cleanup` job: completes region removals whose API request was interrupted.
 //!
 //! The request removes the region's active node first, and then its join tokens and its standby
-//! (spare) nodes. It can fail in between, for example because the removed node was serving it.
+//! nodes. It can fail in between, for example because the removed node was serving it.
 
 use std::time::Duration;
 

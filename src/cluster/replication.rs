@@ -1,8 +1,8 @@
 //! Starts the background work that keeps the required number of replicas of every referenced blob.
 //!
-//! The leader detects failed nodes, fails over to standby (spare) nodes, repairs under-replicated
-//! blobs, applies changed `copies` (replica count) policies and runs state migrations. Every node
-//! that stores blobs also *links* those that arrived after the manifests that reference them, which
+//! The leader detects failed nodes, fails over to standby nodes, repairs under-replicated blobs,
+//! applies changed `copies` (replica count) policies and runs state migrations. Every node that
+//! stores blobs also *links* those that arrived after the manifests that reference them, which
 //! makes them readable in those repositories.
 
 use std::io;

@@ -45,8 +45,8 @@ pub enum WriteError {
     /// refused it without appending it.
     #[error("{}", .0.message)]
     Refused(pb::Refused, u64),
-    /// The command had another outcome: its receipts (the nodes' promises to keep a push's blobs)
-    /// must be renewed, its proposer abandoned it, or this release does not know the outcome.
+    /// The command had another outcome: its receipts must be renewed, its proposer abandoned it, or
+    /// this release does not know the outcome.
     #[error("the write was not applied")]
     NotApplied(Option<pb::outcome::Result>),
     /// The command has no known outcome.

@@ -1,7 +1,7 @@
 //! Errors that prevent a node from starting or running, each with a next step for the operator.
 //!
 //! A variant named `Other…` means that something belongs to a different region, node, role or
-//! location than this node's. A standby is a spare node that shares its region's bucket.
+//! location than this node's.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Pins protect a blob from deletion while a receipt for it may still be valid (G3).
 //!
-//! A receipt is this node's promise to keep a blob until a given log time, the cluster clock that
-//! advances through the Raft log. Pins are kept in memory only.
+//! A pin expires in log time, the cluster clock that advances through the Raft log. Pins are kept in
+//! memory only.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -5,8 +5,7 @@
 //! survivor.
 //!
 //! The recovered cluster is a new lineage: a separate cluster history that nodes with the old state
-//! cannot join. A standby is an additional node of a region, which takes over if the region's
-//! active node fails. A witness votes but stores no blobs.
+//! cannot join. A witness votes but stores no blobs.
 
 use std::path::{Path, PathBuf};
 

@@ -4,9 +4,8 @@
 //! to run on the new machine.
 //!
 //! A join token is a secret that admits a new node to the cluster. The server returns it in a
-//! `JoinInvitation`, with the settings that the node needs. A standby is an additional node of a
-//! region, which takes over if the region's active node fails. The `on-unmet` policy decides
-//! whether a push that cannot get enough replicas waits or is accepted.
+//! `JoinInvitation`, with the settings that the node needs. The `on-unmet` policy decides whether a
+//! push that cannot get enough replicas waits or is accepted.
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;

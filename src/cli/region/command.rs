@@ -2,8 +2,7 @@
 //! membership print their effect on failure tolerance.
 //!
 //! Draining a region recreates its replicas in other regions, and stops it from accepting pushes
-//! after a grace period. A standby is an additional node of a region, which takes over if the
-//! region's active node fails.
+//! after a grace period.
 
 use std::time::Duration;
 

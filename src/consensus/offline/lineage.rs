@@ -68,7 +68,7 @@ pub(crate) async fn begin_with(
     };
     state.install(&file)?;
     let tree = state.tree().clone();
-    // A standby (a region's spare node) inherits the replicas of its region's active node.
+    // A standby inherits the replicas of its region's active node.
     if let Some(batch) = lineage::promote_standby(&Pending::new(&tree), plan.founder.node)? {
         tree.apply(batch)?;
     }

@@ -1,9 +1,8 @@
 //! The garbage collector. Each node periodically scans its own blob files and deletes the
 //! unreferenced ones, without coordinating with other nodes.
 //!
-//! A receipt is this node's promise to keep a blob until a given log time, the cluster clock that
-//! advances through the Raft log. A pin is the in-memory record of that promise. A local link lets
-//! a repository use a blob that none of its manifests references yet. Both keep a file.
+//! A pin is the in-memory record of a receipt. A local link lets a repository use a blob that none
+//! of its manifests references yet. Both keep a file.
 //!
 //! Invariants:
 //! - Nothing is deleted while collection is paused, or until this node has recorded its start

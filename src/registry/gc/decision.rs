@@ -4,9 +4,7 @@
 //! receipt pins it, no repository links it, and the grace period has passed since both its arrival
 //! and the removal of its last reference. An unknown arrival time keeps the file.
 //!
-//! A receipt is this node's promise to keep a blob until a given log time, the cluster clock that
-//! advances through the Raft log. A local link lets a repository use a blob that none of its
-//! manifests references yet.
+//! A local link lets a repository use a blob that none of its manifests references yet.
 
 use crate::model::fault::Fault;
 

@@ -1,8 +1,7 @@
 //! Stores, reads and verifies the blobs on this node, and issues receipts for them.
 //!
-//! A receipt is this node's promise that it has synced a blob and keeps it until a given log time,
-//! the cluster clock that advances through the Raft log. A pin protects the file from deletion
-//! until then. A push is acknowledged only with receipts from enough regions.
+//! A pin protects the file from deletion until its receipt expires. A push is acknowledged only
+//! with receipts from enough regions.
 //!
 //! Invariants: data is stored under a digest only after that digest was computed from it (F2), and
 //! peers are served from local data only (F5).

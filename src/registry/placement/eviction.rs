@@ -2,8 +2,7 @@
 //! nearly full.
 //!
 //! A holder is a node that is recorded as storing a blob: as a replica (`counted`), or as a cached
-//! copy, which does not count toward durability. A receipt is this node's promise to keep a blob
-//! for a push, and pins the file until it expires. The state is fresh while the node is known to be
+//! copy, which does not count toward durability. The state is fresh while the node is known to be
 //! up to date with the leader.
 //!
 //! Invariants:

@@ -2,8 +2,7 @@
 //! changed or a linking repository was deleted.
 //!
 //! A holder is a node that is recorded as storing a blob, as a replica (`counted`) or as a cached
-//! copy. A receipt is this node's promise to keep a blob for a push, and pins the file until it
-//! expires. A blob's `wanted` field has the replication policies of its repositories.
+//! copy. A blob's `wanted` field has the replication policies of its repositories.
 //!
 //! Invariants:
 //! - A replica is deleted only after a log entry has released it (G5).

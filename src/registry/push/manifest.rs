@@ -1,9 +1,8 @@
 //! Commits a pushed or cached manifest to the log, once enough regions have issued receipts for
 //! every blob that it references (D3).
 //!
-//! A receipt is a node's promise that it has synced a blob and will keep it for a while. A link is
-//! a repository's permission to read a blob. The policy `sparse=allow` accepts a manifest whose
-//! blobs are absent.
+//! A link is a repository's permission to read a blob. The policy `sparse=allow` accepts a manifest
+//! whose blobs are absent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! The replicated part of a push: sends blobs to other regions, collects their receipts, and
 //! commits the manifest. The `uploads` module receives the blobs from the client.
-//!
-//! A receipt is a node's promise that it has synced a blob and will keep it for a while.
 
 mod delta;
 mod incoming;

@@ -1,7 +1,6 @@
 //! Collects receipts from enough regions before a manifest is proposed (D3).
 //!
-//! A receipt is a node's promise that it has synced a blob and keeps it until a given log time
-//! (D2). Blobs that lack receipts are sent to further regions.
+//! Blobs that lack receipts are sent to further regions.
 //!
 //! The repository's `ack` policy sets the number of regions. With the policy `on-unmet=accept`
 //! (`accept_unmet`), a push also succeeds if fewer regions are reachable.

@@ -3,8 +3,7 @@
 //! A move to disk finishes only when no blob that this region needs is absent, unless an operator
 //! forces it.
 //!
-//! A standby is a further node of the region, which shares its bucket and can take over. A holder
-//! is a node that the replicated state records as storing a blob.
+//! A holder is a node that the replicated state records as storing a blob.
 
 use std::io;
 use std::sync::Arc;

@@ -8,8 +8,8 @@
 //! - An upload is acknowledged only after the blob is stored, synced and linked, on this node or in
 //!   a region that may store it (D2).
 //!
-//! Linking a blob permits the repository to read it. A receipt is another node's promise that it
-//! has synced the blob. A session is parked while its staging file is closed.
+//! Linking a blob permits the repository to read it. A session is parked while its staging file is
+//! closed.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,8 +1,7 @@
 //! Reads the cluster CA and join tokens, and validates a token before it is used.
 //!
 //! A *join token* is an expiring secret with which a new node joins one region. It is unused while
-//! its `key_hash` is empty. A *standby* is a spare node that waits to replace a region's active
-//! node.
+//! its `key_hash` is empty.
 
 use std::io;
 

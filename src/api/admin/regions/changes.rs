@@ -1,7 +1,7 @@
 //! Routes that drain, resume and remove regions and change their roles.
 //!
 //! Draining prepares a removal: the region's replicas are recreated elsewhere, and it stops
-//! accepting pushes after a grace period. A standby is a spare node that can take over its region.
+//! accepting pushes after a grace period.
 //!
 //! Each response reports the effect on failure tolerance. A change that would leave no reachable
 //! quorum is rejected here, because the state machine does not know which nodes are reachable. The

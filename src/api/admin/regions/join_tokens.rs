@@ -1,7 +1,6 @@
 //! Routes that create and revoke the join tokens with which new regions and standbys join.
 //!
-//! A new node exchanges its token for a certificate from the cluster's built-in CA. A standby is a
-//! spare node that can take over from the active node of an existing region.
+//! A new node exchanges its token for a certificate from the cluster's built-in CA.
 
 use axum::Json;
 use axum::extract::{Path, State};

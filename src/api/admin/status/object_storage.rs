@@ -1,7 +1,7 @@
 //! The health of each region's bucket in the cluster status.
 //!
-//! A region's active node and its standbys (spare nodes) share one bucket prefix. An ownership
-//! conflict means that an unrelated node or cluster uses that prefix too.
+//! A region's active node and its standbys share one bucket prefix. An ownership conflict means
+//! that an unrelated node or cluster uses that prefix too.
 
 use crate::api::admin::call::NodeStatuses;
 use crate::api::types::{ObjectStorage, Region, StoreOperation, StoreState};

@@ -2,8 +2,7 @@
 //!
 //! Blob content is not sent through this service, but over plain HTTP.
 //!
-//! A receipt is a node's promise that it has synced a blob and will keep it for a limited time. A
-//! push needs receipts from enough regions before its manifest is committed.
+//! A push needs receipts from enough regions before its manifest is committed.
 
 use tonic::{Request, Response, Status};
 

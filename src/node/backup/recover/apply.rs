@@ -84,7 +84,7 @@ pub(crate) async fn apply_with_role(dir: &Path, data_dir: &Path) -> Result<(Appl
             .close()
             .await
             .map_err(Error::io("close", data_dir))?;
-        // A standby is a region's spare node. It takes over if it now represents its region.
+        // A standby takes over if it now represents its region.
         let role = match local.role {
             _ if plan.is_standby(&survivor.node, &survivor.region) => Role::Standby,
             Role::Standby => Role::Voter,

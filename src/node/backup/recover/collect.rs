@@ -152,7 +152,7 @@ pub(super) async fn open_if_member(meta: &Path) -> Result<Option<OfflineStore>, 
 ///
 /// The bucket is not contacted. The local files of a region with a bucket are only a partial cache,
 /// so the replicas that the replicated state records for the region are used as well. The files of
-/// a standby (a region's spare node) are ignored, because it never copies them to the bucket.
+/// a standby are ignored, because it never copies them to the bucket.
 fn surviving_blobs(
     offline_store: &OfflineStore,
     exported: &Kv,

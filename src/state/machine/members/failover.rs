@@ -56,7 +56,7 @@ impl Apply<'_> {
         record.wanted_role = pb::Role::from(role).into();
         record.store = if store == id { 0 } else { store.0 };
         // The time must increase even if the log's clock has not advanced, because it invalidates
-        // the node's earlier receipts (its promises that it has stored a blob).
+        // the node's earlier receipts.
         record.took_over_ms = self.log_time_ms()?.max(record.took_over_ms + 1);
         // The node must check its blob files against the records again before its replicas count.
         record.listed = false;

@@ -2,8 +2,7 @@
 //! Commands carry the wall-clock time of the region that proposed them.
 //!
 //! A *join token* is an expiring secret with which a new node obtains its certificate and joins one
-//! region. A *standby* is an extra node of an existing region that waits to replace its active
-//! node.
+//! region.
 
 use std::io;
 

@@ -44,7 +44,7 @@ pub struct NewLineage {
 }
 
 /// Returns the batch that makes `founder` its region's active node, or `None` if it is not a
-/// standby (a spare node that shares the active node's bucket).
+/// standby.
 ///
 /// As in a failover, the founder inherits the region's replica records and its bucket identity.
 pub(crate) fn promote_standby(before: &Pending, founder: NodeId) -> io::Result<Option<Batch>> {

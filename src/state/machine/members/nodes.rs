@@ -90,9 +90,8 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Records a new boot of the proposer. Its earlier receipts (promises to keep a blob) become
-    /// invalid, and its replicas do not count until it completes an inventory. Refuses a node that
-    /// lost acknowledged entries.
+    /// Records a new boot of the proposer. Its earlier receipts become invalid, and its replicas do
+    /// not count until it completes an inventory. Refuses a node that lost acknowledged entries.
     pub fn boot(&mut self, command: &pb::Command, boot: &pb::Boot) -> Decision {
         let id = command.request.unwrap_or_default();
         let stored: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;

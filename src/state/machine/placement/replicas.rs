@@ -1,8 +1,8 @@
 //! Records which nodes hold each blob, and validates the receipts that prove it.
 //!
-//! A receipt is a node's promise that it has synced a blob. A valid receipt makes the node a
-//! *counted* holder, whose copy is a replica. A cached copy is recorded as an uncounted holder.
-//! Placement records aggregate blobs by their counted holders and replication requirements.
+//! A valid receipt makes the node a *counted* holder, whose copy is a replica. A cached copy is
+//! recorded as an uncounted holder. Placement records aggregate blobs by their counted holders and
+//! replication requirements.
 //!
 //! A *lineage* is one unbroken history of the log, which a restore replaces. A *boot* is one start
 //! of a node. A *draining* node is being prepared for removal. A *store ID* names a disk or bucket,
