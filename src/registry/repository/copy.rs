@@ -18,7 +18,7 @@ use crate::registry::admission::check::ManifestRequest;
 use crate::registry::error::Error;
 use crate::registry::repository::handle::Repository;
 use crate::registry::types::{ManifestPut, Precondition, PutManifest};
-use crate::state::query::copies::{CopyPart, MAX_COPIED_MANIFESTS, MAX_COPIED_REFERENCES};
+use crate::state::query::images::copies::{CopyPart, MAX_COPIED_MANIFESTS, MAX_COPIED_REFERENCES};
 use crate::state::{Provenance, View};
 use crate::util::budget::Budget;
 

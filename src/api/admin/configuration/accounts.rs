@@ -15,7 +15,7 @@ use crate::auth::{
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::query::issuers::widens;
+use crate::state::query::access::issuers::widens;
 use crate::state::{View, keys};
 
 const MIN_PASSWORD_CHARS: usize = 8;

@@ -17,7 +17,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
-use crate::state::query::in_use::StoredReport;
+use crate::state::query::deletion::in_use::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 

@@ -9,7 +9,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::deletion::guard::Deletion;
 use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
-use crate::state::query::images::Image;
+use crate::state::query::images::contents::Image;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;

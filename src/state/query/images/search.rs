@@ -22,7 +22,7 @@ use crate::model::oci::{Digest, Manifest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::Scanner;
 use crate::state::keys;
-use crate::state::query::search_scope::{Scope, end_of, read_records, successor};
+use crate::state::query::images::search_scope::{Scope, end_of, read_records, successor};
 use crate::state::query::view::View;
 
 const MIN_BATCH_SIZE: usize = 256;

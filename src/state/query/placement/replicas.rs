@@ -15,7 +15,7 @@ use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::placement::placements;
 use crate::state::machine::placement::placements::{Placement, PlacementTable, UnderReplicated};
 use crate::state::machine::version::VERSION_WITH_DRAINS;
-use crate::state::query::blobs::Blob;
+use crate::state::query::placement::blobs::Blob;
 use crate::state::query::view::View;
 
 impl View {

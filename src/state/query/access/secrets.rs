@@ -24,7 +24,12 @@ impl View {
 
     /// Decrypts the record of the object `name` under the key prefix `kind`. A secret stays
     /// encrypted if its key is missing, so that the rest of the record is still usable.
-    pub(super) fn decrypted<T: HasSecrets>(&self, kind: &[u8], name: &str, mut record: T) -> T {
+    pub(in crate::state::query) fn decrypted<T: HasSecrets>(
+        &self,
+        kind: &[u8],
+        name: &str,
+        mut record: T,
+    ) -> T {
         if self.keyring.has_file() {
             for mut secret in record.secrets() {
                 let _ = self

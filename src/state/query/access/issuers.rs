@@ -8,7 +8,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
-use crate::state::query::accounts::Account;
+use crate::state::query::access::accounts::Account;
 use crate::state::query::view::View;
 
 /// Returns whether one of `new` applies to more repositories, or for longer, than any of `old`.

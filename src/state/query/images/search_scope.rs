@@ -33,14 +33,14 @@ pub(super) fn successor(path: &[u8]) -> Vec<u8> {
 }
 
 /// The paths of a set of repositories and their recycle bins.
-pub(super) struct Scope {
+pub(in crate::state::query) struct Scope {
     /// Sorted path prefixes that do not overlap.
     prefixes: Vec<Vec<u8>>,
 }
 
 impl Scope {
     /// Selects the repositories that match `outer` and one of `patterns`.
-    pub(super) fn new(patterns: &[Pattern], outer: &Pattern) -> Scope {
+    pub(in crate::state::query) fn new(patterns: &[Pattern], outer: &Pattern) -> Scope {
         let mut prefixes = Vec::new();
         for pattern in patterns {
             let narrower = if outer.covers(pattern) {
@@ -68,7 +68,7 @@ impl Scope {
     }
 
     /// Passes the paths in `from..to` and their values to `visit` in order, until it returns false.
-    pub(super) fn scan(
+    pub(in crate::state::query) fn scan(
         &self,
         view: &View,
         kind: &[u8],

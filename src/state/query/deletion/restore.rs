@@ -12,7 +12,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::MAX_RECYCLED_PER_ENTRY;
-use crate::state::query::history::DeletedTag;
+use crate::state::query::deletion::history::DeletedTag;
 use crate::state::query::view::View;
 
 /// The items to restore. `since` is a log index that selects the items deleted at or after it.

@@ -16,7 +16,7 @@ use crate::model::topology::RegionName;
 use crate::model::upstream::owner;
 use crate::state::keys;
 use crate::state::machine::images::provenance::Provenance;
-use crate::state::query::images::Image;
+use crate::state::query::images::contents::Image;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 500;

@@ -9,7 +9,7 @@ use std::io;
 
 use crate::model::access::{AccountName, Pattern, Rights};
 use crate::model::proto::state::v1::AccountKind;
-use crate::state::query::accounts::Account;
+use crate::state::query::access::accounts::Account;
 use crate::state::query::view::View;
 
 impl View {

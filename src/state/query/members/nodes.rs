@@ -55,7 +55,7 @@ impl View {
 
     /// Returns the node that serves the disk or bucket `store`. A store ID is the ID of the first
     /// node that used it, and another node may have taken over since.
-    pub(super) fn store_owner(&self, store: NodeId) -> io::Result<NodeId> {
+    pub(in crate::state::query) fn store_owner(&self, store: NodeId) -> io::Result<NodeId> {
         let owns_store = |node: &NodeInfo| node.store == store && node.keeps_blobs();
         if self.node(store)?.as_ref().is_some_and(owns_store) {
             Ok(store)

@@ -14,7 +14,7 @@ use crate::state::query::view::View;
 
 impl View {
     /// Runs `work` as if it were a log entry, and discards its writes.
-    pub(super) fn dry_run<T>(&self, work: impl FnOnce(&mut Apply) -> T) -> T {
+    pub(in crate::state::query) fn dry_run<T>(&self, work: impl FnOnce(&mut Apply) -> T) -> T {
         work(&mut Apply::new(&Pending::new(&self.tree), 0))
     }
 

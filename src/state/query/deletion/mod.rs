@@ -1,0 +1,10 @@
+//! Queries for deletions, retention and restores, and for the rules that protect images.
+
+pub(super) mod deletions;
+pub(super) mod gc;
+pub(super) mod history;
+pub(crate) mod in_use;
+pub(super) mod pulls;
+pub(super) mod recycle_bin;
+pub(super) mod restore;
+pub(super) mod untagged;

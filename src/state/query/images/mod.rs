@@ -1,0 +1,11 @@
+//! Queries for manifests, tags and the records that are derived from them.
+
+pub(super) mod completeness;
+pub(super) mod contents;
+pub(crate) mod copies;
+pub(super) mod manifests;
+pub(super) mod referrers;
+pub(super) mod search;
+pub(super) mod search_scope;
+pub(super) mod sync_ledger;
+pub(super) mod usage;

@@ -1,0 +1,6 @@
+//! Queries for the nodes of the cluster, their buckets, joining and maintenance.
+
+pub(super) mod buckets;
+pub(super) mod join_tokens;
+pub(super) mod maintenance;
+pub(super) mod nodes;
