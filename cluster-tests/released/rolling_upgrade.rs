@@ -1,5 +1,5 @@
-//! Tests rolling restarts, upgrades and rollbacks under load. `just long upgrade` builds the
-//! previous release and runs the upgrade test.
+//! Tests rolling restarts, upgrades and rollbacks under load. `just long upgrade` builds each
+//! earlier release and runs the upgrade test with it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -156,7 +156,7 @@ async fn check_rebuilt_layer(cluster: &Cluster, region: usize, build: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binary of the release before: just long upgrade"]
+#[ignore = "needs the binary of an earlier release: just long upgrade"]
 async fn upgrade_can_be_rolled_back_until_finalized() {
     let old =
         PathBuf::from(std::env::var_os("ROADSTEAD_OLD_BINARY").expect("ROADSTEAD_OLD_BINARY"));
@@ -172,7 +172,11 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     load.wait_for_pushes(10).await;
     let mut steps = vec![(0, &new), (1, &new), (1, &old), (0, &old)];
     steps.extend(REGIONS.map(|i| (i, &new)));
-    let policies = PullPolicies::set(&cluster).await;
+    // Release 0.1.0 has no pull policies.
+    let mut policies = None;
+    if old_version >= 12 {
+        policies = Some(PullPolicies::set(&cluster).await);
+    }
     push_base(&cluster, "rebuilt", &rebuilt_image(0)).await;
     for (step, (i, binary)) in steps.into_iter().enumerate() {
         let to = if *binary == new {
@@ -192,7 +196,9 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
                 assert_eq!(count, 0, "a delta was sent to the old release");
             }
         }
-        policies.check(&cluster, i, &format!("v{step}")).await;
+        if let Some(policies) = &policies {
+            policies.check(&cluster, i, &format!("v{step}")).await;
+        }
         wait_for_same_state(&cluster).await;
     }
     if old_version == u64::from(COMMAND_VERSION) {
@@ -224,6 +230,10 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     let (code, message) = roadstead(&cluster, new_feature_command);
     assert_eq!(code, Some(0), "{message}");
     load.wait_for_pushes(10).await;
+    let policies = match policies {
+        Some(policies) => policies,
+        None => PullPolicies::set(&cluster).await,
+    };
     policies.check(&cluster, 0, "finalized").await;
     wait_for_same_state(&cluster).await;
     // After finalization, the old release exits with an explanation.
