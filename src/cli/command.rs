@@ -140,8 +140,8 @@ enum Command {
     /// Apply a YAML file that declares accounts, policies and integrations
     ///
     /// Validates the file, shows the changes and asks for confirmation, then applies them in one
-    /// transaction. In a declared object, omitted settings are reset to their defaults, but stored secrets
-    /// are kept. To create a file from the current configuration, use `roadstead dump`.
+    /// transaction. In a declared object, omitted settings are reset to their defaults, except for secrets
+    /// and a few safety settings, such as network rules. To create a file from the current configuration, use `roadstead dump`.
     #[command(after_help = "Examples:
   roadstead apply -f registry.yaml --dry-run
   roadstead apply -f registry.yaml --prune --yes")]
@@ -267,7 +267,7 @@ enum Command {
     Scanner(scanner::Command),
     /// Show a region's audit log
     ///
-    /// Each region has its own audit log. Use `--server` to choose the region.
+    /// Each node has its own audit log. Use `--server` to choose the node.
     Audit(audit::Args),
     /// List and rotate the keys that sign short-lived tokens
     #[command(subcommand)]

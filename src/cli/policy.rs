@@ -65,7 +65,7 @@ pub enum Command {
         /// Policy keys and their new values, for example copies=3
         #[arg(required = true, value_name = "KEY=VALUE")]
         settings: Vec<String>,
-        /// List the tags and images that would be deleted, without changing the policy
+        /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
     },
@@ -80,7 +80,7 @@ pub enum Command {
         /// Policy keys to remove
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
-        /// List the tags and images that would be deleted, without changing the policy
+        /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
     },

@@ -48,7 +48,7 @@ pub enum Command {
         /// Name of the robot account to delete
         name: String,
     },
-    /// Grant permissions to a robot account
+    /// Grant permissions to a robot account or CI identity
     ///
     /// Replaces any existing grant for the same pattern.
     #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  roadstead token grant ci 'shared/*:pull'"))]

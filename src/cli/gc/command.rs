@@ -28,7 +28,7 @@ pub enum Command {
         #[arg(long, value_parser = output::duration, default_value = "1h", value_name = "TIME")]
         timeout: Duration,
     },
-    /// Pause garbage collection in all regions
+    /// Pause garbage collection, retention, recycle bin expiry and cache eviction in all regions
     Pause,
     /// Resume garbage collection in all regions
     Resume,

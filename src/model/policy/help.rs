@@ -43,7 +43,7 @@ impl Key {
             Key::Sparse => (
                 "refuse or allow",
                 "refuse",
-                "Whether a pushed image may reference missing layers or platforms",
+                "Whether a pushed image may reference missing layers",
             ),
             Key::Immutable => (
                 "true, false, or patterns such as v*,release-*",

@@ -246,7 +246,7 @@ pub(super) const KEYS: &[Key] = &[
         "registry",
         "auth_max_stale",
         example("3600"),
-        "Time in seconds after which a partitioned region rejects authenticated requests, because \
+        "Time in seconds after which a partitioned region serves only public repositories, because \
          its account data may be stale. If unset, there is no limit.",
         |d, v| put(&mut d.auth_max_stale, seconds(v, 1, 365 * SECONDS_PER_DAY)),
     ),

@@ -63,8 +63,9 @@ Each node reads one TOML file: `roadstead serve --config FILE`. You can also set
 named `ROADSTEAD_SECTION__KEY`, and some keys with command-line flags. Flags override environment variables, which
 override the file. Cluster-wide settings are managed with [policies](policies.md).
 
-Every node requires `node.data_dir`. A new node also requires `node.region` and either `cluster.bootstrap` or
-`cluster.join`. Changes take effect when the node restarts. Certificate files are reloaded automatically.
+Every node requires `node.data_dir`. A new node also requires `node.region` and one of `cluster.bootstrap`,
+`cluster.join` and `cluster.regions`. Changes take effect when the node restarts. The files with certificates, the secrets key, the
+join secret and the admin token are reloaded automatically.
 
 | Task | Command |
 |---|---|
