@@ -42,7 +42,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use harness::cluster::{Cluster, ROADSTEAD};
+use harness::cluster::{Cluster, node_binary};
 use identity::Identity;
 use report::{Measurement, Row};
 
@@ -255,7 +255,7 @@ fn selected_benchmarks() -> Vec<(&'static str, Bench)> {
 
 fn main() {
     let path_from = |variable: &str| std::env::var_os(variable).map(PathBuf::from);
-    let binary = path_from("ROADSTEAD_BINARY").unwrap_or_else(|| ROADSTEAD.into());
+    let binary = node_binary();
     let benchmarks = selected_benchmarks();
     let mut testbed = Testbed {
         runtime: tokio::runtime::Runtime::new().expect("start a runtime"),

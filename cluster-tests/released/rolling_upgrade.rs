@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok, put_policy};
 use crate::harness::client::Image;
-use crate::harness::cluster::{Cluster, ROADSTEAD};
+use crate::harness::cluster::{Cluster, ROADSTEAD, node_binary};
 use crate::harness::deltas::{DELTA_MODE, delta_transfers, push_base, rebuilt_blob};
 use crate::harness::images::run;
 use crate::harness::load::Load;
@@ -160,7 +160,7 @@ async fn check_rebuilt_layer(cluster: &Cluster, region: usize, build: usize) {
 async fn upgrade_can_be_rolled_back_until_finalized() {
     let old =
         PathBuf::from(std::env::var_os("ROADSTEAD_OLD_BINARY").expect("ROADSTEAD_OLD_BINARY"));
-    let new = PathBuf::from(ROADSTEAD);
+    let new = node_binary();
     let seed = seed("upgrading, and back");
     let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
     let upgrade = cluster.client(0).json("/api/v1/upgrade").await.unwrap();

@@ -28,6 +28,11 @@ pub const ADMIN_PASSWORD: &str = "the-first-password";
 /// The binary under test.
 pub const ROADSTEAD: &str = env!("CARGO_BIN_EXE_roadstead");
 
+/// Returns the binary that nodes run: `ROADSTEAD_BINARY`, such as an optimized build, or [`ROADSTEAD`].
+pub fn node_binary() -> PathBuf {
+    std::env::var_os("ROADSTEAD_BINARY").map_or(ROADSTEAD.into(), PathBuf::from)
+}
+
 /// The regions of one test, with their data directories and logs in a temporary directory.
 pub struct Cluster {
     pub links: Links,
@@ -81,7 +86,7 @@ async fn new_region(
         role,
         join: None,
         env: Vec::new(),
-        binary: PathBuf::from(ROADSTEAD),
+        binary: node_binary(),
         volumes: None,
         child: None,
     }
@@ -94,7 +99,7 @@ impl Cluster {
 
     /// Starts a cluster with `env` in the environment of every node.
     pub async fn start_with(regions: usize, env: &[(&str, &str)]) -> Cluster {
-        Cluster::start_with_options(Links::new(), regions, env, true, false, ROADSTEAD.into()).await
+        Cluster::start_with_options(Links::new(), regions, env, true, false, node_binary()).await
     }
 
     /// Starts one region for each entry of `region_envs`, with those variables plus `env`.
@@ -132,15 +137,8 @@ impl Cluster {
     pub async fn start_with_accounts(regions: usize, env: &[(&str, &str)]) -> Cluster {
         let mut full_env = vec![("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD)];
         full_env.extend(env);
-        Cluster::start_with_options(
-            Links::new(),
-            regions,
-            &full_env,
-            true,
-            true,
-            ROADSTEAD.into(),
-        )
-        .await
+        Cluster::start_with_options(Links::new(), regions, &full_env, true, true, node_binary())
+            .await
     }
 
     /// Starts regions with accounts from any binary, without proxies.
@@ -155,8 +153,7 @@ impl Cluster {
 
     /// Starts regions that connect without proxies, so links cannot be partitioned or throttled.
     pub async fn start_direct(regions: usize, env: &[(&str, &str)]) -> Cluster {
-        Cluster::start_with_options(Links::new(), regions, env, false, false, ROADSTEAD.into())
-            .await
+        Cluster::start_with_options(Links::new(), regions, env, false, false, node_binary()).await
     }
 
     /// Starts a cluster that runs `binary`. With a `round_trip`, proxies connect the regions and
