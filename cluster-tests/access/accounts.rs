@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok, grants_json, put_user};
 use crate::harness::broken::broken_service;
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
+use crate::harness::commands::{output_text, roadstead};
 use crate::harness::wait::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,4 +143,23 @@ async fn the_admin_socket_is_not_offered_as_a_redirect_uri() {
     let tested = expect_ok(call(&local, Method::POST, test, &Value::Null).await);
     let expected = "https://REGISTRY/console/sign-in/corp/callback";
     assert_eq!(tested["callbacks"], json!([expected]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_user_remove_deletes_a_user() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let (admin, login) = (&cluster.client(0), format!("admin:{ADMIN_PASSWORD}"));
+    let run = |noun, verb, name| roadstead(&cluster, &[noun, verb, name, "--user", &login]);
+    let user = json!({"kind": "user", "password": ADMIN_PASSWORD});
+    expect_ok(call(admin, Method::PUT, "/api/v1/accounts/ann", &user).await);
+    for (noun, verb) in [("token", "revoke"), ("key", "revoke"), ("ci", "remove")] {
+        let refused = run(noun, verb, "ann");
+        assert!(!refused.status.success());
+        assert!(output_text(&refused).contains("ann is a user"));
+    }
+    assert!(run("user", "remove", "ann").status.success());
+    let robot = json!({"kind": "token", "grants": grants_json(&["acme/*:pull"])});
+    expect_ok(call(admin, Method::PUT, "/api/v1/accounts/robot", &robot).await);
+    assert!(run("token", "revoke", "robot").status.success());
+    assert!(output_text(&run("token", "revoke", "robot")).contains("does not exist"));
 }

@@ -143,6 +143,18 @@ impl Session {
         self.show(&response, &format!("{name} {message}."))
     }
 
+    /// Like [`Self::remove`], but refuses a user, whose name is easily given for that of their key.
+    pub async fn remove_non_user(&self, name: &str, message: &str) -> Result<(), Failure> {
+        match self.get::<LimitedAccount>(&account_path(name)?).await {
+            Ok(found) if found.account.kind == "user" => Err(Failure::refused(
+                format!("{name} is a user, and was not deleted"),
+                "to find the user's access keys: roadstead key list; to delete the user: roadstead user remove NAME",
+            )),
+            Err(failure) if failure.is_transient() => Err(failure),
+            _ => self.remove(name, message).await,
+        }
+    }
+
     /// Adds a grant to the account or group at the API path `path`.
     pub async fn grant(&self, path: &str, grant: &GrantArgs) -> Result<(), Failure> {
         let body = GrantOf {
