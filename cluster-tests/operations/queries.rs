@@ -184,6 +184,9 @@ async fn risk_lists_exactly_the_tags_lost_with_a_region() {
         assert_eq!(status == 503, is_at_risk, "{tag}: {status}");
         assert!(is_at_risk || status == 200, "{tag}: {status}");
     }
+    assert!(before["unavailable"].is_null(), "{before}");
+    let next = run_json(&cluster, 1, &["risk", "--lose", "r2"]);
+    assert_eq!(next["unavailable"], serde_json::json!(["r1"]), "{next}");
     assert!(
         run_failing(&cluster, 1, &["risk", "--lose", "r9"], 1).contains("region r9 does not exist")
     );

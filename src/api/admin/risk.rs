@@ -49,6 +49,10 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
     let ids: Vec<NodeId> = read.value.iter().map(|node| node.id).collect();
     let serving = serving(&read.value, &node_statuses(&api, &ids).await?);
     let (mut regions, staleness_ms) = (regions(read.value), read.staleness.map(milliseconds));
+    let unavailable = regions
+        .iter()
+        .filter(|(_, nodes)| !nodes.iter().any(|node| serving.has(*node)));
+    let unavailable: Vec<String> = unavailable.map(|(name, _)| name.to_string()).collect();
     if let Some(lose) = &lose {
         regions.retain(|name, _| name == lose);
         if regions.is_empty() {
@@ -73,6 +77,12 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             losses.push(RegionLoss {
                 risk,
                 unpullable_in_use: in_use.remove(name.as_str()),
+                unavailable: Vec::from_iter(
+                    unavailable
+                        .iter()
+                        .filter(|other| *other != name.as_str())
+                        .cloned(),
+                ),
             });
         }
         let pushes = view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?;

@@ -28,6 +28,9 @@ pub(crate) struct RegionLoss {
     /// The images in use that could not be pulled. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unpullable_in_use: Option<UnpullableInUse>,
+    /// Other regions that are already unavailable. Tags that only they store are not listed. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<String>,
 }
 
 // A push that was accepted with fewer replicas than its policy requires.

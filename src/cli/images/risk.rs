@@ -3,6 +3,8 @@
 //! `unmet_pushes` are pushes that were accepted with too few replicas and are still
 //! under-replicated. `blobs_short` is the number of blobs affected.
 
+use std::collections::BTreeSet;
+
 use crate::api::types::{RegionLoss, RegionRisk, RiskReport, UnmetPush};
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
@@ -88,6 +90,7 @@ fn render(risk: &RiskReport) -> String {
         }
     }
     let hint = match (risk, regions.iter().find(is_at_risk)) {
+        (_, None) if matches!(risk, RiskReport::One(loss) if !loss.unavailable.is_empty()) => "losing this region makes no further tag unpullable".to_owned(),
         (_, None) => "all tags remain pullable if any one listed region is lost".to_owned(),
         (RiskReport::All { .. }, Some(region)) => {
             format!("to list the affected tags: roadstead risk --lose {}", region.lose)
@@ -101,6 +104,11 @@ fn render(risk: &RiskReport) -> String {
         .filter_map(|region| region.staleness_ms)
         .max();
     text += &format!("\n{hint}\n");
+    for region in BTreeSet::from_iter(losses.iter().flat_map(|loss| &loss.unavailable)) {
+        text += &format!(
+            "warning: {region} is already unavailable; to list the tags that only it stores: roadstead risk --lose {region}\n"
+        );
+    }
     text.extend(
         losses
             .iter()
@@ -120,6 +128,15 @@ mod tests {
             "lose": name, "unpullable_tags": tags, "truncated": false,
             "single_copy_blobs": tags.len(), "single_copy_bytes": 2048, "staleness_ms": null,
         })
+    }
+
+    #[test]
+    fn gives_no_all_clear_while_another_region_is_unavailable() {
+        let mut loss = region("r1", &[]);
+        loss["unavailable"] = json!(["r3"]);
+        let text = render(&serde_json::from_value(loss).unwrap());
+        assert!(!text.contains("all tags remain"), "{text}");
+        assert!(text.contains("r3 is already unavailable"), "{text}");
     }
 
     #[test]
