@@ -216,8 +216,9 @@ impl Object<'_> {
         match self.supplied_secret(field, reference, !stored.is_empty())? {
             None if is_moved && !stored.is_empty() => Err(invalid(
                 field,
-                "the stored secret belongs to another server or user; supply the secret again, or \
-                 remove it with an empty value, or in a file with {remove: true}",
+                "the scheme, host, port or user has changed, and a stored secret is never sent to \
+                 another server; supply it again, or remove it with an empty value \
+                 (for `apply`: {remove: true})",
             )),
             None => Ok(stored.to_owned()),
             Some(value) => {
