@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::distance::wan::Wan;
-use crate::harness::cluster::{ADMIN_PASSWORD, ROADSTEAD};
+use crate::harness::cluster::{ADMIN_PASSWORD, ROADSTEAD, node_binary};
 use crate::harness::images::run_checked;
 use crate::harness::wait::{assert_running, eventually};
 
@@ -136,7 +136,9 @@ impl Machines {
 
     fn command(&self, i: usize, args: &[String]) -> Command {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(i), ROADSTEAD]);
+        command
+            .args(["netns", "exec", &self.namespace(i)])
+            .arg(node_binary());
         command.args(args);
         if args.first().is_some_and(|arg| arg == "region") {
             command.args(["--user", &format!("admin:{ADMIN_PASSWORD}")]);
