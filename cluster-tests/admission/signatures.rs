@@ -185,6 +185,13 @@ async fn regions_verify_signatures_during_outages() {
         file.exists().then_some(())
     })
     .await;
+    // Without a quorum, a restarted node applies only the entries that it recorded as committed.
+    let applied = cluster.metric(2, "roadstead_applied_index").await as u64;
+    eventually("r3 has saved its commit index", TIMEOUT, || async {
+        let record = std::fs::read(cluster.data_dir(2).join("meta/committed")).ok()?;
+        (u64::from_le_bytes(record.get(16..24)?.try_into().ok()?) >= applied).then_some(())
+    })
+    .await;
 
     cluster.kill(1);
     cluster.kill(2);
