@@ -17,12 +17,14 @@ function Repair({ status }) {
 }
 
 function Loss({ of }) {
-  const { lose, unpullable_tags: tags, unpullable_in_use: inUse } = of;
-  return html`<section class="health ${tags.length || inUse ? 'ill' : 'well'}" role="status">
+  const { lose, unpullable_tags: tags, unpullable_in_use: inUse, unavailable = [] } = of;
+  return html`<section class="health ${tags.length || inUse || unavailable.length ? 'ill' : 'well'}" role="status">
     <h2>${tags.length ? `${of.truncated ? 'More than ' : ''}${counted(tags.length, 'tag')} would become unavailable`
-      : inUse ? 'Images in use would become unavailable' : `All images would remain available without ${lose}`}</h2>
+      : inUse ? 'Images in use would become unavailable'
+        : unavailable.length ? `No further image would become unavailable without ${lose}` : `All images would remain available without ${lose}`}</h2>
     <p>${of.single_copy_blobs ? `${lose} holds the only replica of ${counted(of.single_copy_blobs, 'blob')} (${bytes(of.single_copy_bytes)}).`
-      : `No blob has its only replica in ${lose}.`}</p></section>
+      : `No blob has its only replica in ${lose}.`}</p>
+    ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>
       <${Command} text="roadstead policy set ${tags[0].split(':')[0]} copies=2">Store two replicas of a repository:<//>
