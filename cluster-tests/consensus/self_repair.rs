@@ -88,6 +88,17 @@ pub async fn salvage(cluster: &Cluster) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shutdown_restores_a_log_file_that_was_just_deleted() {
+    let mut cluster = Cluster::start_direct(1, &[]).await;
+    push(&cluster, 0, 0).await;
+    let segment = meta_file(&cluster, 0, "log", "log");
+    std::fs::remove_file(&segment).unwrap();
+    assert!(cluster.stop(0).success());
+    let entries = std::fs::read(segment).unwrap();
+    assert!(memchr::memmem::find(&entries, &image(0).manifest).is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn corrupt_entry_is_skipped_if_the_state_contains_it() {
     let (mut cluster, count) = purged_cluster(1).await;
     // After a crash only the snapshot is left, and after a shutdown the newer state too.

@@ -283,7 +283,12 @@ impl Metadata {
         let (log, state) = (node.log.clone(), node.state.store().clone());
         let flushed = match node.kv {
             Kv::Disk(_) => {
-                blocking(move || log.flush_committed().and(may_block(|| state.seal()))).await
+                blocking(move || {
+                    // The sealed state lacks the entries that are not known to be committed.
+                    log.restore_deleted_files();
+                    log.flush_committed().and(may_block(|| state.seal()))
+                })
+                .await
             }
             Kv::Memory(_) => state.seal(),
         };

@@ -11,7 +11,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -303,16 +303,18 @@ impl LogStore {
     /// Has the node restart if a file of the log or the journal was shortened, or deleted and cannot
     /// be restored. The state still has their content, and a clean shutdown saves it. Blocks.
     pub(crate) fn check_files(&self) {
-        if let Some(path) = self
-            .log
-            .check_files()
-            .or_else(|| self.kv.check_journal_files())
-        {
+        if let Some(path) = self.restore_deleted_files() {
             let _ = self
                 .kv
                 .damaged_file()
                 .set(format!("{} was deleted or truncated", path.display()));
         }
+    }
+
+    /// Writes deleted files of the log and the journal again. Returns one that is lost, if any. Blocks.
+    pub(crate) fn restore_deleted_files(&self) -> Option<PathBuf> {
+        let lost_segment = self.log.check_files();
+        lost_segment.or_else(|| self.kv.check_journal_files())
     }
 
     fn put_meta(&self, key: &[u8], value: &impl Message) -> io::Result<()> {
