@@ -81,9 +81,11 @@ pub fn run(text: &str) {
     let names = |text: &str| -> BTreeSet<String> { text.split(',').map(str::to_owned).collect() };
     let is_equivalent = match key {
         Key::Regions => names(&displayed) == names(value),
+        // Amounts are shown in a canonical unit, which the round trip below checks.
+        Key::Untagged | Key::MinAge | Key::Bin | Key::Quota | Key::QuotaTags => true,
         _ => displayed == value || (is_number && displayed.parse() == value.parse::<u32>()),
     };
-    assert!(is_equivalent);
+    assert!(is_equivalent, "{key}={value} is shown as {displayed}");
     let mut reparsed = Settings::default();
     assert_eq!(reparsed.set(key, &displayed), Ok(()));
     assert_eq!(reparsed, settings);
