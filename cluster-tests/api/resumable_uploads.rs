@@ -151,6 +151,33 @@ async fn upload_survives_node_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_reports_a_node_that_finishes_an_upload_before_it_stops() {
+    let cluster = Cluster::start(3).await;
+    let (owner, timeout) = (cluster.client(0), Duration::from_secs(20));
+    let path = start_upload(&owner, "").await;
+    let stalled = owner.request(Method::PATCH, &path);
+    let stalled = stalled.body(stalling_body(Bytes::from("12"))).send();
+    let stop = async {
+        let has_arrived =
+            || async { (upload_status(&owner, &path).await.1 == "0-1").then_some(()) };
+        eventually("the bytes have arrived", timeout, has_arrived).await;
+        cluster.begin_stop(0);
+        let is_reported = || async {
+            let status = cluster.status(1).await?;
+            let is_named = status["reasons"].to_string().contains("is shutting down");
+            is_named.then_some(status)
+        };
+        eventually("the status reports the shutdown", timeout, is_reported).await
+    };
+    let status = tokio::select! {
+        _ = stalled => panic!("the upload was cut off"),
+        status = stop => status,
+    };
+    assert_eq!(status["healthy"], false);
+    assert_eq!(status["failure_tolerance"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn upload_on_unreachable_node_returns_503() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(1);

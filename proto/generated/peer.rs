@@ -327,6 +327,9 @@ pub struct NodeStatusResponse {
     /// as `erase_up_to` in EncryptionRecord
     #[prost(uint64, tag = "91")]
     pub secrets_erased_up_to: u64,
+    /// it is shutting down, and takes no new clients
+    #[prost(bool, tag = "92")]
+    pub is_stopping: bool,
 }
 /// The certificate that a node presents, or the one in its chain that expires first.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -461,6 +461,11 @@ impl Cluster {
         child.wait().expect("reap own child")
     }
 
+    /// Sends region `i` SIGTERM, without waiting for it to exit.
+    pub fn begin_stop(&self, i: usize) {
+        self.signal(i, Signal::TERM);
+    }
+
     pub fn pause(&self, i: usize) {
         self.signal(i, Signal::STOP);
     }

@@ -48,6 +48,10 @@ impl StatusInputs {
         self.check_replicas(&mut findings);
         self.check_policies(&mut findings);
         self.check_certificates(&mut findings);
+        for node in self.nodes.iter().filter(|node| self.is_stopping(node.id)) {
+            let line = format!("region {} (node {}) is shutting down", node.region, node.id);
+            findings.add(node.id == self.local_id || node.role.votes(), line);
+        }
         for join in &self.pending_joins {
             let (region, progress) = (&join.region, join.progress());
             findings.warnings.push(format!(

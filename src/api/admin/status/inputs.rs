@@ -132,6 +132,7 @@ impl StatusInputs {
         let local = self.nodes.iter().find(|node| node.id == self.local_id);
         let writable = writable
             && !self.is_stalled(self.local_id)
+            && !self.is_stopping(self.local_id)
             && !self
                 .statuses
                 .get(&self.local_id)
@@ -188,6 +189,11 @@ impl StatusInputs {
         status.is_some_and(|status| !volumes::stalled(status).is_empty())
     }
 
+    pub(super) fn is_stopping(&self, id: NodeId) -> bool {
+        let status = self.statuses.get(&id);
+        status.is_some_and(|status| status.is_stopping)
+    }
+
     /// Returns the regions that can store the blobs of a push now.
     pub fn storing_regions(&self, regions: &[Region]) -> BTreeSet<&RegionName> {
         let can_store = |node: &&NodeInfo| {
@@ -220,8 +226,11 @@ impl StatusInputs {
     }
 
     fn failure_tolerance(&self, regions: &[Region]) -> usize {
-        let is_live =
-            |node: &&NodeInfo| self.statuses.contains_key(&node.id) && !self.is_stalled(node.id);
+        let is_live = |node: &&NodeInfo| {
+            self.statuses.contains_key(&node.id)
+                && !self.is_stalled(node.id)
+                && !self.is_stopping(node.id)
+        };
         let live = self.nodes.iter().filter(is_live).map(|node| LiveNode {
             id: node.id,
             votes: self.raft.voters.contains(&node.id),
