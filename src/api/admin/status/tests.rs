@@ -443,6 +443,25 @@ fn full_metadata_volume_is_named_and_stops_pushes() {
 }
 
 #[test]
+fn stopping_node_fails_the_status_unless_it_is_another_learner() {
+    let stopping = |id: u64, role: Role| {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        inputs.nodes[id as usize - 1].role = role;
+        inputs.statuses.get_mut(&NodeId(id)).unwrap().is_stopping = true;
+        inputs.evaluate()
+    };
+    let line = format!("region r3 (node {}) is shutting down", NodeId(3));
+    let voter = stopping(3, Role::Voter);
+    assert!(!voter.healthy && voter.writable);
+    assert_eq!(voter.reasons, [line.as_str()]);
+    assert_eq!(voter.failure_tolerance, 0);
+    let learner = stopping(3, Role::Learner);
+    assert!(learner.healthy && learner.warnings.contains(&line));
+    let local = stopping(2, Role::Learner);
+    assert!(!local.healthy && !local.writable);
+}
+
+#[test]
 fn stalled_disk_is_named_and_fails_its_region() {
     let status = with_stalled_blobs(3).evaluate();
     assert!(!status.healthy && status.writable);
