@@ -21,7 +21,7 @@ pub fn node_status(
             // The directory now shows the space of another file system.
             (status.disk_total, status.disk_free) = (0, 0);
         }
-        status.is_stopping = registry.is_stopping();
+        status.is_stopping |= registry.is_stopping();
         status.registry_urls = registry.urls();
         status
             .certificates

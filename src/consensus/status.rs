@@ -196,6 +196,7 @@ impl Metadata {
             log_bytes_since_snapshot: log.map_or(0, |log| log.bytes_since_snapshot),
             snapshot_age_seconds: log.and_then(|log| log.snapshot_age_seconds),
             certificates: Vec::from_iter(peers.certificate_status()),
+            is_stopping: self.inner.node.stop.is_cancelled(),
             secrets_keys: self.inner.node.keyring.ids(),
             secrets_erased_up_to: self.inner.node.erased_up_to.load(Ordering::Acquire),
             ..Default::default()
