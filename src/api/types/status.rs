@@ -294,7 +294,7 @@ pub enum State {
     Draining,
     /// Is a cluster member but has not assumed its role yet.
     Joining,
-    /// Cannot be reached from the responding node.
+    /// Cannot be reached from the responding node, or is shutting down.
     Unreachable,
 }
 

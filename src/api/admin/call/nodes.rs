@@ -38,8 +38,8 @@ pub async fn node_statuses(api: &Api, nodes: &[NodeId]) -> io::Result<NodeStatus
     Ok(statuses)
 }
 
-/// Returns the nodes whose replicas can be pulled: those in a region where some node responds and
-/// can read its storage. A standby serves the bucket of its region's active node.
+/// Returns the nodes whose replicas can be pulled: those in a region where some node responds, is not
+/// shutting down, and can read its storage. A standby serves the bucket of its region's active node.
 pub(crate) fn serving(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Serving {
     let can_read = |status: &NodeStatusResponse| {
         let storage = status
@@ -50,7 +50,8 @@ pub(crate) fn serving(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Serving {
             .object_storage
             .as_ref()
             .and_then(|bucket| bucket.read.as_ref());
-        storage.is_none_or(|storage| storage.stalled_blob_volume.is_empty())
+        !status.is_stopping
+            && storage.is_none_or(|storage| storage.stalled_blob_volume.is_empty())
             && reads.is_none_or(|reads| !reads.failing)
     };
     Serving::new(nodes, |region| {

@@ -185,6 +185,11 @@ mod tests {
         let is_allowed = |inputs: &StatusInputs| check_other_regions(inputs, "r2").is_ok();
         assert!(!is_allowed(&with_learner(&[1, 2, 4])), "the quorum");
 
+        let mut inputs = with_learner(&[1, 2, 3, 4]);
+        assert!(is_allowed(&inputs));
+        inputs.statuses.values_mut().next().unwrap().is_stopping = true;
+        assert!(!is_allowed(&inputs), "a voter that is shutting down");
+
         let mut inputs = with_learner(&[1, 2, 3]);
         inputs.policies.push(policy("eu", "r1,r2"));
         assert!(is_allowed(&inputs));

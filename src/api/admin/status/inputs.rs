@@ -194,13 +194,16 @@ impl StatusInputs {
         status.is_some_and(|status| status.is_stopping)
     }
 
+    fn is_working(&self, id: NodeId) -> bool {
+        self.statuses.contains_key(&id) && !self.is_stalled(id) && !self.is_stopping(id)
+    }
+
     /// Returns the regions that can store the blobs of a push now.
     pub fn storing_regions(&self, regions: &[Region]) -> BTreeSet<&RegionName> {
         let can_store = |node: &&NodeInfo| {
             node.keeps_blobs()
                 && !node.draining
-                && self.statuses.contains_key(&node.id)
-                && !self.is_stalled(node.id)
+                && self.is_working(node.id)
                 && !object_storage::blocks_pushes(regions, node)
         };
         let storing = self.nodes.iter().filter(can_store);
@@ -226,11 +229,7 @@ impl StatusInputs {
     }
 
     fn failure_tolerance(&self, regions: &[Region]) -> usize {
-        let is_live = |node: &&NodeInfo| {
-            self.statuses.contains_key(&node.id)
-                && !self.is_stalled(node.id)
-                && !self.is_stopping(node.id)
-        };
+        let is_live = |node: &&NodeInfo| self.is_working(node.id);
         let live = self.nodes.iter().filter(is_live).map(|node| LiveNode {
             id: node.id,
             votes: self.raft.voters.contains(&node.id),
@@ -528,7 +527,8 @@ impl StatusInputs {
         // `boot` is 0 until the node has announced its first start.
         let has_assumed_role =
             info.boot > 0 && (!info.role.votes() || self.raft.voters.contains(&info.id));
-        let state = if status.is_none() {
+        // Maintenance, drills and membership changes must not rely on a node that is about to exit.
+        let state = if status.is_none_or(|status| status.is_stopping) {
             State::Unreachable
         } else if !has_assumed_role {
             State::Joining

@@ -453,12 +453,21 @@ fn stopping_node_fails_the_status_unless_it_is_another_learner() {
     let line = format!("region r3 (node {}) is shutting down", NodeId(3));
     let voter = stopping(3, Role::Voter);
     assert!(!voter.healthy && voter.writable);
-    assert_eq!(voter.reasons, [line.as_str()]);
+    assert_eq!(voter.reasons, ["region r3 is unreachable", line.as_str()]);
     assert_eq!(voter.failure_tolerance, 0);
     let learner = stopping(3, Role::Learner);
     assert!(learner.healthy && learner.warnings.contains(&line));
     let local = stopping(2, Role::Learner);
     assert!(!local.healthy && !local.writable);
+}
+
+#[test]
+fn replicas_of_a_stopping_node_do_not_count() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.statuses.get_mut(&NodeId(3)).unwrap().is_stopping = true;
+    let (shared, lost) = ([placement(&[1, 3], 1, 50)], [NodeId(1)].into());
+    assert_eq!(inputs.serving().cost(&shared, &lost), (1, 50));
+    assert_eq!(inputs.storing_regions(&inputs.evaluate().regions).len(), 2);
 }
 
 #[test]
