@@ -107,6 +107,10 @@ impl StatusInputs {
         let regions = self.regions();
         let is_live = |id: &NodeId| self.statuses.contains_key(id);
         let leader = self.raft.leader.filter(is_live);
+        // Raft notices a lost quorum only some seconds after the leader's own requests fail.
+        let (reachable, needed) = self.voter_counts();
+        let leads_minority = leader == Some(self.local_id) && reachable < needed;
+        let leader = leader.filter(|_| !leads_minority);
         let writable = leader.is_some() && self.raft.writable;
         let mut reasons = self.reasons(&regions, leader, writable);
         let findings = self.check_guarantees();
@@ -334,10 +338,15 @@ impl StatusInputs {
         running.filter(|maintenance| maintenance.region == region)
     }
 
-    fn no_leader_reason(&self) -> String {
+    /// Returns the number of voters that responded, and the number that a quorum requires.
+    fn voter_counts(&self) -> (usize, usize) {
         let voters = &self.raft.voters;
         let reachable = voters.iter().filter(|id| self.statuses.contains_key(id));
-        let (reachable, needed) = (reachable.count(), voters.len() / 2 + 1);
+        (reachable.count(), voters.len() / 2 + 1)
+    }
+
+    fn no_leader_reason(&self) -> String {
+        let (voters, (reachable, needed)) = (&self.raft.voters, self.voter_counts());
         let local = self.statuses.get(&self.local_id);
         let stalled = local.map(volumes::stalled).unwrap_or_default();
         if stalled

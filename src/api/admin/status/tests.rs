@@ -210,6 +210,11 @@ fn explains_why_pushes_are_blocked() {
     let reason = &alone.reasons[0];
     assert!(reason.contains("can reach 1 of 3 voters"), "{reason}");
     assert!(reason.contains("`roadstead recover --help`"), "{reason}");
+    let mut last_leader = three_regions(&[2]);
+    last_leader.raft.leader = Some(NodeId(2));
+    let status = last_leader.evaluate();
+    assert_eq!((status.leader, status.writable), (None, false));
+    assert_eq!(status.reasons, alone.reasons);
     let mut not_joined = three_regions(&[2]);
     (not_joined.raft.leader, not_joined.raft.voters) = (None, Vec::new());
     let reason = &not_joined.evaluate().reasons[0];
