@@ -304,3 +304,19 @@ async fn quota_limits_pushes_and_hold_blocks_deletion() {
     run_json(&cluster, 0, &["hold", "end", "team/app:v1"]);
     run_json(&cluster, 0, &["image", "delete", "team/app:v1", "--yes"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn untagged_image_on_hold_has_no_expiry() {
+    let cluster = Cluster::start(1).await;
+    let image = Image::small("held");
+    let (client, digest) = (cluster.client(0), image.digest.to_string());
+    assert_eq!(client.push("team/app", &digest, &image).await.unwrap(), 201);
+    let run = |args: &[&str]| run_json(&cluster, 0, args);
+    let expires =
+        || run(&["repo", "untagged", "team/app"])["manifests"][0]["seconds_left"].is_u64();
+    run(&["policy", "set", "team", "untagged=30d"]);
+    assert!(expires());
+    let reference = format!("team/app@{digest}");
+    run(&["hold", "set", &reference, "--until", "2999-12-31"]);
+    assert!(!expires());
+}

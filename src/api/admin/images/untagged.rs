@@ -1,8 +1,6 @@
 //! Lists a repository's untagged, unreferenced manifests and when the `untagged` policy deletes
 //! them.
 
-use std::collections::BTreeSet;
-
 use axum::Json;
 use axum::extract::{Path, State};
 
@@ -13,7 +11,7 @@ use crate::api::admin::call::{
 use crate::api::types::{UntaggedManifest, UntaggedManifests};
 use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::oci::{Digest, RepositoryName};
-use crate::state::View;
+use crate::state::{Cause, Deletion, View};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -45,33 +43,29 @@ async fn list(
     let subject = format!("repository {name}");
     let lookup = |view: &View| Ok(view.has_repository(&name)?.then_some(()));
     let ((), staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
-    let repository = name.clone();
+    let (repository, limit) = (name.clone(), page.limit(MAX_PAGE_SIZE));
+    let day_ms = api.metadata.tuning().day_ms;
     let walked = api.walk(move |view| {
         let days = view.policy(&(&repository).into())?.untagged_days.value;
-        let (found, mut reported) = (view.untagged(&repository)?, BTreeSet::new());
-        for manifest in &found {
-            if view.is_protected_by_report(&repository, &manifest.digest)? {
-                reported.insert(manifest.digest.clone());
-            }
+        let (found, now_ms) = (view.untagged(&repository)?, view.log_time_ms()?);
+        let rest = found
+            .iter()
+            .filter(|manifest| Some(&manifest.digest) > after.as_ref());
+        let mut manifests = Vec::new();
+        for manifest in rest.take(limit) {
+            let deletion = Deletion::Manifest(&manifest.digest);
+            let guard = view.check_delete(&repository, deletion, Cause::Policy)?;
+            manifests.push(UntaggedManifest {
+                digest: manifest.digest.to_string(),
+                pushed_at_ms: manifest.pushed_at_ms,
+                seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms)
+                    .filter(|_| guard.is_ok())
+                    .map(|left| left / 1000),
+            });
         }
-        Ok((days, view.log_time_ms()?, found, reported))
+        Ok((days, manifests))
     });
-    let (days, now_ms, found, reported) = walked.await?;
-    let day_ms = api.metadata.tuning().day_ms;
-    let limit = page.limit(MAX_PAGE_SIZE);
-    let rest = found
-        .iter()
-        .filter(|manifest| Some(&manifest.digest) > after.as_ref());
-    let manifests: Vec<UntaggedManifest> = rest
-        .take(limit)
-        .map(|manifest| UntaggedManifest {
-            digest: manifest.digest.to_string(),
-            pushed_at_ms: manifest.pushed_at_ms,
-            seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms)
-                .filter(|_| !reported.contains(&manifest.digest))
-                .map(|left| left / 1000),
-        })
-        .collect();
+    let (days, manifests) = walked.await?;
     let last = manifests.last().filter(|_| manifests.len() == limit);
     Ok(Json(UntaggedManifests {
         repository: name.to_string(),

@@ -7,7 +7,6 @@ use crate::db::decode::invalid;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::deletion::guard::Deletion;
 use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
 use crate::state::query::images::contents::Image;
 use crate::state::query::view::View;
@@ -262,16 +261,5 @@ impl View {
             return Ok(BTreeMap::new());
         }
         self.dry_run(|apply| apply.reported_among(repository.as_str(), manifests))
-    }
-
-    /// Returns whether a report protects the manifest from automatic deletion.
-    pub(crate) fn is_protected_by_report(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-    ) -> io::Result<bool> {
-        let found = self
-            .dry_run(|apply| apply.check_reports(repository, Deletion::Manifest(digest), digest))?;
-        Ok(found.is_some())
     }
 }
