@@ -104,19 +104,24 @@ impl fmt::Display for Key {
 #[error("{0}")]
 pub struct Invalid(pub(super) String);
 
+impl Invalid {
+    /// Describes `text`, which is none of the key `names`.
+    pub(crate) fn key(text: &str, names: &[&'static str]) -> Invalid {
+        let excerpt: String = text.chars().take(40).collect();
+        let hint = match spelling::nearest(text, names.iter().copied()) {
+            Some(suggestion) => format!("did you mean {suggestion}?"),
+            None => format!("valid keys are {}", names.join(", ")),
+        };
+        Invalid(format!("{excerpt:?} is not a policy key: {hint}"))
+    }
+}
+
 impl FromStr for Key {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let names = || Key::all().map(Key::as_str);
-        if let Some(key) = Key::all().find(|key| key.as_str() == text) {
-            return Ok(key);
-        }
-        let excerpt: String = text.chars().take(40).collect();
-        let hint = match spelling::nearest(text, names()) {
-            Some(suggestion) => format!("did you mean {suggestion}?"),
-            None => format!("valid keys are {}", names().collect::<Vec<_>>().join(", ")),
-        };
-        Err(Invalid(format!("{excerpt:?} is not a policy key: {hint}")))
+        let key = Key::all().find(|key| key.as_str() == text);
+        // The state machine stores this message in refusals, so it must not change.
+        key.ok_or_else(|| Invalid::key(text, &Vec::from_iter(Key::all().map(Key::as_str))))
     }
 }

@@ -10,11 +10,9 @@ use crate::api::admin::configuration::kind::{
 };
 use crate::api::types::PolicySpec;
 use crate::model::access::networks::Networks;
-use crate::model::policy::Immutable;
-use crate::model::policy::{Delegate, Key, Prefix, Settings, ancestors};
+use crate::model::policy::{Delegate, Immutable, Invalid, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::model::spelling;
 use crate::state::{View, keys};
 
 /// Returns the declared prefixes whose own administrators manage retention once the configuration
@@ -61,15 +59,12 @@ pub fn networks_step(prefix: &str, networks: Option<&Networks>) -> pb::SetNetwor
 
 /// Parses a policy key. Returns `None` for [`Key::ANONYMOUS_FROM`].
 pub fn parse_key(text: &str) -> Result<Option<Key>, String> {
-    match (
-        text.parse(),
-        spelling::nearest(text, [Key::ANONYMOUS_FROM].into_iter()),
-    ) {
-        _ if text == Key::ANONYMOUS_FROM => Ok(None),
-        (Ok(key), _) => Ok(Some(key)),
-        (Err(_), Some(key)) => Err(format!("{text:?} is not a policy key: did you mean {key}?")),
-        (Err(error), None) => Err(error.to_string()),
+    if text == Key::ANONYMOUS_FROM {
+        return Ok(None);
     }
+    let names = Vec::from_iter(Key::documented().map(|(name, _)| name));
+    let key = text.parse().map(Some);
+    key.map_err(|_| Invalid::key(text, &names).to_string())
 }
 
 pub fn parse_anonymous_from(text: &str) -> Result<Networks, String> {
@@ -208,4 +203,11 @@ impl Kind for PolicySpec {
         let policy = Step::ReplacePolicy(pb::SetPolicy { prefix, set: None });
         Ok([policy].into_iter().chain(rule).collect())
     }
+}
+
+#[test]
+fn error_for_an_unknown_key_covers_anonymous_from() {
+    let error = |text| parse_key(text).unwrap_err();
+    assert!(error("retention").ends_with("delegate, anonymous-from"));
+    assert!(error("anonymous_from").ends_with("did you mean anonymous-from?"));
 }
