@@ -328,7 +328,7 @@ refusals! {
 refusals! {
     not_a_member(node): Membership "node {node} is not a member";
     drain_of_last_region(): Membership "it is the last region that keeps blobs and is not draining: add another one first"
-        => "cannot drain the last active data region; add another data region first";
+        => "the last active data region must keep storing images; add another data region first";
     removal_has_begun(): Membership "its removal has begun, and cannot be taken back: let it end, then add the region anew"
         => "the region is being removed, and a removal cannot be canceled; wait for it to finish, then add the region again";
     removal_has_not_begun(): Membership "its removal has not begun";
