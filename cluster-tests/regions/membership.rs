@@ -375,6 +375,18 @@ async fn draining_two_of_three_regions_blocks_pushes() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_warns_if_pushes_stop_because_another_region_is_down() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let warning = "pushes to * would stop without the replicas of r2";
+    assert!(!run_ok(&cluster, "region drain r2").contains(warning));
+    run_ok(&cluster, "region resume r2");
+    cluster.stop(2);
+    let message = run_ok(&cluster, "region drain r2");
+    assert!(message.contains(warning), "{message}");
+}
+
 /// The new region has a wrong `--peer-advertise` address.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_joiner_is_rejected_with_reason() {

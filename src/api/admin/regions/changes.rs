@@ -13,7 +13,9 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
-use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
+use crate::api::admin::regions::removal::{
+    Obstacle, QUORUM_HINT, plan_removal, push_outage_reason,
+};
 use crate::api::admin::regions::tolerance::{
     push_capacity_warning, quorum_loss_reason, standby_relay_loss_reason, tolerance,
 };
@@ -99,6 +101,7 @@ async fn drain(
         grace_ms: seconds * 1000,
     });
     let detail = format!("grace period {seconds} s");
+    let outage = push_outage_reason(&api, &node.region).await?;
     caller.commit("region-drain", &name, detail, drain).await?;
     let view = api.metadata.view();
     let mut response = change_response(&view.nodes()?, name, Some(node.target_role()))?;
@@ -106,6 +109,12 @@ async fn drain(
     let warning = push_capacity_warning(data_regions, view.needed_under(&Prefix::All)?, &policy);
     let warnings = &mut response.0.tolerance.warnings;
     warnings.extend(warning);
+    warnings.extend(outage.map(|reason| {
+        format!(
+            "{reason}; restore that region, or run `roadstead region resume {}`",
+            node.region
+        )
+    }));
     let active = view.regions_with_blobs()?;
     for policy in view.ack_policies()? {
         if policy

@@ -6,13 +6,13 @@ use axum::extract::{Path, State};
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::member_node;
+use crate::api::admin::regions::removal::push_outage_reason;
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::admin::status::gather;
 use crate::api::types::RegionChanged;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::topology::{RegionName, Role};
+use crate::model::topology::Role;
 use crate::state::View;
 use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 use crate::state::query::NodeInfo;
@@ -51,8 +51,13 @@ async fn set(
         api.metadata.view().data_regions()?,
     );
     refuse_if_leaving(&node)?;
-    if !node.is_remote() && node.role == Role::Learner {
-        check_pushes_without(&api, &node.region).await?;
+    if !node.is_remote()
+        && node.role == Role::Learner
+        && let Some(reason) = push_outage_reason(&api, &node.region).await?
+    {
+        let hint =
+            "nothing was changed; try again when `roadstead status` shows that all regions are up";
+        return Err(ApiError::conflict(reason, hint));
     }
     let drain = Command::Drain(pb::Drain {
         node: node.id.0,
@@ -85,36 +90,6 @@ fn refuse_if_leaving(node: &NodeInfo) -> Result<(), ApiError> {
             format!("region {} is draining", node.region),
             hint,
         ));
-    }
-    Ok(())
-}
-
-/// Fails if pushes depend on the replicas of `region` while another region is out of service. The
-/// state machine does not know which regions are reachable.
-async fn check_pushes_without(api: &Api, region: &RegionName) -> Result<(), ApiError> {
-    let (inputs, configured) = (
-        gather(api, true).await?,
-        api.metadata.view().regions_with_blobs()?,
-    );
-    let mut working = inputs.storing_regions(&inputs.evaluate().regions);
-    working.remove(region);
-    for policy in &inputs.policies {
-        let remaining = configured
-            .iter()
-            .filter(|other| *other != region && policy.regions.has(other));
-        let available = working
-            .iter()
-            .filter(|other| policy.regions.has(other))
-            .count();
-        if policy.regions.has(region) && available < policy.required.min(remaining.count()) {
-            return Err(ApiError::conflict(
-                format!(
-                    "pushes to {} would stop without the replicas of {region}, because another region is out of service",
-                    policy.prefix
-                ),
-                "nothing was changed; try again when `roadstead status` shows that all regions are up",
-            ));
-        }
     }
     Ok(())
 }

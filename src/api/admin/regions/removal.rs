@@ -2,15 +2,16 @@
 //! removal itself, forced or not, all use this plan.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::{
     quorum_loss_reason, relay_loss_reason, removal_tolerance,
 };
-use crate::api::admin::status::StatusInputs;
+use crate::api::admin::status::{StatusInputs, gather};
 use crate::api::types::{Status, Tolerance};
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::NodeInfo;
 
 /// A reason to refuse a removal.
@@ -78,6 +79,29 @@ pub(super) fn plan_removal(
         tolerance,
         lost,
     })
+}
+
+/// Describes the pushes that depend on the replicas of `region` because another region is out of
+/// service. The state machine does not know which regions are reachable.
+pub(super) async fn push_outage_reason(
+    api: &Api,
+    region: &RegionName,
+) -> io::Result<Option<String>> {
+    let inputs = gather(api, true).await?;
+    let configured = api.metadata.view().regions_with_blobs()?;
+    let working = inputs.storing_regions(&inputs.evaluate().regions);
+    let blocked = inputs.policies.iter().find(|policy| {
+        let is_alternative = |other: &&RegionName| *other != region && policy.regions.has(other);
+        let remaining = configured.iter().filter(is_alternative).count();
+        let available = working.iter().copied().filter(is_alternative).count();
+        policy.regions.has(region) && available < policy.required.min(remaining)
+    });
+    Ok(blocked.map(|policy| {
+        format!(
+            "pushes to {} would stop without the replicas of {region}, because another region is out of service",
+            policy.prefix
+        )
+    }))
 }
 
 /// Describes the policies, pins and leader preference that refer to the region of `node`.
