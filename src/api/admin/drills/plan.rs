@@ -205,9 +205,11 @@ async fn in_use_check(
 }
 
 fn quorum_check(region: &Region, status: &Status) -> DrillCheck {
-    let regions = status.regions.iter();
-    let voters = regions.filter(|entry| entry.role.votes()).count();
-    let remaining = voters - usize::from(region.role.votes());
+    let voters = status.regions.iter().filter(|entry| entry.role.votes());
+    let remains = |entry: &&Region| {
+        entry.name != region.name && entry.active_node_state() != types::State::Unreachable
+    };
+    let (remaining, voters) = (voters.clone().filter(remains).count(), voters.count());
     let quorum = voters / 2 + 1;
     check(
         "the other regions have a quorum",
@@ -333,6 +335,13 @@ mod tests {
     use super::*;
     use crate::api::admin::status::tests;
     use crate::api::types::{StalledVolume, VolumeKind};
+
+    #[test]
+    fn unreachable_voters_do_not_count_toward_the_quorum() {
+        let passes = |status: Status| quorum_check(&status.regions[2], &status).ok;
+        assert!(passes(tests::sample()));
+        assert!(!passes(tests::sample_without_the_leader()));
+    }
 
     #[test]
     fn failed_regions_do_not_count_toward_ack() {
