@@ -85,7 +85,12 @@ async fn a_remote_learner_caches_and_confirms_but_holds_no_replica() {
     near.pull("solo", "v1", &images[0]).await.unwrap();
 
     cluster.heal();
-    expect(&cluster, "region remote r3 --off", 0, "ordinary learner");
+    expect(
+        &cluster,
+        "region remote r3 --off",
+        0,
+        "r3 is no longer remote",
+    );
     eventually("the region stores replicas again", TIMEOUT, || async {
         let status = cluster.status(0).await?;
         (status["regions"][2]["blobs_held"].as_u64()? >= 6).then_some(())

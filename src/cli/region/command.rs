@@ -194,9 +194,9 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Place(args) => location::run(args, &client, format).await,
         Command::Remote { region, off } => {
             let (method, state) = if off {
-                (Method::DELETE, "an ordinary learner")
+                (Method::DELETE, "no longer remote")
             } else {
-                (Method::PUT, "remote")
+                (Method::PUT, "becoming remote")
             };
             let changed: RegionChanged = client
                 .call(method, &format!("/api/v1/regions/{region}/remote"))
@@ -204,7 +204,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let next_step = "check progress with `roadstead status`";
             show_change(
                 &changed,
-                &format!("{region} is becoming {state}\n"),
+                &format!("{region} is {state}\n"),
                 next_step,
                 format,
             )
