@@ -387,6 +387,25 @@ async fn drain_warns_if_pushes_stop_because_another_region_is_down() {
     assert!(message.contains(warning), "{message}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_plan_warns_if_pushes_stop_because_another_region_is_down() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    run_ok(&cluster, "region demote r2");
+    run_ok(&cluster, "region demote r3");
+    let is_only_voter = || async {
+        let status = cluster.status(0).await?;
+        let regions = status["regions"].as_array()?.iter();
+        (regions.filter(|region| region["role"] == "voter").count() == 1).then_some(())
+    };
+    eventually("r1 is the only voter", TIMEOUT, is_only_voter).await;
+    let warning = "pushes to * would stop without the replicas of r2";
+    assert!(!run_ok(&cluster, "region remove r2 --dry-run").contains(warning));
+    cluster.stop(2);
+    let message = run_ok(&cluster, "region remove r2 --dry-run");
+    assert!(message.contains(warning), "{message}");
+}
+
 /// The new region has a wrong `--peer-advertise` address.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_joiner_is_rejected_with_reason() {

@@ -101,7 +101,7 @@ async fn drain(
         grace_ms: seconds * 1000,
     });
     let detail = format!("grace period {seconds} s");
-    let outage = push_outage_reason(&api, &node.region).await?;
+    let outage = push_outage_reason(&api, &gather(&api, true).await?, &node.region)?;
     caller.commit("region-drain", &name, detail, drain).await?;
     let view = api.metadata.view();
     let mut response = change_response(&view.nodes()?, name, Some(node.target_role()))?;

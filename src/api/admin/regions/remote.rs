@@ -8,6 +8,7 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::removal::push_outage_reason;
 use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::status::gather;
 use crate::api::types::RegionChanged;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -53,7 +54,7 @@ async fn set(
     refuse_if_leaving(&node)?;
     if !node.is_remote()
         && node.role == Role::Learner
-        && let Some(reason) = push_outage_reason(&api, &node.region).await?
+        && let Some(reason) = push_outage_reason(&api, &gather(&api, true).await?, &node.region)?
     {
         let hint =
             "nothing was changed; try again when `roadstead status` shows that all regions are up";

@@ -9,7 +9,7 @@ use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::{
     quorum_loss_reason, relay_loss_reason, removal_tolerance,
 };
-use crate::api::admin::status::{StatusInputs, gather};
+use crate::api::admin::status::StatusInputs;
 use crate::api::types::{Status, Tolerance};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::NodeInfo;
@@ -62,6 +62,8 @@ pub(super) fn plan_removal(
         })
     };
     let mut tolerance = removal_tolerance(status, &nodes, name);
+    let outage = push_outage_reason(api, inputs, &node.region)?;
+    tolerance.warnings.extend(outage);
     tolerance.warnings.extend(dependents(inputs, &node));
     if api.peers.certificate_status().is_some()
         && view.ca()?.is_none()
@@ -83,11 +85,11 @@ pub(super) fn plan_removal(
 
 /// Describes the pushes that depend on the replicas of `region` because another region is out of
 /// service. The state machine does not know which regions are reachable.
-pub(super) async fn push_outage_reason(
+pub(super) fn push_outage_reason(
     api: &Api,
+    inputs: &StatusInputs,
     region: &RegionName,
 ) -> io::Result<Option<String>> {
-    let inputs = gather(api, true).await?;
     let configured = api.metadata.view().regions_with_blobs()?;
     let working = inputs.storing_regions(&inputs.evaluate().regions);
     let blocked = inputs.policies.iter().find(|policy| {
@@ -99,7 +101,7 @@ pub(super) async fn push_outage_reason(
     Ok(blocked.map(|policy| {
         format!(
             "pushes to {} would stop without the replicas of {region}, because another region is out of service",
-            policy.prefix
+            inputs.prefix_name(policy)
         )
     }))
 }
