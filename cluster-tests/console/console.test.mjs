@@ -503,6 +503,17 @@ test('a fourth region joins by what the page says, moves on the map, and leaves'
   await page.getByText('region-remove').waitFor();
 });
 
+test('a drain that stops pushes shows its warning until the region is resumed', async () => {
+  await cluster.api('POST', '/regions/us-east/drain', {});
+  await go('regions/ap-south');
+  await act('Drain …');
+  const warning = page.getByRole('alert').filter({ hasText: 'pushes require 2 data regions' });
+  await warning.waitFor();
+  await act('Resume');
+  await warning.waitFor({ state: 'detached' });
+  await cluster.api('POST', '/regions/us-east/resume');
+});
+
 test('each command line that was shown is one', () => {
   assert.ok(commands.size > 20, [...commands].join('\n'));
   const refused = [...commands].filter(command => {

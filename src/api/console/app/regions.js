@@ -162,12 +162,15 @@ function Changes({ region, status, done }) {
   const { name } = region, at = `/regions/${name}`;
   const isPreferred = status?.preferred_leader === name;
   const other = region.role === 'voter' ? 'learner' : 'voter';
-  return html`<div class="buttons left">
+  const [drained, setDrained] = useState();
+  const warnings = region.drain && drained?.region === name ? drained.warnings : [];
+  return html`${warnings.map(warning => html`<p class="warning" role="alert">${withCode(warning)}</p>`)}
+  <div class="buttons left">
     ${region.drain
       ? html`<${Action} label="Resume" title="Resume ${name}" command="roadstead region resume ${name}"
           run=${() => call('POST', `${at}/resume`).then(() => null)} done=${done}><p>Stops the drain. Replicas in this region count toward replication targets again.</p><//>`
       : html`<${Action} label="Drain …" title="Drain ${name}" command="roadstead region drain ${name} --grace 10m" done=${done}
-          run=${() => call('POST', `${at}/drain`, { grace_seconds: 600 }).then(() => null)}>
+          run=${() => call('POST', `${at}/drain`, { grace_seconds: 600 }).then(setDrained).then(() => null)}>
           <p>Replicas in this region stop counting toward replication targets and are recreated in other regions.
             The region accepts pushes for another 10 minutes. Use Resume to undo the drain.</p><//>`}
     <${Action} label="Maintenance …" submitLabel="Start maintenance" title="Put ${name} into maintenance" done=${done}
