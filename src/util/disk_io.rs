@@ -55,11 +55,19 @@ pub(crate) struct Waiters(Semaphore);
 
 impl Default for Waiters {
     fn default() -> Waiters {
-        Waiters(Semaphore::new(MAX_WAITERS))
+        Waiters::new(MAX_WAITERS)
     }
 }
 
 impl Waiters {
+    pub const fn new(slots: usize) -> Waiters {
+        Waiters(Semaphore::const_new(slots))
+    }
+
+    pub fn free_slots(&self) -> usize {
+        self.0.available_permits()
+    }
+
     /// Runs `work` inside [`may_block`], or fails if too many threads are waiting already. A caller
     /// that is inside [`may_block`] itself needs no slot.
     pub fn run<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {

@@ -5,6 +5,7 @@ pub(crate) mod backoff;
 pub mod budget;
 pub mod clock;
 pub(crate) mod disk_io;
+pub(crate) mod disk_reads;
 pub mod durability;
 pub(crate) mod http_client;
 pub(crate) mod input_file;

@@ -23,6 +23,7 @@ use crate::model::oci::Reference;
 use crate::registry;
 use crate::registry::{Registry, Repository, Step};
 use crate::util::budget::Budget;
+use crate::util::disk_reads;
 
 /// Marks a response that only `anonymous-from` has allowed, which a shared cache must not store.
 #[derive(Clone)]
@@ -62,6 +63,7 @@ pub async fn dispatch(
             _ => Ok(json_response(&json!({}))),
         };
     };
+    disk_reads::wait_for_capacity().await;
     let (mut authorized, mut is_by_network) =
         (registry.authorize(&caller.principal, action, name), false);
     if let Err(registry::Error::NotAllowed { .. }) = authorized

@@ -16,14 +16,6 @@ pub enum Tree {
 }
 
 impl Tree {
-    /// Runs `read`, which may wait for the engine's writes, without blocking the async runtime.
-    pub fn guard_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        match self {
-            Tree::Sled(tree) => tree.guard_read(read),
-            Tree::Memory(_) => read(),
-        }
-    }
-
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self {
             Tree::Sled(tree) => tree.guard_read(|| tree.get(key)),

@@ -9,7 +9,11 @@ const MAX_GAPS: usize = 16;
 
 /// Key ranges without a live key, oldest first.
 #[derive(Default)]
-pub struct Gaps(Vec<Range<Vec<u8>>>);
+pub struct Gaps {
+    ranges: Vec<Range<Vec<u8>>>,
+    /// Counts the writes, each of which can invalidate the gap that a running scan finds.
+    pub fills: u64,
+}
 
 fn contains(gap: &Range<Vec<u8>>, key: &[u8]) -> bool {
     gap.start.as_slice() <= key && key < gap.end.as_slice()
@@ -18,22 +22,23 @@ fn contains(gap: &Range<Vec<u8>>, key: &[u8]) -> bool {
 impl Gaps {
     /// Returns the key at which a scan from `start` can begin.
     pub fn skip<'a>(&'a self, start: &'a [u8]) -> &'a [u8] {
-        let gaps = self.0.iter().filter(|gap| contains(gap, start));
+        let gaps = self.ranges.iter().filter(|gap| contains(gap, start));
         gaps.map(|gap| gap.end.as_slice()).max().unwrap_or(start)
     }
 
     /// Records that `gap` has no live key.
     pub fn record(&mut self, gap: Range<Vec<u8>>) {
-        self.0.retain(|known| !contains(&gap, &known.start));
-        if self.0.len() == MAX_GAPS {
-            self.0.remove(0);
+        self.ranges.retain(|known| !contains(&gap, &known.start));
+        if self.ranges.len() == MAX_GAPS {
+            self.ranges.remove(0);
         }
-        self.0.push(gap);
+        self.ranges.push(gap);
     }
 
     /// Records that `key` has a value now.
     pub fn fill(&mut self, key: &[u8]) {
-        for gap in self.0.iter_mut().filter(|gap| contains(gap, key)) {
+        self.fills += 1;
+        for gap in self.ranges.iter_mut().filter(|gap| contains(gap, key)) {
             gap.end = key.to_vec();
         }
     }

@@ -7,6 +7,7 @@
 //! journal, and is durable once a sync completes. The replicated state is a layered tree over a
 //! snapshot file, and its other layers can be rebuilt from the Raft log.
 
+mod backing;
 pub(crate) mod batch;
 mod engine;
 pub(crate) mod error;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::db::kv::backing::Base;
 use crate::db::kv::batch::{Batch, Pair, prefix_end};
 use crate::db::kv::paging::paged;
 use crate::db::kv::{engine, journal, memory, write_behind};
@@ -21,7 +22,7 @@ pub enum Tree {
     Deferred(Arc<write_behind::Tree>),
 }
 
-impl write_behind::Base for Tree {
+impl Base for Tree {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         Tree::get(self, key)
     }

@@ -6,6 +6,7 @@
 //! Invariants:
 //!
 //! - Readers see each batch immediately and atomically.
+//! - No lock that a write needs is held while the disk is read.
 //! - After [`Tree::flush`], the engine holds only complete batches.
 //! - The cached key ranges always match the tree.
 //! - The amount of unflushed data is bounded. A writer blocks at that bound, so an async task must
@@ -20,14 +21,14 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 
 use bytes::Bytes;
 
+use crate::db::kv::backing::{Backing, Base, Flushed, Readers};
 use crate::db::kv::batch::{
     Batch, MergedWrites, Pair, Withheld, Write, is_inverted_range, prefix_end,
 };
 use crate::db::kv::engine;
 use crate::db::kv::gaps::Gaps;
 use crate::db::kv::layered::layers::Layers;
-use crate::db::kv::scan::scan_pages;
-use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_tree, scan_writes, successor};
+use crate::db::kv::scan::{Change, KeyRange, overlay, scan_writes, successor};
 use crate::util::disk_io::{Waiters, may_block};
 
 /// A flush starts once the buffer exceeds its capacity by this much.
@@ -40,67 +41,21 @@ const WRITE_OVERHEAD_BYTES: usize = 128;
 const MAX_READ_ATTEMPTS: usize = 100;
 /// A scan that begins with this many tombstones records them as a gap.
 const MIN_GAP_TOMBSTONES: usize = 32;
+/// The buffered writes that the first attempt at a page copies, at most.
+const INITIAL_COPIED_WRITES: usize = 1024;
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const PAGE_SIZE: usize = 16;
 
-/// The tree below an overlay, which is only read.
-pub(super) trait Base: Send + Sync {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
-    fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, limit: usize) -> io::Result<Vec<Pair>>;
-}
-
-/// The destination of flushed writes.
-#[derive(Clone)]
-enum Backing {
-    Plain(engine::Tree),
-    Layered(Layers),
-    Borrowed(Arc<dyn Base>),
-}
-
-impl Backing {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        match self {
-            Backing::Plain(tree) => tree.get(key),
-            Backing::Layered(layers) => layers.get(key),
-            Backing::Borrowed(tree) => tree.get(key),
-        }
-    }
-
-    fn scan<'a>(&'a self, range: &'a KeyRange) -> Scan<'a> {
-        match self {
-            Backing::Plain(tree) => {
-                let pairs = scan_tree(tree, range.clone());
-                Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))))
-            }
-            Backing::Layered(layers) => layers.scan(range),
-            Backing::Borrowed(tree) => {
-                let pairs = scan_pages(|from, to, limit| tree.page(from, to, limit), range.clone());
-                Box::new(pairs.map(|pair| pair.map(|(key, value)| (key, Some(value)))))
-            }
-        }
-    }
-
-    fn apply(&self, writes: &MergedWrites) -> io::Result<()> {
-        match self {
-            Backing::Plain(tree) => tree.apply(writes),
-            Backing::Layered(layers) => layers.apply(writes),
-            Backing::Borrowed(_) => Err(io::Error::other("an overlay cannot be flushed")),
-        }
-    }
-}
-
-/// The content of the tree. A reader holds its lock for the whole read.
+/// The content of the tree. Its lock is held only for work in memory.
 struct Buffer {
-    backing: Backing,
+    flushed: Flushed,
     /// Writes that have not been handed to the flusher.
     writes: MergedWrites,
     /// The approximate memory use of `writes`.
     bytes: usize,
-    /// Older writes that are being flushed.
-    flushing: Option<Arc<MergedWrites>>,
     /// Every pair of the tree whose key begins with one of the cached prefixes.
     cache: BTreeMap<Vec<u8>, Bytes>,
-    gaps: Mutex<Gaps>,
+    gaps: Arc<Mutex<Gaps>>,
 }
 
 /// A tree whose writes are buffered before they reach the engine.
@@ -110,6 +65,7 @@ pub struct Tree {
     /// The one-byte key prefixes that are cached in memory.
     cached_prefixes: &'static [u8],
     buffer: Arc<RwLock<Buffer>>,
+    readers: Arc<Readers>,
     /// Locked while a batch is added or a flush is started.
     flusher: Mutex<Flusher>,
     /// The memory that writes may use without being flushed.
@@ -139,7 +95,11 @@ enum Flusher {
 impl Flusher {
     /// Starts the flusher. When the tree is dropped, its thread finishes the current flush and
     /// exits. Writes that are still buffered are recovered from the Raft log.
-    fn start(inner: &engine::Tree, buffer: &Arc<RwLock<Buffer>>) -> io::Result<Flusher> {
+    fn start(
+        inner: &engine::Tree,
+        buffer: &Arc<RwLock<Buffer>>,
+        readers: Arc<Readers>,
+    ) -> io::Result<Flusher> {
         if let engine::Tree::Memory(_) = inner {
             return Ok(Flusher::Inline);
         }
@@ -151,7 +111,7 @@ impl Flusher {
         thread.spawn(move || {
             while let Ok(group) = group_receiver.recv() {
                 // A flush also reads, and those reads must wait for a stalled disk instead of failing.
-                let result = may_block(|| flush_group(&buffer, &group));
+                let result = may_block(|| flush_group(&buffer, &readers, &group));
                 let has_failed = result.is_err();
                 if done.send(result).is_err() || has_failed {
                     return;
@@ -195,10 +155,21 @@ impl Flusher {
 
 /// Writes `group` to the engine. Readers are not blocked, because they see `group` on top of the
 /// engine until it is fully written.
-fn flush_group(buffer: &RwLock<Buffer>, group: &MergedWrites) -> io::Result<()> {
-    let backing = buffer.read().expect("no panic while held").backing.clone();
+fn flush_group(buffer: &RwLock<Buffer>, readers: &Readers, group: &MergedWrites) -> io::Result<()> {
+    let backing = buffer
+        .read()
+        .expect("no panic while held")
+        .flushed
+        .backing
+        .clone();
+    // An earlier read does not know `group`, and must not see a part of it.
+    readers.wait_for_running();
     backing.apply(group)?;
-    buffer.write().expect("no panic while held").flushing = None;
+    buffer
+        .write()
+        .expect("no panic while held")
+        .flushed
+        .flushing = None;
     Ok(())
 }
 
@@ -232,11 +203,13 @@ impl Tree {
         capacity: usize,
     ) -> io::Result<Tree> {
         let buffer = Arc::new(RwLock::new(Buffer::new(backing, cached_prefixes)?));
-        let flusher = Flusher::start(&inner, &buffer)?;
+        let readers = Arc::<Readers>::default();
+        let flusher = Flusher::start(&inner, &buffer, readers.clone())?;
         Ok(Tree {
             inner,
             cached_prefixes,
             buffer,
+            readers,
             flusher: Mutex::new(flusher),
             capacity,
             held_bytes: AtomicUsize::new(0),
@@ -252,7 +225,12 @@ impl Tree {
         let mut flusher = self.flusher();
         flusher.poll_flush(true)?;
         // Dropped after the buffer's lock is released.
-        let _old = std::mem::replace(&mut self.buffer_mut().backing, Backing::Layered(layers));
+        let _old = std::mem::replace(
+            &mut self.buffer_mut().flushed.backing,
+            Arc::new(Backing::Layered(layers)),
+        );
+        drop(flusher);
+        self.readers.wait_for_running();
         Ok(())
     }
 
@@ -262,7 +240,7 @@ impl Tree {
         let mut flusher = self.flusher();
         flusher.poll_flush(true)?;
         let mut buffer = self.buffer_mut();
-        buffer.backing = Backing::Layered(absorb(buffer.take_writes(0)));
+        buffer.flushed.backing = Arc::new(Backing::Layered(absorb(buffer.take_writes(0))));
         self.changed_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
@@ -273,6 +251,7 @@ impl Tree {
         let mut flusher = self.flusher();
         flusher.poll_flush(true)?;
         let _old = std::mem::replace(&mut *self.buffer_mut(), buffer);
+        self.readers.wait_for_running();
         self.changed_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
@@ -309,12 +288,8 @@ impl Tree {
         ends_within && self.is_cached(from)
     }
 
-    /// Locks the buffer for reading. A writer that is ahead of the caller can itself be waiting for
-    /// a reader that hangs in the engine.
-    fn buffer(&self) -> io::Result<RwLockReadGuard<'_, Buffer>> {
-        let wait = || Ok(self.buffer.read().expect("no panic while held"));
-        let buffer = self.buffer.try_read();
-        buffer.or_else(|_| self.inner.guard_read(wait))
+    fn buffer(&self) -> RwLockReadGuard<'_, Buffer> {
+        self.buffer.read().expect("no panic while held")
     }
 
     fn buffer_mut(&self) -> RwLockWriteGuard<'_, Buffer> {
@@ -326,14 +301,21 @@ impl Tree {
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let buffer = self.buffer()?;
         if self.is_cached(key) {
-            return Ok(buffer.cache.get(key).cloned());
+            return Ok(self.buffer().cache.get(key).cloned());
         }
-        match buffer.writes.get(key) {
-            Some(write) => Ok(write.value.clone()),
-            None => buffer.get_older(key),
+        if let Some(write) = self.buffer().writes.get(key) {
+            return Ok(write.value.clone());
         }
+        self.get_flushed(key)
+    }
+
+    /// Returns the value that `key` would have without the buffered writes.
+    fn get_flushed(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.readers.run(|| {
+            let flushed = self.buffer().flushed.clone();
+            flushed.get(key)
+        })
     }
 
     /// Returns up to `limit` pairs of a range in key order, including buffered writes.
@@ -343,46 +325,42 @@ impl Tree {
         to: Bound<&[u8]>,
         limit: usize,
     ) -> io::Result<Vec<Pair>> {
-        let mut attempts = 1;
+        if is_inverted_range(&from, &to) || limit == 0 {
+            return Ok(Vec::new());
+        }
+        if self.is_range_cached(&from, &to) {
+            let buffer = self.buffer();
+            let pairs = buffer.cache.range::<[u8], _>((from, to)).take(limit);
+            return Ok(pairs
+                .map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))
+                .collect());
+        }
+        let (mut attempts, mut max_writes) = (1, limit.min(INITIAL_COPIED_WRITES));
         loop {
-            let buffer = self.buffer()?;
-            match self.page_with(&buffer, from, to, limit) {
+            let (was_flushing, page) = self.readers.run(|| {
+                let excerpt = self.buffer().excerpt(KeyRange::new(from, to), max_writes);
+                (excerpt.flushed.flushing.is_some(), excerpt.page(limit))
+            });
+            match page {
+                Ok(Some(page)) => return Ok(page),
+                Ok(None) => max_writes *= 8,
                 // A chunked value that is being flushed is incomplete in the engine and fails to
                 // read. Wait for the flush and retry.
                 Err(error)
                     if error.kind() == io::ErrorKind::InvalidData
-                        && buffer.flushing.is_some()
+                        && was_flushing
                         && attempts < MAX_READ_ATTEMPTS =>
                 {
                     attempts += 1;
+                    self.waiters.run(|| self.flusher().poll_flush(true))??;
                 }
-                page => return page,
+                Err(error) => return Err(error),
             }
-            drop(buffer);
-            self.waiters.run(|| self.flusher().poll_flush(true))??;
         }
-    }
-
-    fn page_with(
-        &self,
-        buffer: &Buffer,
-        from: Bound<&[u8]>,
-        to: Bound<&[u8]>,
-        limit: usize,
-    ) -> io::Result<Vec<Pair>> {
-        if is_inverted_range(&from, &to) || limit == 0 {
-            return Ok(Vec::new());
-        }
-        if !self.is_range_cached(&from, &to) {
-            return buffer.page(KeyRange::new(from, to), limit);
-        }
-        let pairs = buffer.cache.range::<[u8], _>((from, to)).take(limit);
-        let pairs = pairs.map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
-        Ok(pairs.collect())
     }
 
     pub fn last(&self) -> io::Result<Option<Pair>> {
-        let is_plain = matches!(self.buffer()?.backing, Backing::Plain(_));
+        let is_plain = matches!(*self.buffer().flushed.backing, Backing::Plain(_));
         if is_plain {
             self.waiters.run(|| self.flush())??;
             return self.inner.last();
@@ -409,14 +387,15 @@ impl Tree {
             write.value = write.value.as_deref().map(Bytes::copy_from_slice);
         }
         let mut flusher = self.flusher();
-        // This reads the engine, so it must not exclude readers.
-        let reverts: Vec<bool> = {
-            let buffer = self.buffer.read().expect("no panic while held");
-            let writes = batch.writes.iter();
-            writes
-                .map(|(key, write)| write.value.is_none() && buffer.is_only_buffered(key))
-                .collect()
+        let is_only_buffered = |key: &[u8]| {
+            let is_buffered = self.buffer().writes.get(key).is_some();
+            is_buffered && matches!(self.get_flushed(key), Ok(None))
         };
+        let reverts: Vec<bool> = batch
+            .writes
+            .iter()
+            .map(|(key, write)| write.value.is_none() && is_only_buffered(key))
+            .collect();
         let bytes = {
             let mut buffer = self.buffer_mut();
             for ((key, write), is_revert) in batch.writes.into_iter().zip(reverts) {
@@ -453,8 +432,8 @@ impl Tree {
         flusher.poll_flush(true).map(drop)
     }
 
-    pub(super) fn has_withheld_writes(&self) -> io::Result<bool> {
-        Ok(!self.withheld.keys(&self.buffer()?.writes).is_empty())
+    pub(super) fn has_withheld_writes(&self) -> bool {
+        !self.withheld.keys(&self.buffer().writes).is_empty()
     }
 
     /// Hands buffered writes to the flusher, until at most `kept_bytes` remain. The previous flush
@@ -472,11 +451,11 @@ impl Tree {
             if group.is_empty() {
                 return Ok(());
             }
-            buffer.flushing = Some(group.clone());
+            buffer.flushed.flushing = Some(group.clone());
             group
         };
         match flusher {
-            Flusher::Inline => flush_group(&self.buffer, &group),
+            Flusher::Inline => flush_group(&self.buffer, &self.readers, &group),
             Flusher::Thread {
                 groups,
                 is_flushing,
@@ -508,18 +487,20 @@ impl Buffer {
             }
         }
         Ok(Buffer {
-            backing,
+            flushed: Flushed {
+                backing: Arc::new(backing),
+                flushing: None,
+            },
             writes: MergedWrites::default(),
             bytes: 0,
-            flushing: None,
             cache,
-            gaps: Mutex::default(),
+            gaps: Arc::default(),
         })
     }
 
     fn add(&mut self, key: Vec<u8>, write: Write) {
         if write.value.is_some() {
-            self.gaps.get_mut().expect("no panic while held").fill(&key);
+            self.gaps.lock().expect("no panic while held").fill(&key);
         }
         let key_len = key.len();
         self.bytes += footprint(key_len, write.value_len());
@@ -550,42 +531,61 @@ impl Buffer {
         taken
     }
 
-    /// Returns the value that `key` would have without `writes`.
-    fn get_older(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        match self.flushing.as_ref().and_then(|group| group.get(key)) {
-            Some(write) => Ok(write.value.clone()),
-            None => self.backing.get(key),
-        }
-    }
-
-    /// Returns whether `key` is in `writes`, and is known to have no older value.
-    fn is_only_buffered(&self, key: &[u8]) -> bool {
-        self.writes.get(key).is_some() && matches!(self.get_older(key), Ok(None))
-    }
-
-    fn gaps(&self) -> MutexGuard<'_, Gaps> {
-        self.gaps.lock().expect("no panic while held")
-    }
-
-    /// Scans a range that is not inverted, including the unflushed writes.
-    fn scan<'a>(&'a self, range: &'a KeyRange) -> Scan<'a> {
-        let mut scan = self.backing.scan(range);
-        for writes in self.flushing.as_deref().into_iter().chain([&self.writes]) {
-            scan = overlay(scan_writes(writes, range), scan);
-        }
-        scan
-    }
-
-    /// Returns up to `limit` pairs of `range`. `limit` must not be 0.
-    fn page(&self, mut range: KeyRange, limit: usize) -> io::Result<Vec<Pair>> {
-        let after_gap = self.gaps().skip(&range.start).to_vec();
+    /// Copies the start of `range`, up to its first `max_writes` buffered writes.
+    fn excerpt(&self, mut range: KeyRange, max_writes: usize) -> Excerpt {
+        let gaps = self.gaps.lock().expect("no panic while held");
+        let (after_gap, fills) = (gaps.skip(&range.start).to_vec(), gaps.fills);
+        drop(gaps);
         let start = std::mem::replace(&mut range.start, after_gap);
+        let mut writes: Vec<Change> = Vec::new();
+        if range.ends_after(&range.start) {
+            writes.extend(
+                scan_writes(&self.writes, &range)
+                    .flatten()
+                    .take(max_writes + 1),
+            );
+        }
+        let is_cut = writes.len() > max_writes;
+        if is_cut {
+            range.end = writes.pop().map(|(key, _)| key.to_vec());
+        }
+        Excerpt {
+            start,
+            range,
+            is_cut,
+            writes,
+            flushed: self.flushed.clone(),
+            gaps: self.gaps.clone(),
+            fills,
+        }
+    }
+}
+
+/// A key range as it was at one time, which can be read without the buffer's lock.
+struct Excerpt {
+    /// The requested start. No live key lies between it and `range`.
+    start: Vec<u8>,
+    range: KeyRange,
+    /// Whether `range` ends earlier than requested.
+    is_cut: bool,
+    writes: Vec<Change>,
+    flushed: Flushed,
+    gaps: Arc<Mutex<Gaps>>,
+    fills: u64,
+}
+
+impl Excerpt {
+    /// Returns up to `limit` pairs, or `None` if that takes a longer excerpt. `limit` must not be 0.
+    fn page(self, limit: usize) -> io::Result<Option<Vec<Pair>>> {
         let mut page = Vec::new();
-        if !range.ends_after(&range.start) {
-            return Ok(page);
+        if !self.range.ends_after(&self.range.start) {
+            return Ok(Some(page));
         }
         let (mut tombstones, mut last_tombstone) = (0, Bytes::new());
-        for change in self.scan(&range) {
+        for change in overlay(
+            Box::new(self.writes.into_iter().map(Ok)),
+            self.flushed.scan(&self.range),
+        ) {
             match change? {
                 (key, Some(value)) => page.push((key, value)),
                 (key, None) if page.is_empty() => {
@@ -599,9 +599,12 @@ impl Buffer {
             }
         }
         if tombstones >= MIN_GAP_TOMBSTONES {
-            self.gaps().record(start..successor(&last_tombstone));
+            let mut gaps = self.gaps.lock().expect("no panic while held");
+            if gaps.fills == self.fills {
+                gaps.record(self.start..successor(&last_tombstone));
+            }
         }
-        Ok(page)
+        Ok((!self.is_cut || page.len() == limit).then_some(page))
     }
 }
 
@@ -629,7 +632,7 @@ mod tests {
         let mut batch = Batch::default();
         (1..=3u8).for_each(|key| batch.delete([key]));
         tree.apply(batch).unwrap();
-        assert_eq!(tree.buffer().unwrap().bytes, footprint(1, 0));
+        assert_eq!(tree.buffer().bytes, footprint(1, 0));
         assert_eq!(
             [1, 2, 3].map(|key| tree.get(&[key]).unwrap()),
             [None, None, None]

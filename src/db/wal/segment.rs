@@ -19,6 +19,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::db::decode::invalid;
 use crate::model::fault::Fault;
+use crate::util::disk_io::may_block;
+use crate::util::disk_reads::read_cached;
 use crate::util::durability;
 
 /// The size of a frame header: the length and the CRC-32.
@@ -289,7 +291,9 @@ impl Segment {
         }
         let length = usize::try_from(self.offset_of(to) - begin).map_err(io::Error::other)?;
         let mut frames = BytesMut::zeroed(length);
-        self.file.read_exact_at(&mut frames, begin)?;
+        if !read_cached(&self.file, &mut frames, begin) {
+            may_block(|| self.file.read_exact_at(&mut frames, begin))?;
+        }
         let mut frames = frames.freeze();
         let mut entries = Vec::new();
         for index in from..to {

@@ -37,6 +37,10 @@ impl KeyFilter {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.get().is_none()
+    }
+
     pub fn may_contain(&self, key: &[u8]) -> bool {
         self.0.get().is_some_and(|words| {
             bits(key)

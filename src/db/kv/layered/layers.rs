@@ -52,9 +52,12 @@ impl ChangeLayer {
 
     /// Returns `lower` with the changes of this layer on top.
     fn over<'a>(&'a self, lower: Scan<'a>, range: &'a KeyRange) -> Scan<'a> {
-        let pairs = scan_tree(&self.tree, range.clone());
-        let changes = pairs.map(|pair| pair.map(|(key, stored)| (key, decode(stored))));
-        let scan = overlay(Box::new(changes), lower);
+        let mut scan = lower;
+        if !self.filter.as_ref().is_some_and(|filter| filter.is_empty()) {
+            let pairs = scan_tree(&self.tree, range.clone());
+            let changes = pairs.map(|pair| pair.map(|(key, stored)| (key, decode(stored))));
+            scan = overlay(Box::new(changes), scan);
+        }
         if self.buffered.is_empty() {
             return scan;
         }

@@ -18,6 +18,7 @@ use crate::db::decode::invalid;
 use crate::db::kv::layered::block::{Location, first_block, push_pair, take_pair};
 use crate::db::kv::layered::parity;
 use crate::db::kv::layered::parity::{GROUP_BYTES, RECORD_BYTES, STRIPE_BYTES};
+use crate::util::disk_reads;
 
 const MAGIC: &[u8; 8] = b"RSINDX01";
 const FOOTER_BYTES: usize = 24;
@@ -226,8 +227,17 @@ impl IndexedFile {
     /// Reads and verifies a block. A corrupt block is restored only in memory, because a read must
     /// not wait for a write. Fails with `InvalidData` if it cannot be restored.
     pub(super) fn read_block(&self, location: Location, block: &mut Vec<u8>) -> io::Result<()> {
+        block.resize(location.len as usize, 0);
+        if disk_reads::read_cached(&self.file, block, location.offset)
+            && crc32fast::hash(block) == location.crc
+        {
+            return Ok(());
+        }
+        disk_reads::run(|| self.read_block_from_disk(location, block))
+    }
+
+    fn read_block_from_disk(&self, location: Location, block: &mut Vec<u8>) -> io::Result<()> {
         let Location { offset, len, crc } = location;
-        block.resize(len as usize, 0);
         if self.file.read_exact_at(block, offset).is_ok() && crc32fast::hash(block) == crc {
             return Ok(());
         }

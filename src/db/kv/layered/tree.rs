@@ -187,7 +187,7 @@ impl LayeredTree {
         self.buffered.hold_writes(usize::MAX)?;
         let is_withheld =
             |layer: &ChangeLayer| !self.kv.withheld().keys(&layer.buffered).is_empty();
-        if self.buffered.has_withheld_writes()? || self.layers.frozen.iter().any(is_withheld) {
+        if self.buffered.has_withheld_writes() || self.layers.frozen.iter().any(is_withheld) {
             return Ok(());
         }
         self.buffered.flush()?;

@@ -3,16 +3,24 @@
 //! sled evicts pages that it has not written yet, and a read of such a page waits for the write.
 //! The node therefore flushes sled several times a second. Either the flush succeeds, and no read
 //! has to wait, or it hangs, and reads leave the async workers until it finishes.
+//!
+//! sled cannot tell whether a read needs the disk, so the reads after a slow one leave the workers too.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::util::disk_io::Waiters;
+use crate::util::disk_reads;
 
 /// A flush that is overdue by this long fails the reads that find no free slot to wait in.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A read that takes longer has probably waited for the disk.
+const SLOW_READ: Duration = Duration::from_millis(1);
+/// The number of reads that leave the async workers after a slow one.
+const READS_AFTER_SLOW_READ: u32 = 64;
 
 /// Decides how the reads of one database run.
 #[derive(Default)]
@@ -23,6 +31,8 @@ pub struct ReadGate {
     deadline: Mutex<Option<Instant>>,
     flushed: Condvar,
     waiters: Waiters,
+    /// How many more reads leave the async workers.
+    suspect_reads: AtomicU32,
 }
 
 impl ReadGate {
@@ -36,13 +46,32 @@ impl ReadGate {
     /// Runs `read`. Fails if too many reads are waiting for a flush that is long overdue.
     pub fn run<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if !self.is_flush_overdue.load(Ordering::Relaxed) {
-            return read();
+            return self.run_timed(read);
         }
         let mut read = Some(read);
         let mut read = || read.take().expect("a rejected read has not run")();
         match self.waiters.run(&mut read) {
             Err(_) if self.wait_for_flush() => read(),
             result => result?,
+        }
+    }
+
+    fn run_timed<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let timed = || {
+            let (started_at, result) = (Instant::now(), read());
+            if started_at.elapsed() > SLOW_READ {
+                self.suspect_reads
+                    .store(READS_AFTER_SLOW_READ, Ordering::Relaxed);
+            }
+            result
+        };
+        match self
+            .suspect_reads
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                left.checked_sub(1)
+            }) {
+            Ok(_) => disk_reads::run(timed),
+            Err(_) => timed(),
         }
     }
 
