@@ -8,46 +8,19 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 
-use crate::db::decode::invalid;
-use crate::db::kv::batch::Batch;
-use crate::db::kv::engine;
-use crate::db::kv::layered::block::{Location, pair_offsets, push_pair, take_pair};
+use crate::db::kv::layered::block::{Location, pair_offsets, take_pair};
 use crate::db::kv::layered::cache::{Block, BlockCache};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
-use crate::db::kv::scan::{Change, KeyRange, Scan, scan_tree, successor};
-
-/// The number of index entries per write to the engine.
-const LOAD_BATCH_SIZE: usize = 1024;
+use crate::db::kv::scan::{Change, KeyRange, Scan, successor};
 
 /// The base layer of a tree.
 pub struct Base {
     pub file: IndexedFile,
-    /// The name of the `blocks` tree.
-    pub name: String,
-    /// The block index in the engine, which merges use and which earlier releases expect in a seal.
-    pub blocks: engine::Tree,
-    /// The block index in memory, which lookups use.
+    /// The last key and the location of each block.
     pub index: Block,
     pub cache: Mutex<BlockCache>,
     /// Receives the description of corruption that cannot be repaired.
     pub corruption: Arc<OnceLock<String>>,
-}
-
-/// Writes an encoded block index to the empty tree `blocks`.
-pub fn load_index(mut index: &[u8], blocks: &engine::Tree) -> io::Result<()> {
-    while !index.is_empty() {
-        let mut batch = Batch::default();
-        while !index.is_empty() && batch.writes.len() < LOAD_BATCH_SIZE {
-            let (key, location) = take_pair(&mut index)?;
-            batch.write(
-                key.to_vec(),
-                Some(Bytes::copy_from_slice(location)),
-                Some(0),
-            );
-        }
-        blocks.apply(&batch.into())?;
-    }
-    Ok(())
 }
 
 impl Base {
@@ -141,26 +114,16 @@ impl Base {
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut block, mut entry) = (Vec::new(), Vec::new());
-        let mut index_crc = crc32fast::Hasher::new();
-        for indexed in scan_tree(&self.blocks, KeyRange::default()) {
-            let (last_key, location) = indexed?;
-            entry.clear();
-            push_pair(&mut entry, &last_key, &location)?;
-            index_crc.update(&entry);
-            self.read_block(&location, &mut block)?;
+        let (mut block, mut index) = (Vec::new(), &self.index.pairs[..]);
+        while !index.is_empty() {
+            self.read_block(take_pair(&mut index)?.1, &mut block)?;
             let mut pairs = block.as_slice();
             while !pairs.is_empty() {
                 let (key, value) = take_pair(&mut pairs)?;
                 visit(key, value)?;
             }
         }
-        // If the engine lost an entry, a merge would silently drop that block.
-        if index_crc.finalize() == self.file.index_crc {
-            Ok(())
-        } else {
-            Err(invalid("the block index does not match its checksum"))
-        }
+        Ok(())
     }
 
     /// Repairs the corruption that a read has found, and then checks `group`, if one is given.

@@ -186,11 +186,12 @@ impl Layers {
         Ok(())
     }
 
-    /// Returns the names of all trees: the block index, and then the change layers, oldest first.
+    /// Returns the names of the change layers, oldest first.
     pub(super) fn tree_names(&self) -> Vec<String> {
-        let blocks = self.base.iter().map(|base| &base.name);
-        let changes = self.frozen.iter().chain([&self.active]);
-        let names = blocks.chain(changes.map(|layer| &layer.name));
-        names.cloned().collect()
+        self.frozen
+            .iter()
+            .chain([&self.active])
+            .map(|layer| layer.name.clone())
+            .collect()
     }
 }

@@ -1,5 +1,5 @@
 //! A tree whose content is mostly in an immutable sorted file, the *base*. The storage engine holds
-//! only an index of the file's blocks, and the newer writes that do not fit in memory.
+//! only the newer writes that do not fit in memory.
 //!
 //! A read consults these layers in order:
 //!

@@ -9,28 +9,49 @@ use crate::db::decode::invalid;
 use crate::db::kv::scan::{KeyRange, scan_tree};
 use crate::db::kv::store::Kv;
 
-/// The name prefix of block indexes and change layers. Like the seal's tree, it begins with
+/// The name prefix of change layers. Like the seal's tree, it begins with
 /// `STATE_TREE_PREFIX`, so that earlier releases drop these trees after a downgrade.
 pub(super) const LAYER_PREFIX: &str = "state-layer-";
 const SEAL_TREE: &str = "state-seal";
 const SEAL_KEY: &[u8] = b"seal";
+/// Precedes the fingerprint of a base. Releases up to 0.4.0 need a copy of the block index as the
+/// first tree. They take this for another base, and replay the log.
+const NO_BLOCK_INDEX: &str = "changes:";
 
 /// Stored as words that are separated by spaces.
 pub(super) struct Seal {
     checksum: String,
     /// The fingerprint of the base file. Empty if there is none.
-    pub base: String,
-    pub trees: Vec<String>,
+    base: String,
+    trees: Vec<String>,
 }
 
 impl Seal {
     /// Seals `trees`, which must no longer change.
     pub fn write(kv: &Kv, base: &str, trees: &[String]) -> io::Result<()> {
-        let words = format!("{} {base} {}", checksum(kv, trees)?, trees.join(" "));
+        let marker = if base.is_empty() { "" } else { NO_BLOCK_INDEX };
+        let words = format!(
+            "{} {marker}{base} {}",
+            checksum(kv, trees)?,
+            trees.join(" ")
+        );
         kv.tree(SEAL_TREE)?.put(SEAL_KEY, words)
     }
 
-    pub fn read(kv: &Kv) -> io::Result<Option<Seal>> {
+    /// Returns the change layers that were sealed over the file with the fingerprint `base`.
+    pub fn layers_over(kv: &Kv, base: &str) -> io::Result<Vec<String>> {
+        Ok(match Seal::read(kv)? {
+            Some(seal) if seal.base.strip_prefix(NO_BLOCK_INDEX) == Some(base) => seal.trees,
+            Some(seal) if seal.base == base => seal
+                .trees
+                .into_iter()
+                .skip(usize::from(!base.is_empty()))
+                .collect(),
+            _ => Vec::new(),
+        })
+    }
+
+    fn read(kv: &Kv) -> io::Result<Option<Seal>> {
         let Some(words) = kv.tree(SEAL_TREE)?.get(SEAL_KEY)? else {
             return Ok(None);
         };

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use crate::db::kv::layered::base::{Base, load_index};
+use crate::db::kv::layered::base::Base;
 use crate::db::kv::layered::block::pair_offsets;
 use crate::db::kv::layered::cache::{Block, BlockCache};
 use crate::db::kv::layered::layers::{ChangeLayer, Layers};
@@ -47,17 +47,10 @@ fn open_layer(kv: &Kv, name: Option<String>) -> io::Result<ChangeLayer> {
     })
 }
 
-/// Opens `file` with the block index in the tree `name`, or loads the index into a new tree.
-fn open_base(kv: &Kv, mut file: IndexedFile, name: Option<String>) -> io::Result<Arc<Base>> {
-    let (index, is_loaded) = (std::mem::take(&mut file.index), name.is_some());
-    let ChangeLayer { name, tree, .. } = open_layer(kv, name)?;
-    if !is_loaded {
-        load_index(&index, &tree)?;
-    }
+fn open_base(kv: &Kv, mut file: IndexedFile) -> io::Result<Arc<Base>> {
+    let index = std::mem::take(&mut file.index);
     Ok(Arc::new(Base {
         file,
-        name,
-        blocks: tree,
         index: Block {
             from_key: Vec::new(),
             last_key: Bytes::new(),
@@ -88,11 +81,10 @@ impl LayeredTree {
         file: Option<IndexedFile>,
         cached_prefixes: &'static [u8],
     ) -> io::Result<LayeredTree> {
-        let seal = Seal::read(kv)?.filter(|seal| seal.base == fingerprint(file.as_ref()));
-        let names = seal.map(|seal| seal.trees).unwrap_or_default();
+        let names = Seal::layers_over(kv, &fingerprint(file.as_ref()))?;
         drop_unused(kv, &names)?;
         let mut names = names.into_iter();
-        let base = file.map(|file| open_base(kv, file, names.next()));
+        let base = file.map(|file| open_base(kv, file));
         let base = base.transpose()?;
         let active = open_layer(kv, names.next_back())?;
         let frozen = names.map(|name| open_layer(kv, Some(name)));
@@ -162,7 +154,7 @@ impl LayeredTree {
         Ok(Layers {
             active,
             frozen: Vec::new(),
-            base: Some(open_base(&self.kv, file, None)?),
+            base: Some(open_base(&self.kv, file)?),
         })
     }
 
