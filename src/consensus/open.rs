@@ -26,7 +26,8 @@ use crate::util::durability;
 /// The name of the snapshot directory within the metadata directory.
 pub const SNAPSHOTS: &str = "snapshots";
 
-const UNCLEAN_SHUTDOWN: &str = "this node did not shut down cleanly";
+const UNCLEAN_SHUTDOWN: &str =
+    "this node did not shut down cleanly, or stopped during the last rebuild";
 
 /// The decision about an existing index.
 enum Decision {

@@ -286,8 +286,10 @@ impl Metadata {
             Kv::Disk(_) => {
                 blocking(move || {
                     // The sealed state lacks the entries that are not known to be committed.
-                    log.restore_deleted_files();
-                    log.flush_committed().and(may_block(|| state.seal()))
+                    let is_complete = log.restore_deleted_files().is_none();
+                    let has_log_from = |index| is_complete && log.is_intact_from(index);
+                    log.flush_committed()
+                        .and(may_block(|| state.close(has_log_from)))
                 })
                 .await
             }

@@ -285,6 +285,20 @@ impl LogStore {
         found.iter().map(decode_entry).collect()
     }
 
+    /// Reads the entries from `next` to the end, and returns whether all are intact. Blocks.
+    pub(crate) fn is_intact_from(&self, mut next: u64) -> bool {
+        if !purged(&self.kv).is_ok_and(|purged| purged < Some(next)) {
+            return false;
+        }
+        while next <= self.extent.last() {
+            match self.log.read(next, u64::MAX, MAX_READ_BYTES) {
+                Ok(entries) if !entries.is_empty() => next += entries.len() as u64,
+                _ => return false,
+            }
+        }
+        true
+    }
+
     /// Has the node restart after a read of a corrupt or truncated file.
     fn report_damage<T>(&self, read: io::Result<T>) -> io::Result<T> {
         read.inspect_err(|error| {

@@ -24,6 +24,8 @@ use crate::state::machine::applied::last_applied;
 
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const MEASURE_PAGE_SIZE: usize = 16;
+/// Replaying larger changes from the log takes less time than writing them to the index.
+const MAX_SEALED_BYTES: u64 = 2 << 20;
 
 /// The state tree and its snapshot directory. The methods that change either of them block.
 pub struct StateStore {
@@ -240,6 +242,22 @@ impl StateStore {
     pub fn scrub(&self, group: Option<u64>) -> io::Result<Option<Checked>> {
         let layered = self.layered.try_lock().ok();
         layered.map(|layered| layered.scrub(group)).transpose()
+    }
+
+    /// Like [`Self::seal`], but leaves large changes to the next start if `has_log_from` confirms that
+    /// the log is intact from the given index on.
+    pub fn close(&self, has_log_from: impl FnOnce(u64) -> bool) -> io::Result<()> {
+        let growth = self
+            .estimated_bytes()
+            .saturating_sub(file::newest_bytes(&self.snapshots));
+        if growth.max(self.changed_bytes()) <= MAX_SEALED_BYTES
+            || self.is_snapshot_lost()
+            || !has_log_from(self.snapshot_index().map_or(0, |index| index + 1))
+        {
+            return self.seal();
+        }
+        self.cancellations.fetch_add(1, Ordering::Relaxed);
+        self.lock().abandon()
     }
 
     /// Cancels all builds, and lets the next start reuse the state without replaying the log.

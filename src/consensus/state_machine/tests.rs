@@ -433,6 +433,37 @@ async fn stop(kv: Kv, log: LogStore, machine: StateMachine) {
     kv.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_leaves_large_changes_only_to_an_intact_log() {
+    for (size, is_damaged, is_sealed) in [
+        (1, false, true),
+        (3 << 20, false, false),
+        (3 << 20, true, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let (kv, mut log, machine) = start(dir.path()).await;
+        log.blocking_append((0..3).map(|index| entry_from_pb(entry_at(index)).unwrap()))
+            .await
+            .unwrap();
+        apply_range(&machine, 0..3);
+        machine.store.tree().put(b"change", vec![0; size]).unwrap();
+        if is_damaged {
+            let segment = std::fs::read_dir(dir.path().join("log")).unwrap().next();
+            std::fs::write(segment.unwrap().unwrap().path(), [1; 100_000]).unwrap();
+        }
+        machine
+            .store
+            .close(|index| log.is_intact_from(index))
+            .unwrap();
+        drop((log, machine));
+        kv.close().await.unwrap();
+        let kv = open_store(dir.path(), 16).unwrap();
+        assert!(kv.was_closed_cleanly(), "the rest of the index is reused");
+        let state = super::store::StateStore::inspect(&kv, &dir.path().join("snapshots")).unwrap();
+        assert_eq!(state.tree().get(b"change").unwrap().is_some(), is_sealed);
+    }
+}
+
 fn apply_range(machine: &StateMachine, indexes: std::ops::Range<u64>) {
     let entries: Vec<pb::Entry> = indexes.map(entry_at).collect();
     machine.apply_group(&entries).unwrap();

@@ -55,6 +55,8 @@ const MAX_READ_BYTES: usize = 2 << 20;
 const MIN_COMPACTION_BYTES: u64 = 16 << 20;
 /// A summary is postponed to the next segment if it would have more pairs.
 const MAX_SUMMARY_PAIRS: usize = 20_000;
+/// A stop leaves the index incomplete instead of reading more entries.
+const MAX_READS_AT_CLOSE: usize = 10_000;
 /// A write, which needs no sync, fails after this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -170,20 +172,21 @@ impl Tree {
         shards.take(limit).try_for_each(|shard| self.load(&shard))
     }
 
-    /// Completes the index before it is marked as closed cleanly. Release 0.1.0 reads only the
-    /// index, and a corrupt journal is recreated from it. This call blocks.
-    pub(super) fn close(&self) -> io::Result<()> {
+    /// Completes the index if that is quick, and returns whether it is complete. Only then may it be
+    /// marked as closed cleanly, because a corrupt journal is recreated from it. This call blocks.
+    pub(super) fn close(&self) -> io::Result<bool> {
         let journal = &self.journal;
         journal.is_closing.store(true, Ordering::Release);
-        if !journal.is_index_complete.load(Ordering::Acquire) {
-            journal.locate_shards()?;
+        if journal.is_index_complete.load(Ordering::Acquire) {
+            return Ok(true);
         }
-        while !journal.is_index_complete.load(Ordering::Acquire)
-            && let Some(shard) = self.first_unloaded(&KeyRange::default())
-        {
+        if journal.has_unread_segments() || journal.unloaded().entry_count() > MAX_READS_AT_CLOSE {
+            return Ok(false);
+        }
+        while let Some(shard) = self.first_unloaded(&KeyRange::default()) {
             journal.load_shard(&journal.writer(), &self.inner, &shard)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Journals a batch and then applies it. The engine writes each key separately, so a crash may

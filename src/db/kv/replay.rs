@@ -221,7 +221,11 @@ mod tests {
         let kv = reopen(dir.path());
         assert!(kv.tree("local").unwrap().get(b"link/sha256:0001").is_err());
         assert!(kv.compact_journal().is_err() && kv.corruption().is_some());
-        assert!(kv.close().await.is_err());
+        kv.close().await.unwrap();
+        assert!(
+            sled::Store::was_abandoned(dir.path()),
+            "an incomplete index is not trusted"
+        );
         assert!(matches!(
             Journal::open(dir.path()),
             Err(OpenError::Damaged { .. })

@@ -31,7 +31,7 @@ const BLOCK_CACHE_PERCENT: u64 = 18;
 /// The share of the cache size that holds the writes since the last snapshot. With the default
 /// size, the manifest pushes between two snapshots fit, and never have to be written to sled.
 const WRITE_BUFFER_PERCENT: u64 = 38;
-/// Limits the write buffer of a large cache. A clean shutdown writes the whole buffer to sled, and
+/// Limits the write buffer of a large cache. If the log is damaged, a stop writes it to sled, and
 /// must finish before the service manager kills the process.
 const MAX_WRITE_BUFFER_BYTES: usize = 160 << 20;
 /// The size of the block cache and of the write buffer of an in-memory store.
@@ -364,10 +364,11 @@ impl Kv {
     pub async fn close(self) -> io::Result<()> {
         match self {
             Kv::Disk(disk) => {
-                if let Some(tree) = disk.sharded_tree()? {
-                    blocking(move || tree.close()).await?;
-                }
-                disk.index.close(CLOSE_TIMEOUT).await
+                let is_complete = match disk.sharded_tree()? {
+                    Some(tree) => blocking(move || tree.close()).await?,
+                    None => true,
+                };
+                disk.index.close(CLOSE_TIMEOUT, is_complete).await
             }
             Kv::Memory(_) => Ok(()),
         }

@@ -74,6 +74,11 @@ impl Unloaded {
         self.0.is_empty()
     }
 
+    /// Returns how many entries must be read to load all shards.
+    pub fn entry_count(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
+    }
+
     pub fn contains(&self, shard: &[u8]) -> bool {
         self.0.contains_key(shard)
     }

@@ -173,14 +173,21 @@ impl LayeredTree {
             .is_some_and(|base| base.file.is_lost())
     }
 
+    /// Lets the next start discard the layers, and reuse the rest of the index.
+    pub fn abandon(&self) -> io::Result<()> {
+        self.buffered.hold_writes(usize::MAX)?;
+        // No file has this fingerprint. A seal must name a tree.
+        Seal::write(&self.kv, "none", &[open_layer(&self.kv, None)?.name])
+    }
+
     /// Flushes and seals the layers. Later writes stay in memory, so that the seal remains valid.
-    /// While any write is withheld, there is no seal, and the next start replays the log.
+    /// While any write is withheld, the layers are abandoned, and the next start replays the log.
     pub fn seal(&self) -> io::Result<()> {
         self.buffered.hold_writes(usize::MAX)?;
         let is_withheld =
             |layer: &ChangeLayer| !self.kv.withheld().keys(&layer.buffered).is_empty();
         if self.buffered.has_withheld_writes() || self.layers.frozen.iter().any(is_withheld) {
-            return Ok(());
+            return self.abandon();
         }
         self.buffered.flush()?;
         for layer in &self.layers.frozen {

@@ -154,8 +154,8 @@ impl Store {
     }
 
     /// Flushes the database, waits up to `limit` for sled to release it, syncs its files and marks
-    /// the shutdown as clean.
-    pub async fn close(self, limit: Duration) -> io::Result<()> {
+    /// the shutdown as clean. Unless the database `is_complete`, the next start rebuilds it.
+    pub async fn close(self, limit: Duration, is_complete: bool) -> io::Result<()> {
         let (db, dir) = (self.db.clone(), self.dir.clone());
         drop(self);
         blocking(move || db.flush().map(drop).map_err(from_sled)).await?;
@@ -164,7 +164,9 @@ impl Store {
             for file in sled_files(&dir)? {
                 File::open(file)?.sync_all()?;
             }
-            File::create(dir.join(CLEAN_SHUTDOWN_FILE))?.sync_all()?;
+            if is_complete {
+                File::create(dir.join(CLEAN_SHUTDOWN_FILE))?.sync_all()?;
+            }
             durability::sync_dir(&dir)
         };
         tokio::task::spawn_blocking(sync)
