@@ -28,7 +28,7 @@ use crate::blobs::disk_cache::failure::Failure;
 use crate::blobs::disk_cache::repair::ObjectState;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
-use crate::model::oci::{Digest, Hasher};
+use crate::model::oci::{Digest, Digester};
 use crate::util::durability;
 use crate::util::tasks::blocking;
 use crate::util::volume::Volume;
@@ -47,7 +47,7 @@ pub struct Verification {
     digest: Digest,
     source: Source,
     inode: u64,
-    hasher: Hasher,
+    hasher: Digester,
     checksums: Checksums,
     bytes_read: u64,
 }
@@ -76,7 +76,7 @@ impl Verification {
             digest: digest.clone(),
             inode: file.metadata()?.ino(),
             source: Source::Disk(OpenFile::new(file, volume)),
-            hasher: Hasher::new(digest.algorithm()),
+            hasher: Digester::new(digest.algorithm()),
             checksums: Checksums::default(),
             bytes_read: 0,
         }))

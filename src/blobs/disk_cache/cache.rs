@@ -21,7 +21,7 @@ use crate::blobs::disk::checksums::{Checksums, corruption_error};
 use crate::blobs::disk::files;
 use crate::blobs::object_storage::bucket::{Bucket, MIN_PART_BYTES};
 use crate::blobs::store::{BlobStore, ByteStream};
-use crate::model::oci::{Digest, Hasher};
+use crate::model::oci::{Digest, Digester};
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
@@ -119,7 +119,7 @@ impl BlobStore {
             Some(checksums) => checksums.to_vec(),
             None => {
                 let (mut hasher, mut sums) =
-                    (Hasher::new(digest.algorithm()), Checksums::default());
+                    (Digester::new(digest.algorithm()), Checksums::default());
                 for chunk in split_range(0..size, MIN_FETCH_BYTES) {
                     let bytes = bucket.read(digest, chunk).await?;
                     hasher.update(&bytes);

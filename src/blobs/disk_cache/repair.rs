@@ -27,7 +27,7 @@ use crate::blobs::disk_cache::failure::{Failure, unreachable};
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
 use crate::model::fault::Fault;
-use crate::model::oci::{Digest, Hasher};
+use crate::model::oci::{Digest, Digester};
 use crate::util::backoff::Backoff;
 use crate::util::tasks::blocking;
 
@@ -66,7 +66,7 @@ pub(super) async fn verify_object(
     digest: &Digest,
     size: u64,
 ) -> io::Result<Option<Vec<u8>>> {
-    let (mut hasher, mut sums) = (Hasher::new(digest.algorithm()), Checksums::default());
+    let (mut hasher, mut sums) = (Digester::new(digest.algorithm()), Checksums::default());
     for start in (0..size).step_by(MIN_FETCH_BYTES as usize) {
         let bytes = bucket
             .read(digest, start..size.min(start + MIN_FETCH_BYTES))

@@ -21,7 +21,7 @@ use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::disk::space::SpaceManager;
 use crate::blobs::incoming::upload_reader::{Progress, UploadReader};
 use crate::model::fault::Fault;
-use crate::model::oci::{Algorithm, Digest, Hasher};
+use crate::model::oci::{Algorithm, Digest, Digester};
 use crate::util::durability;
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
@@ -73,14 +73,14 @@ struct WriterState {
 
 /// The running digest and block checksums of an upload.
 pub(in crate::blobs) struct Hashers {
-    hasher: Hasher,
+    hasher: Digester,
     checksums: Checksums,
 }
 
 impl Hashers {
     pub fn new(algorithm: Algorithm) -> Hashers {
         Hashers {
-            hasher: Hasher::new(algorithm),
+            hasher: Digester::new(algorithm),
             checksums: Checksums::default(),
         }
     }

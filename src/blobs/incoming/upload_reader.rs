@@ -40,9 +40,19 @@ impl UploadReader {
 
     /// Hashes the first `len` bytes, which must have been written already.
     pub async fn hash_prefix(&self, len: u64, algorithm: Algorithm) -> io::Result<Hasher> {
+        self.feed_prefix(len, Hasher::new(algorithm), Hasher::update)
+            .await
+    }
+
+    /// Like [`Self::hash_prefix`], for any kind of hasher.
+    pub(crate) async fn feed_prefix<H: Send + 'static>(
+        &self,
+        len: u64,
+        mut hasher: H,
+        update: fn(&mut H, &[u8]),
+    ) -> io::Result<H> {
         let file = self.file.clone();
         blocking(move || {
-            let mut hasher = Hasher::new(algorithm);
             let mut bytes = vec![0; BUFFER_BYTES];
             let mut offset = 0;
             while offset < len {
@@ -50,7 +60,7 @@ impl UploadReader {
                     .unwrap_or(BUFFER_BYTES)
                     .min(BUFFER_BYTES);
                 file.read_exact_at(&mut bytes[..chunk_len], offset)?;
-                hasher.update(&bytes[..chunk_len]);
+                update(&mut hasher, &bytes[..chunk_len]);
                 offset += chunk_len as u64;
             }
             Ok(hasher)

@@ -6,6 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{Context, SHA256, SHA512};
 use sha2::Digest as _;
 
 /// A supported hash algorithm.
@@ -58,7 +59,7 @@ pub struct Digest {
 impl Digest {
     /// Computes the digest of `bytes`.
     pub fn of(algorithm: Algorithm, bytes: &[u8]) -> Digest {
-        let mut hasher = Hasher::new(algorithm);
+        let mut hasher = Digester::new(algorithm);
         hasher.update(bytes);
         hasher.finish()
     }
@@ -148,6 +149,37 @@ pub fn has_unsupported_algorithm(text: &str) -> bool {
         && algorithm.split(['+', '.', '_', '-']).all(is_component)
         && !encoded.is_empty()
         && encoded.bytes().all(is_encoded)
+}
+
+/// Like [`Hasher`], with assembly that is about twice as fast on a CPU without SHA extensions.
+#[derive(Clone)]
+pub(crate) struct Digester(Algorithm, Context);
+
+impl Digester {
+    pub fn new(algorithm: Algorithm) -> Digester {
+        Digester(
+            algorithm,
+            Context::new(match algorithm {
+                Algorithm::Sha256 => &SHA256,
+                Algorithm::Sha512 => &SHA512,
+            }),
+        )
+    }
+
+    pub fn algorithm(&self) -> Algorithm {
+        self.0
+    }
+
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.1.update(bytes);
+    }
+
+    pub fn finish(self) -> Digest {
+        Digest {
+            algorithm: self.0,
+            hex: hex::encode(self.1.finish()).into(),
+        }
+    }
 }
 
 /// Computes a [`Digest`] incrementally.

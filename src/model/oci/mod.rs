@@ -8,6 +8,7 @@ mod manifest;
 mod name;
 
 pub use attached::{attached_tags, referrers_tag, signature_tag, subject_of_tag};
+pub(crate) use digest::Digester;
 pub use digest::{Algorithm, AlgorithmInvalid, Digest, DigestInvalid, Hasher};
 pub use image::{
     ImageName, ImageNameInvalid, Platforms, children_for_present_platforms, children_of, made_ms,

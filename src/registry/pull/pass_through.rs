@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::blobs::ByteStream;
-use crate::model::oci::{Digest, Hasher};
+use crate::model::oci::{Digest, Digester};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::pull::fetcher::{
@@ -39,7 +39,7 @@ struct PassThrough {
     /// The offset at which receiving stops.
     end: u64,
     /// The hash of all bytes received so far, if the whole blob is being verified.
-    hasher: Option<Hasher>,
+    hasher: Option<Digester>,
     /// The tail of the blob, which is withheld until the digest is verified.
     held_back: BytesMut,
     bytes: Option<ByteStream>,
@@ -67,13 +67,13 @@ impl PassThrough {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        prefix_hash: Option<Hasher>,
+        prefix_hash: Option<Digester>,
         origin: Option<Origin>,
     ) -> PassThrough {
         let reads_entire_blob = range == (0..size) || size <= HELD_BACK_BYTES;
         let (offset, end, hasher) = match prefix_hash {
             Some(hasher) => (range.start, size, Some(hasher)),
-            None if reads_entire_blob => (0, size, Some(Hasher::new(digest.algorithm()))),
+            None if reads_entire_blob => (0, size, Some(Digester::new(digest.algorithm()))),
             None => (range.start, range.end, None),
         };
         PassThrough {
@@ -232,7 +232,7 @@ impl PassThrough {
         }
         self.bytes = None;
         self.held_back.clear();
-        self.hasher = Some(Hasher::new(self.digest.algorithm()));
+        self.hasher = Some(Digester::new(self.digest.algorithm()));
         self.offset = 0;
         self.made_progress = false;
         Ok(())
@@ -266,7 +266,11 @@ impl BlobFetcher {
     ) -> ByteStream {
         let started = async {
             let prefix_hash = if range == (0..size) {
-                let hash = fetch.growing.hash_prefix(offset, digest.algorithm());
+                let hash = fetch.growing.feed_prefix(
+                    offset,
+                    Digester::new(digest.algorithm()),
+                    Digester::update,
+                );
                 Some(hash.await?)
             } else {
                 None
@@ -287,7 +291,7 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        (prefix_hash, origin): (Option<Hasher>, Option<&Origin>),
+        (prefix_hash, origin): (Option<Digester>, Option<&Origin>),
         budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
         let permit = self.fetches.pass_through_permit(budget).await?;
