@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut};
 use crate::db::decode::invalid;
 
 /// The maximum size of a block, unless it consists of a single pair.
-const BLOCK_BYTES: usize = 16 << 10;
+const BLOCK_BYTES: usize = 8 << 10;
 const LOCATION_BYTES: usize = 16;
 
 /// The position and checksum of a block.

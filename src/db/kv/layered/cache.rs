@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crate::db::kv::layered::block::take_pair;
 
 /// A block with fewer pairs is *sparse*, and any other is *dense*.
-const MIN_DENSE_PAIRS: usize = 32;
+const MIN_DENSE_PAIRS: usize = 16;
 
 /// A block in memory. It contains every existing key in `from_key..=last_key`.
 pub struct Block {

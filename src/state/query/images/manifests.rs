@@ -34,6 +34,23 @@ struct MediaType {
     media_type: String,
 }
 
+/// Returns the `mediaType` of a manifest that begins as usual, which saves reading its record. A
+/// push is rejected if its `Content-Type` differs from this field.
+fn leading_media_type(manifest: &[u8]) -> Option<&str> {
+    fn skip<'a>(json: &'a [u8], tokens: &[&str]) -> Option<&'a [u8]> {
+        tokens.iter().try_fold(json, |rest, token| {
+            rest.trim_ascii_start().strip_prefix(token.as_bytes())
+        })
+    }
+    let rest = skip(manifest, &["{"])?;
+    let rest = skip(rest, &["\"schemaVersion\"", ":", "2", ","]).unwrap_or(rest);
+    let rest = skip(rest, &["\"mediaType\"", ":", "\""])?;
+    let value = rest.split(|byte| *byte == b'"').next()?;
+    std::str::from_utf8(value)
+        .ok()
+        .filter(|value| !value.is_empty() && !value.contains('\\'))
+}
+
 impl View {
     /// Returns a page of repository names after `after`, in byte order.
     pub fn repositories(&self, after: Option<&str>, limit: usize) -> io::Result<Vec<String>> {
@@ -141,11 +158,23 @@ impl View {
         if !self.has_manifest(repository, digest)? {
             return Ok(None);
         }
-        let record = self.message::<MediaType>(&keys::manifest(digest))?;
-        let bytes = self.tree.get(&keys::manifest_bytes(digest))?;
-        Ok(record.zip(bytes).map(|(record, bytes)| StoredManifest {
+        self.manifest_content(digest)
+    }
+
+    /// Returns a manifest of any repository.
+    fn manifest_content(&self, digest: &Digest) -> io::Result<Option<StoredManifest>> {
+        let Some(bytes) = self.tree.get(&keys::manifest_bytes(digest))? else {
+            return Ok(None);
+        };
+        let media_type = match leading_media_type(&bytes) {
+            Some(media_type) => Some(media_type.to_owned()),
+            None => self
+                .message::<MediaType>(&keys::manifest(digest))?
+                .map(|record| record.media_type),
+        };
+        Ok(media_type.map(|media_type| StoredManifest {
             digest: digest.clone(),
-            media_type: record.media_type,
+            media_type,
             bytes,
         }))
     }
@@ -159,7 +188,8 @@ impl View {
             let Some(digest) = self.tag(repository, tag)? else {
                 return Ok(None);
             };
-            if let Some(manifest) = self.manifest(repository, &digest)? {
+            // A tag points to a manifest in its own repository (I5).
+            if let Some(manifest) = self.manifest_content(&digest)? {
                 return Ok(Some(manifest));
             }
             // The manifest was deleted between the two reads, so the tag must have changed too.
@@ -226,5 +256,23 @@ impl View {
         repository: &RepositoryName,
     ) -> io::Result<Option<pb::RepositoryRecord>> {
         self.message(&keys::repository(repository.as_str()))
+    }
+}
+
+#[test]
+fn only_a_plain_top_level_media_type_replaces_the_record() {
+    for (manifest, expected) in [
+        (r#"{"schemaVersion":2,"mediaType":"a/b"}"#, Some("a/b")),
+        ("{\n  \"mediaType\": \"a/b\"\n}", Some("a/b")),
+        (r#"{"config":{"mediaType":"a/b"}}"#, None),
+        (r#"{"media Type":"a/b"}"#, None),
+        (r#"{"mediaType":"a\/b"}"#, None),
+        (r#"{"mediaType":""}"#, None),
+    ] {
+        assert_eq!(
+            leading_media_type(manifest.as_bytes()),
+            expected,
+            "{manifest}"
+        );
     }
 }

@@ -17,7 +17,7 @@ const PAGE_SIZE: usize = 1000;
 /// Limits memory use when the values are manifests or scan results.
 const MAX_RECORDS_PER_PAGE: usize = 64;
 /// The number of bytes that a sequential read delivers in the time of one random read.
-const RANDOM_READ_BYTES: usize = 16 << 10;
+const RANDOM_READ_BYTES: usize = 8 << 10;
 /// Sorts after every byte that can follow a path prefix: names are ASCII, and digests start with a
 /// small algorithm number.
 const END: u8 = 0xff;
