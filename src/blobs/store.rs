@@ -29,7 +29,7 @@ use crate::blobs::disk::files;
 use crate::blobs::disk::files::{SHARD_COUNT, StoredBlob};
 use crate::blobs::disk::locks::DigestLocks;
 use crate::blobs::disk::lookup;
-use crate::blobs::disk::lookup::Presence;
+use crate::blobs::disk::lookup::RecentFiles;
 use crate::blobs::disk::pins::Pins;
 use crate::blobs::disk::quarantine;
 use crate::blobs::disk::quarantine::Quarantined;
@@ -93,6 +93,7 @@ pub(super) struct Inner {
     pub(super) suspects: Suspects,
     staging: Staging,
     pins: Pins,
+    recent_files: RecentFiles,
     locks: DigestLocks,
     /// Orders the renames that store and quarantine a blob. A quarantine cannot use `locks`,
     /// because only some of its callers hold that lock already.
@@ -191,6 +192,7 @@ impl BlobStore {
             volume,
             pins: Pins::new(startup.tuning.receipt_ttl_ms),
             suspects: Suspects::new(),
+            recent_files: RecentFiles::default(),
             locks: DigestLocks::default(),
             rename_locks: DigestLocks::default(),
             metrics,
@@ -325,19 +327,29 @@ impl BlobStore {
     /// listing or request; `confirm` asks the store. A file whose checksums do not fit its
     /// size is opened to check it.
     pub async fn stat(&self, digest: &Digest) -> io::Result<Option<u64>> {
-        let is_cache = self.location().is_in_bucket();
-        match lookup::presence(&self.path(digest)).await? {
-            Presence::Absent => Ok(None),
-            Presence::Complete(size) => Ok(Some(size)),
+        let (path, recent) = (self.path(digest), &self.inner.recent_files);
+        if let Some(size) = recent.size(digest, &path) {
+            return Ok(Some(size));
+        }
+        let Some(file) = lookup::metadata(&path).await? else {
+            return Ok(None);
+        };
+        let size = file.len();
+        let is_complete = match lookup::checksums_len(&path).await? {
+            Some(len) => len == checksums::encoded_len(size),
             // A listing created the file, and the first read will fetch the checksums.
-            Presence::NoChecksums(size) if is_cache && size > 0 => Ok(Some(size)),
-            Presence::NoChecksums(_) | Presence::SizeMismatch => match self.open_file(digest).await
-            {
-                Ok(blob) => Ok(Some(blob.size())),
-                Err(ReadError::Unknown) => Ok(None),
-                Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
-                Err(ReadError::Io(error)) => Err(error),
-            },
+            None if self.location().is_in_bucket() => size > 0,
+            None => blob::try_read_from_page_cache(&path, digest, &(0..size)).is_some(),
+        };
+        if is_complete {
+            recent.insert(digest, &file);
+            return Ok(Some(size));
+        }
+        match Box::pin(self.open_file(digest)).await {
+            Ok(blob) => Ok(Some(blob.size())),
+            Err(ReadError::Unknown) => Ok(None),
+            Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+            Err(ReadError::Io(error)) => Err(error),
         }
     }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use tempfile::TempDir;
 
+use crate::blobs::disk::checksums::Checksums;
 use crate::blobs::disk::{blob, checksums, files};
 use crate::blobs::*;
 use crate::model::oci::{Algorithm, Digest};
@@ -106,12 +107,34 @@ async fn rebuilds_missing_checksums_and_rejects_truncated_file() {
 }
 
 #[tokio::test]
+async fn lookup_notices_damage_to_a_blob_that_it_has_just_seen() {
+    let (_dir, store) = new_store().await;
+    for size in [2000, 65_536, 65_537] {
+        for is_deleted in [false, true] {
+            let digest = put(&store, Algorithm::Sha256, &some_bytes(size)).await;
+            assert_eq!(store.stat(&digest).await.unwrap(), Some(size as u64));
+            assert_eq!(
+                files::checksums_path(&store.path(&digest)).exists(),
+                size > 65_536
+            );
+            match is_deleted {
+                true => std::fs::remove_file(store.path(&digest)).unwrap(),
+                false => blob_file(&store, &digest).set_len(size as u64 - 1).unwrap(),
+            }
+            assert_eq!(store.stat(&digest).await.unwrap(), None, "{size}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn small_blob_survives_loss_of_unsynced_checksums() {
     let (_dir, store) = new_store().await;
     let bytes = some_bytes(2000);
     let digest = put(&store, Algorithm::Sha256, &bytes).await;
     let path = store.path(&digest);
-    let intact = std::fs::read(files::checksums_path(&path)).unwrap();
+    let mut checksums = Checksums::default();
+    checksums.update(&bytes);
+    let intact = checksums.encode(2000);
     for damaged in [Vec::new(), vec![0; intact.len()]] {
         std::fs::write(files::checksums_path(&path), damaged).unwrap();
         let (opened, rebuilt) = blob::Blob::open(&path, &digest, store.volume()).unwrap();

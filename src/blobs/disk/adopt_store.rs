@@ -99,7 +99,7 @@ mod tests {
         let good = put_blob(&store, "good".into()).await;
         let flipped = put_blob(&store, "flipped".into()).await;
         fs::write(files::path(dir.path(), &flipped), b"Flipped").unwrap();
-        fs::remove_file(files::checksums_path(&files::path(dir.path(), &good))).unwrap();
+        assert!(!files::checksums_path(&files::path(dir.path(), &good)).exists());
         assert!(open(2).await.is_err(), "adoption must be explicit");
         let adopted = adopt_store(dir.path(), NodeId(2)).await.unwrap();
         assert_eq!((adopted.blobs, adopted.bytes, adopted.bad), (1, 4, 1));

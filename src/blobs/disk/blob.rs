@@ -5,7 +5,7 @@
 //! its digest.
 
 use std::fs::File;
-use std::io::{IoSliceMut, Write};
+use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -15,16 +15,17 @@ use std::{fs, io};
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{OFlags, SeekFrom};
-use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
+use rustix::io::{Errno, pread};
 
 use crate::blobs::disk::checksums;
 use crate::blobs::disk::checksums::{BLOCK_BYTES, corruption_error};
-use crate::blobs::disk::files::{checksums_path, create_dir};
+use crate::blobs::disk::files::{checksums_path, create_dir, if_exists};
 use crate::blobs::disk::lookup;
 use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::incoming::upload::Staged;
 use crate::model::fault::Fault;
 use crate::model::oci::Digest;
+use crate::util::disk_reads::read_cached;
 use crate::util::durability;
 use crate::util::durability::sync_parent;
 use crate::util::volume::Volume;
@@ -52,9 +53,8 @@ pub fn try_read_from_page_cache(path: &Path, digest: &Digest, range: &Range<u64>
         return None;
     }
     let mut bytes = vec![0; usize::try_from(size).ok()?];
-    let buffers = &mut [IoSliceMut::new(&mut bytes)];
-    let read = preadv2(&file, buffers, 0, ReadWriteFlags::NOWAIT).ok()?;
-    let is_intact = read as u64 == size && Digest::of(digest.algorithm(), &bytes) == *digest;
+    let is_intact =
+        read_cached(&file, &mut bytes, 0) && Digest::of(digest.algorithm(), &bytes) == *digest;
     let range = usize::try_from(range.start).ok()?..usize::try_from(range.end).ok()?;
     is_intact.then(|| Bytes::from(bytes).slice(range))
 }
@@ -97,10 +97,10 @@ impl Blob {
         }
         // Checksums may be rebuilt only from data that matches the digest (A7).
         let rebuilt = rebuild_checksums(&file, digest)?;
-        Ok((
-            Blob::new(file, checksums::decode(&rebuilt)?)?,
-            Some(rebuilt),
-        ))
+        let blob = Blob::new(file, checksums::decode(&rebuilt)?)?;
+        let to_store =
+            (checksums::are_stored(blob.size) || checksums_path(path).exists()).then_some(rebuilt);
+        Ok((blob, to_store))
     }
 
     /// Opens a sparse cache file, whose missing blocks can be written with [`Self::fill`]. Returns
@@ -254,22 +254,28 @@ pub fn adopt(
         is_shard_synced.store(false, Ordering::SeqCst);
         create_dir(parent)?;
     }
-    let crc = staging.with_extension("crc");
-    let mut crc_file = File::create(&crc)?;
-    crc_file.write_all(&checksums.encode(size))?;
-    if mode == Durability::Synced {
-        if let Err(error) = file.sync_all() {
-            durability::abort_on_sync_failure("blob", &error);
-        }
-        // `Blob::open` rebuilds checksums that a power failure has damaged. For a single block,
-        // that is cheaper than a sync.
-        if size > BLOCK_BYTES as u64
-            && let Err(error) = crc_file.sync_all()
+    let sync = |file: &File, name: &'static str| {
+        if mode == Durability::Synced
+            && let Err(error) = file.sync_all()
         {
-            durability::abort_on_sync_failure("block checksums", &error);
+            durability::abort_on_sync_failure(name, &error);
+        }
+    };
+    // A cache file needs checksums at any size, because eviction can leave holes in it.
+    if mode == Durability::CacheOnly || checksums::are_stored(size) {
+        let crc = staging.with_extension("crc");
+        let mut crc_file = File::create(&crc)?;
+        crc_file.write_all(&checksums.encode(size))?;
+        sync(&file, "blob");
+        sync(&crc_file, "block checksums");
+        fs::rename(&crc, checksums_path(path))?;
+    } else {
+        sync(&file, "blob");
+        // The checksums of an earlier copy may be damaged.
+        if checksums_path(path).exists() {
+            if_exists(fs::remove_file(checksums_path(path)))?;
         }
     }
-    fs::rename(&crc, checksums_path(path))?;
     fs::rename(&staging, path)?;
     // `rename` does nothing if both paths are hard links to the same file.
     let _ = fs::remove_file(&staging);

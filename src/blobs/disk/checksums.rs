@@ -1,6 +1,6 @@
 //! Block checksums, which let a read verify part of a blob without hashing all of it.
 //!
-//! The `.crc` file next to each blob holds a magic number, the blob's size, a CRC-32 for each 64
+//! The `.crc` file next to a blob holds a magic number, the blob's size, a CRC-32 for each 64
 //! KiB block, and a CRC-32 of all that. Integers are big-endian.
 
 use std::fs::File;
@@ -12,6 +12,11 @@ use crate::model::oci::{Algorithm, Digest, Digester};
 
 pub const BLOCK_BYTES: usize = 64 << 10;
 const MAGIC: &[u8; 8] = b"RSBLOCK1";
+
+/// Returns whether a blob on disk gets a checksum file. The digest verifies a blob of one block.
+pub fn are_stored(size: u64) -> bool {
+    size > BLOCK_BYTES as u64
+}
 
 /// Returns the `InvalidData` error by which callers recognize corruption.
 pub fn corruption_error(reason: &str) -> io::Error {
@@ -88,7 +93,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<(u64, Vec<u32>)> {
 pub fn hash_file(mut file: &File, algorithm: Algorithm) -> io::Result<(Digester, Checksums, u64)> {
     let mut checksums = Checksums::default();
     let mut hasher = Digester::new(algorithm);
-    let mut buffer = vec![0; 16 * BLOCK_BYTES];
+    let mut buffer = vec![0; BLOCK_BYTES];
     let mut size = 0;
     loop {
         let n = file.read(&mut buffer)?;

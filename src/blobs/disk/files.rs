@@ -37,14 +37,21 @@ pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 pub fn path(root: &Path, digest: &Digest) -> PathBuf {
-    root.join(relative_path(digest))
+    let parts = [
+        digest.algorithm().as_str(),
+        &digest.hex()[..2],
+        digest.hex(),
+    ];
+    let mut path =
+        PathBuf::with_capacity(root.as_os_str().len() + "/sha256/ab/".len() + digest.hex().len());
+    path.push(root);
+    path.extend(parts);
+    path
 }
 
 /// Returns a blob's path relative to the root of a blob store or backup.
 pub fn relative_path(digest: &Digest) -> PathBuf {
-    Path::new(digest.algorithm().as_str())
-        .join(&digest.hex()[..2])
-        .join(digest.hex())
+    path(Path::new(""), digest)
 }
 
 /// Returns the path of the checksum file for the blob at `path`.

@@ -3,15 +3,19 @@
 //! A lookup usually needs only the kernel's caches, and is then faster than a handover to a blocking
 //! thread. It runs on the async thread only if the kernel guarantees that it does not block.
 
+use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use crate::blobs::disk::checksums;
 use crate::blobs::disk::files::{checksums_path, if_exists};
+use crate::model::oci::Digest;
 use crate::util::tasks::blocking;
 
 /// Opens a file without blocking. Fails if its path is not cached, and before Linux 5.12.
@@ -42,24 +46,58 @@ pub async fn has_inode(path: &Path, inode: u64) -> io::Result<bool> {
         .is_some_and(|file| file.ino() == inode))
 }
 
-/// The state of a blob, judging only by the existence and sizes of its files.
-pub enum Presence {
-    Absent,
-    /// The blob has this size, and its checksum file has the matching length.
-    Complete(u64),
-    /// The blob has this size and no checksum file.
-    NoChecksums(u64),
-    /// The length of the checksum file does not match the blob's size.
-    SizeMismatch,
+/// Returns the length of the checksum file of the blob at `path`, if it has one.
+pub async fn checksums_len(path: &Path) -> io::Result<Option<u64>> {
+    Ok(metadata(&checksums_path(path))
+        .await?
+        .map(|file| file.len()))
 }
 
-pub async fn presence(path: &Path) -> io::Result<Presence> {
-    let Some(size) = metadata(path).await?.map(|blob| blob.len()) else {
-        return Ok(Presence::Absent);
-    };
-    Ok(match metadata(&checksums_path(path)).await? {
-        Some(file) if file.len() == checksums::encoded_len(size) => Presence::Complete(size),
-        Some(_) => Presence::SizeMismatch,
-        None => Presence::NoChecksums(size),
-    })
+/// Returns whether a blob's files exist, and have sizes that fit each other.
+pub async fn is_complete(path: &Path) -> bool {
+    match (metadata(path).await, checksums_len(path).await) {
+        (Ok(Some(file)), Ok(Some(len))) => len == checksums::encoded_len(file.len()),
+        (Ok(Some(file)), Ok(None)) => !checksums::are_stored(file.len()),
+        _ => false,
+    }
+}
+
+/// The inode, size and change time of a file.
+type FileVersion = (u64, u64, i64, i64);
+
+fn version(file: &Metadata) -> FileVersion {
+    (file.ino(), file.len(), file.ctime(), file.ctime_nsec())
+}
+
+/// The blob files that were just found to be complete. A push asks for each blob several times.
+#[derive(Default)]
+pub struct RecentFiles(Mutex<HashMap<Digest, (FileVersion, Instant)>>);
+
+impl RecentFiles {
+    const MAX_FILES: usize = 4096;
+    /// The kernel still caches a path after this time, so a lookup does not wait for the disk.
+    const MAX_AGE: Duration = Duration::from_secs(5);
+
+    pub fn insert(&self, digest: &Digest, file: &Metadata) {
+        let mut files = self.0.lock().expect("no panic while held");
+        if files.len() == Self::MAX_FILES {
+            files.clear();
+        }
+        files.insert(digest.clone(), (version(file), Instant::now()));
+    }
+
+    /// Returns the size of the file at `path` if it is recent, still exists and is unchanged.
+    pub fn size(&self, digest: &Digest, path: &Path) -> Option<u64> {
+        let recent = self
+            .0
+            .lock()
+            .expect("no panic while held")
+            .get(digest)
+            .copied();
+        let (known, _) = recent.filter(|(_, at)| at.elapsed() < Self::MAX_AGE)?;
+        fs::metadata(path)
+            .ok()
+            .filter(|file| version(file) == known)
+            .map(|file| file.len())
+    }
 }

@@ -19,10 +19,10 @@ use std::{fs, io};
 use rustix::fs::{Advice, fadvise};
 
 use crate::blobs::disk::checksums::{BLOCK_BYTES, Checksums};
-use crate::blobs::disk::files;
 use crate::blobs::disk::files::{has_inode, if_exists, open_noatime};
 use crate::blobs::disk::lookup;
 use crate::blobs::disk::open_file::OpenFile;
+use crate::blobs::disk::{checksums, files};
 use crate::blobs::disk_cache::cache;
 use crate::blobs::disk_cache::failure::Failure;
 use crate::blobs::disk_cache::repair::ObjectState;
@@ -223,11 +223,12 @@ impl BlobStore {
             return Ok(None);
         }
         let (path, encoded) = (self.path(&digest), checksums.encode(read));
+        let is_optional = !checksums::are_stored(read) && !self.location().is_in_bucket();
         let checksums_match = {
             let (path, encoded) = (path.clone(), encoded.clone());
             blocking(move || {
                 let stored = if_exists(fs::read(files::checksums_path(&path)))?;
-                Ok(stored.is_some_and(|stored| stored == encoded))
+                Ok(stored.map_or(is_optional, |stored| stored == encoded))
             })
         };
         // A cache file has no checksums until its first read, which is no damage.

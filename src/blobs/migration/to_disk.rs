@@ -17,7 +17,6 @@ use crate::blobs::disk::checksums;
 use crate::blobs::disk::files;
 use crate::blobs::disk::files::{SHARD_COUNT, StoredBlob, if_exists};
 use crate::blobs::disk::lookup;
-use crate::blobs::disk::lookup::Presence;
 use crate::blobs::incoming::upload::FinishError;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
@@ -137,9 +136,7 @@ impl BlobStore {
         for blob in blobs {
             tokio::task::consume_budget().await;
             let path = self.path(&blob.digest);
-            if !verified.contains(&blob.digest)
-                || !matches!(lookup::presence(&path).await, Ok(Presence::Complete(_)))
-            {
+            if !verified.contains(&blob.digest) || !lookup::is_complete(&path).await {
                 unverified.push(blob);
             }
         }
