@@ -25,6 +25,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, mpsc};
 use crate::blobs::disk::blob;
 use crate::blobs::disk::blob::{Blob, Durability};
 use crate::blobs::disk::checksums;
+use crate::blobs::disk::chunks::Chunks;
 use crate::blobs::disk::files;
 use crate::blobs::disk::files::{SHARD_COUNT, StoredBlob};
 use crate::blobs::disk::locks::DigestLocks;
@@ -53,8 +54,6 @@ use crate::util::volume::{Stalled, Volume};
 /// The verified content of a blob, in chunks.
 pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The size of one read from a blob file. One further chunk is read ahead.
-const CHUNK_BYTES: u64 = 512 << 10;
 /// The number of locks for downloads into the cache, which also limits their concurrency.
 const FILL_LOCK_COUNT: usize = 32;
 /// The number of downloaded chunks (128 MiB in total) that may wait in memory for their readers.
@@ -412,33 +411,16 @@ impl BlobStore {
         if let Some(bucket) = self.location().backing_bucket() {
             return Ok(self.stream_via_cache(bucket, digest, blob, range));
         }
-        let (store, digest, opened) = (self.clone(), digest.clone(), blob.clone());
-        let read = move |range: Range<u64>| {
-            let blob = blob.clone();
-            let end = range.end.min(blob::chunk_end(range.start, CHUNK_BYTES));
-            (
-                end,
-                tokio::task::spawn_blocking(move || blob.read(range.start..end)),
-            )
-        };
-        let first = (!range.is_empty()).then(|| read(range.clone()));
-        let bytes = stream::unfold((first, range.end), move |(pending_read, end)| {
-            let (read, store, digest) = (read.clone(), store.clone(), digest.clone());
-            let opened = opened.clone();
-            async move {
-                let (offset, pending_read) = pending_read?;
-                // Read the next chunk while this one is sent.
-                let ahead = (offset < end).then(|| read(offset..end));
-                match pending_read.await.map_err(io::Error::other).flatten() {
-                    Ok(chunk) => Some((Ok(chunk), (ahead, end))),
-                    Err(error) => {
-                        if error.kind() == io::ErrorKind::InvalidData {
-                            store.quarantine(&digest, Some(opened.inode()), false).await;
-                        }
-                        Some((Err(error), (None, end)))
-                    }
-                }
+        let start = (Chunks::new(blob, range), self.clone(), digest.clone());
+        let bytes = stream::try_unfold(start, |(mut chunks, store, digest)| async move {
+            let chunk = chunks.next().await;
+            if chunk
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
+            {
+                Box::pin(store.quarantine(&digest, Some(chunks.blob.inode()), false)).await;
             }
+            Ok(chunk?.map(|chunk| (chunk, (chunks, store, digest))))
         });
         Ok(Box::pin(bytes))
     }

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{OFlags, SeekFrom};
 use rustix::io::{Errno, pread};
@@ -184,6 +184,21 @@ impl Blob {
         let to =
             usize::try_from(range.end.min(self.size) - aligned.start).map_err(io::Error::other)?;
         Ok(Bytes::from(bytes).slice(from..to))
+    }
+
+    /// Like [`Self::read`] into `buffer`, but returns `None` instead of waiting for the disk or failing.
+    pub fn try_read(&self, range: &Range<u64>, mut buffer: BytesMut) -> Option<Bytes> {
+        let aligned = self.align_to_blocks(range);
+        buffer.resize(aligned.end.checked_sub(aligned.start)? as usize, 0);
+        let is_intact = range.end <= self.size
+            && read_cached(&self.file, &mut buffer, aligned.start)
+            && self.verify_blocks(aligned.start, &buffer).is_ok();
+        let position = |offset: u64| (offset - aligned.start) as usize;
+        is_intact.then(|| {
+            buffer
+                .freeze()
+                .slice(position(range.start)..position(range.end))
+        })
     }
 
     /// Caches verified blocks at offset `start`. A failed write is not an error, because the data

@@ -3,6 +3,7 @@
 pub(super) mod adopt_store;
 pub(super) mod blob;
 pub(super) mod checksums;
+pub(super) mod chunks;
 pub(super) mod files;
 pub(super) mod locks;
 pub(super) mod lookup;
