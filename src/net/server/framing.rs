@@ -51,6 +51,10 @@ struct Head {
 pub struct Ambiguous;
 
 impl Framing {
+    pub(super) fn is_http_2(&self) -> bool {
+        matches!(self.state, State::Http2)
+    }
+
     /// Returns whether a request head has started but is incomplete.
     pub fn is_in_head(&self) -> bool {
         match self.state {

@@ -6,6 +6,7 @@
 pub mod admin_socket;
 mod body;
 mod clients;
+mod coalesce;
 mod connection;
 mod framing;
 mod frontend;

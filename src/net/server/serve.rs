@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use crate::model::topology::{Client, Secure};
 use crate::net::certs::ListenerTls;
 use crate::net::server::body::{RequestBody, ResponseBody, SharedBody, StreamExecutor};
+use crate::net::server::coalesce::Coalescing;
 use crate::net::server::connection::Connection;
 use crate::net::server::frontend::CLIENT_IDLE_TIMEOUT;
 use crate::net::server::routes::Routes;
@@ -109,7 +110,7 @@ where
             handle_request(request, router.clone(), connection.clone(), in_flight)
         }
     });
-    let serving = builder.serve_connection(TokioIo::new(socket), service);
+    let serving = builder.serve_connection(TokioIo::new(Coalescing::new(socket)), service);
     let mut serving = pin!(serving);
     let idle_timeout = async {
         let first = tokio::time::Instant::now() + IDLE_CHECK_INTERVAL;

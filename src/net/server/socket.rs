@@ -59,6 +59,10 @@ impl<S> Socket<S> {
         }
     }
 
+    pub fn is_http_2(&self) -> bool {
+        self.framing.is_http_2()
+    }
+
     /// Returns a flag that is `true` while a write is waiting for the client to read.
     pub fn write_blocked(&self) -> Arc<AtomicBool> {
         self.write_blocked.clone()
