@@ -121,7 +121,8 @@ impl Metadata {
         let timing = (tuning.election_timeout).map_or(timing, Timing::for_election_timeout);
         let raft_config =
             raft_config(timing).map_err(|error| StartError::Raft(error.to_string()))?;
-        let machine = StateMachine::new(&kv, state, metrics.clone())?;
+        let mut machine = StateMachine::new(&kv, state, metrics.clone())?;
+        machine.committed = Some(log.committed_file());
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
@@ -201,7 +202,7 @@ impl Metadata {
         }
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
-            tasks.spawn_until_stop(node.log.clone().keep_committed_written());
+
             tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender.clone()));
         }
 

@@ -1,9 +1,9 @@
 //! Records the last log entry known to be committed, in `DATA_DIR/meta/committed`. At startup, the
 //! node applies its log up to that entry even if no peer is reachable.
 //!
-//! The file never claims more than was committed. It is written ten times a second while the index
-//! changes, and is never synced, because that would delay the log's own syncs. It may therefore lag
-//! by one interval after a crash, and be empty after a power cut.
+//! The file never claims more than was committed. The state machine writes it before it applies
+//! entries, so a node that crashed returns to the state that it served. It is never synced, because that
+//! would delay the log's own syncs, and may therefore lag or be empty after a power cut.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ use crate::util::disk_io::may_block;
 const FILE_NAME: &str = "committed";
 /// The entry's term, node and index, and a CRC-32 of all three, in little-endian order.
 const RECORD_LEN: usize = 28;
-pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 fn encode(id: &pb::LogId) -> [u8; RECORD_LEN] {
     let mut bytes = [0; RECORD_LEN];

@@ -25,7 +25,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::consensus::error::StartError;
-use crate::consensus::raft::committed::{CommittedFile, WRITE_INTERVAL};
+use crate::consensus::raft::committed::CommittedFile;
 use crate::consensus::raft::log::Log;
 use crate::consensus::raft::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_pb, entry_to_pb, log_id_from_pb, log_id_to_pb,
@@ -252,13 +252,8 @@ impl LogStore {
         self.id_at(id.index).is_ok_and(|found| found == Some(id))
     }
 
-    /// Writes each commit index that `save_committed` has skipped to its file. Never returns.
-    pub(crate) async fn keep_committed_written(self) {
-        loop {
-            tokio::time::sleep(WRITE_INTERVAL).await;
-            // `save_committed` reports a lasting failure.
-            let _ = self.committed.flush();
-        }
+    pub(crate) fn committed_file(&self) -> Arc<CommittedFile> {
+        self.committed.clone()
     }
 
     /// Writes the latest commit index to its file, which otherwise lags. Also writes it to the

@@ -19,6 +19,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use prost::Message;
 use tokio::sync::{broadcast, watch};
 
+use crate::consensus::raft::committed::CommittedFile;
 use crate::consensus::raft::types::{
     LogId, SnapshotMeta, SnapshotOf, StoredMembership, TypeConfig, applied_from_pb, entry_to_pb,
 };
@@ -50,6 +51,8 @@ pub struct StateMachine {
     /// Whether the last snapshot was postponed for lack of free space.
     is_snapshot_postponed: bool,
     pub(super) progress: Progress,
+    /// Written before each change becomes visible.
+    pub(crate) committed: Option<Arc<CommittedFile>>,
     metrics: Metrics,
 }
 
@@ -79,6 +82,7 @@ impl StateMachine {
             store,
             builds_inline: matches!(kv, Kv::Memory(_)),
             is_snapshot_postponed: false,
+            committed: None,
             progress: Progress {
                 applied: watch::Sender::new(applied),
                 installed: watch::Sender::new(0),
@@ -124,6 +128,9 @@ impl StateMachine {
                     blobs: applied.blobs,
                 });
             }
+        }
+        if let Some(committed) = &self.committed {
+            committed.flush()?;
         }
         tree.apply(pending.into_batch())?;
         self.publish(index);

@@ -12,7 +12,7 @@ use proptest::prelude::{any, proptest};
 use prost::Message;
 
 use crate::consensus::open::open_store;
-use crate::consensus::raft::committed::{CommittedFile, WRITE_INTERVAL};
+use crate::consensus::raft::committed::CommittedFile;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::{SnapshotOf, TypeConfig, entry_from_pb, entry_to_pb};
 use crate::consensus::snapshot::file::SnapshotFile;
@@ -620,15 +620,15 @@ async fn clean_stop_records_commit_index_for_a_downgrade() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_commit_of_a_burst_reaches_its_file() {
+async fn last_commit_of_a_burst_reaches_its_file_before_it_is_served() {
     let dir = tempfile::tempdir().unwrap();
-    let (_kv, mut log, _machine) = start(dir.path()).await;
+    let (_kv, mut log, mut machine) = start(dir.path()).await;
     for index in 0..3 {
         let entry = entry_from_pb(entry_at(index)).unwrap();
         log.save_committed(Some(entry.log_id)).await.unwrap();
     }
-    let writer = log.clone().keep_committed_written();
-    let _ = tokio::time::timeout(WRITE_INTERVAL * 3 / 2, writer).await;
+    machine.committed = Some(log.committed_file());
+    machine.apply_group(&[0, 1, 2].map(entry_at)).unwrap();
     let recorded = CommittedFile::open(Some(dir.path())).unwrap().get();
     assert_eq!(recorded, entry_at(2).id);
 }
