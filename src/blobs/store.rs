@@ -50,6 +50,7 @@ use crate::util::shared::share;
 use crate::util::tasks::blocking;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::{Stalled, Volume};
+use crate::util::worklist::Feed;
 
 /// The verified content of a blob, in chunks.
 pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
@@ -93,6 +94,7 @@ pub(super) struct Inner {
     staging: Staging,
     pins: Pins,
     recent_files: RecentFiles,
+    arrivals: Feed<Digest>,
     locks: DigestLocks,
     /// Orders the renames that store and quarantine a blob. A quarantine cannot use `locks`,
     /// because only some of its callers hold that lock already.
@@ -192,6 +194,7 @@ impl BlobStore {
             pins: Pins::new(startup.tuning.receipt_ttl_ms),
             suspects: Suspects::new(),
             recent_files: RecentFiles::default(),
+            arrivals: Feed::default(),
             locks: DigestLocks::default(),
             rename_locks: DigestLocks::default(),
             metrics,
@@ -211,6 +214,11 @@ impl BlobStore {
 
     pub fn staging(&self) -> &Staging {
         &self.inner.staging
+    }
+
+    /// Reports the blobs that this node has stored or discovered.
+    pub(crate) fn arrivals(&self) -> &Feed<Digest> {
+        &self.inner.arrivals
     }
 
     pub fn pins(&self) -> &Pins {
@@ -588,8 +596,9 @@ impl BlobStore {
         let path = self.path(&digest);
         let (inner, shard) = (self.inner.clone(), files::shard_of(&digest));
         let write = move || {
-            let _lock = lock;
+            let (_lock, digest) = (lock, staged.digest().clone());
             blob::adopt(staged, &path, mode, &inner.synced_shards[shard])
+                .inspect(|_| inner.arrivals.add(&digest))
         };
         self.write_blob_files(&digest, write).await
     }

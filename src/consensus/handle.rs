@@ -25,6 +25,7 @@ use crate::consensus::snapshot::backup;
 use crate::consensus::snapshot::backup::OpenSnapshot;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::consensus::snapshot::server::SnapshotServer;
+use crate::consensus::state_machine::changes::Changes;
 use crate::consensus::state_machine::handle::AppliedEvent;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::write::WritePath;
@@ -43,6 +44,7 @@ use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, ScannerMetrics};
 use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
+use crate::util::worklist::{Feed, Worklist};
 
 /// How long a member's request waits for a new snapshot. The member repeats it after that.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(5);
@@ -157,6 +159,15 @@ impl Metadata {
     /// Returns the manifests that were most recently pushed, cached or restored.
     pub(crate) fn recent_manifests(&self) -> &RecentManifests {
         self.inner.node.state.recent_manifests()
+    }
+
+    pub(crate) fn changes(&self) -> &Changes {
+        self.inner.node.state.changes()
+    }
+
+    /// Returns a worklist that follows `feeds`, with a full pass once a day.
+    pub(crate) fn worklist<T: Ord>(&self, feeds: &[&Feed<T>]) -> Worklist<T> {
+        Worklist::new(feeds, self.tuning().inventory_interval)
     }
 
     /// Returns this node's timers and limits.

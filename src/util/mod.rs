@@ -24,3 +24,4 @@ pub mod traces;
 pub(crate) mod tuning;
 pub(crate) mod unix_socket;
 pub mod volume;
+pub(crate) mod worklist;

@@ -47,7 +47,7 @@ pub(crate) struct Tuning {
     /// A node that is silent for this long is out of contact. A blob with only one replica in
     /// contact gets an extra one.
     pub contact_timeout: Duration,
-    /// The average time between blob inventories.
+    /// The average time between blob inventories, and the time between the full passes of a job.
     pub inventory_interval: Duration,
     /// How long a receipt is valid, in log time.
     pub receipt_ttl_ms: u64,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::{broadcast, watch};
 
+use crate::consensus::state_machine::changes::Changes;
 use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::state_machine::store::StateStore;
@@ -54,6 +55,10 @@ impl StateHandle {
         &self.progress.recent_manifests
     }
 
+    pub(crate) fn changes(&self) -> &Changes {
+        &self.progress.changes
+    }
+
     /// Returns the state hashes after the most recent `Tick` entries, which nodes compare.
     pub fn hashes(&self) -> &RecentHashes {
         &self.progress.hashes
@@ -67,5 +72,6 @@ pub(super) struct Progress {
     pub installed: watch::Sender<u64>,
     pub events: broadcast::Sender<AppliedEvent>,
     pub hashes: RecentHashes,
+    pub changes: Arc<Changes>,
     pub recent_manifests: RecentManifests,
 }

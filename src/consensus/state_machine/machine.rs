@@ -26,6 +26,7 @@ use crate::consensus::raft::types::{
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::build::{SnapshotBuilder, to_raft_snapshot};
+use crate::consensus::state_machine::changes::changes_in;
 use crate::consensus::state_machine::handle::{AppliedEvent, Progress, StateHandle};
 use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
@@ -88,6 +89,7 @@ impl StateMachine {
                 installed: watch::Sender::new(0),
                 events: broadcast::Sender::new(4096),
                 hashes: RecentHashes::default(),
+                changes: Arc::default(),
                 recent_manifests: RecentManifests::default(),
             },
             metrics,
@@ -132,7 +134,10 @@ impl StateMachine {
         if let Some(committed) = &self.committed {
             committed.flush()?;
         }
-        tree.apply(pending.into_batch())?;
+        let batch = pending.into_batch();
+        let changes = changes_in(&batch);
+        tree.apply(batch)?;
+        self.progress.changes.publish(&changes);
         self.publish(index);
         for entry in entries {
             self.progress.recent_manifests.record(entry);
@@ -229,6 +234,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state_hash(self.store.tree())
         })?;
         self.progress.hashes.clear();
+        self.progress.changes.publish_all();
         self.progress.recent_manifests.record_gap();
         self.progress.installed.send_modify(|count| *count += 1);
         self.publish(index);

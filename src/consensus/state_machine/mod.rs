@@ -2,6 +2,7 @@
 //! the snapshots of other nodes.
 
 mod build;
+pub(super) mod changes;
 pub(crate) mod handle;
 pub(super) mod hashes;
 pub(super) mod legacy;

@@ -20,6 +20,7 @@ use crate::state::machine::version::VERSION_WITH_HISTORY_PRUNING;
 use crate::state::machine::{MAX_FORGOTTEN_TAGS, MAX_RECYCLED_PER_ENTRY};
 use crate::state::query::Binned;
 use crate::util::tasks::Tasks;
+use crate::util::worklist::Worklist;
 
 const PAGE_SIZE: usize = 1000;
 
@@ -34,6 +35,7 @@ pub fn start(metadata: &Metadata, tasks: &Tasks) {
         ),
         metadata: metadata.clone(),
         tasks: tasks.clone(),
+        histories: metadata.worklist(&[&metadata.changes().removals]),
     };
     Jobs::new(metadata, tasks).spawn(move || job.clone());
 }
@@ -42,6 +44,7 @@ pub fn start(metadata: &Metadata, tasks: &Tasks) {
 struct RecycleBinExpiry {
     metadata: Metadata,
     tasks: Tasks,
+    histories: Worklist<RepositoryName>,
     /// Suspends purges for an hour after `bin_days` changes, so that a mistake can be corrected.
     delay: Arc<RuleDelay<u32>>,
     protection_delay: Arc<ProtectionDelay>,
@@ -105,12 +108,24 @@ impl RecycleBinExpiry {
     }
 
     async fn prune_histories(&self, failures: &mut Failures) -> io::Result<()> {
-        let mut after = None;
+        let view = self.metadata.view();
+        if !view.supports(VERSION_WITH_HISTORY_PRUNING)? {
+            return Ok(());
+        }
+        let (mut changed, mut after) = (self.histories.begin(), None);
         loop {
-            let Some(repository) = self.metadata.view().next_with_history(after.as_ref())? else {
+            let next = match &mut changed {
+                Some(changed) => changed.pop_first(),
+                None => view.next_with_history(after.as_ref())?,
+            };
+            let Some(repository) = next else {
+                self.histories.finish();
                 return Ok(());
             };
             let pruned = prune_history(&self.metadata, &self.tasks, &repository).await;
+            if pruned.is_err() {
+                self.histories.revisit(repository.clone());
+            }
             failures.record(&repository, pruned);
             after = Some(repository);
         }

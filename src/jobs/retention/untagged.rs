@@ -10,18 +10,20 @@ use std::time::Duration;
 
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, submit};
 use crate::consensus::Metadata;
-use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::model::oci::RepositoryName;
+use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::query::Untagged;
 use crate::util::audit::{Audit, Event, Outcome};
+use crate::util::clock::milliseconds;
 use crate::util::tasks::Tasks;
+use crate::util::worklist::Worklist;
 
 /// The actor of these deletions in the audit log.
 const ACTOR: &str = "roadstead";
@@ -58,6 +60,8 @@ pub fn start(metadata: &Metadata, audit: &Audit, tasks: &Tasks) {
         metadata: metadata.clone(),
         audit: audit.clone(),
         tasks: tasks.clone(),
+        repositories: metadata
+            .worklist(&[&metadata.changes().additions, &metadata.changes().removals]),
     };
     Jobs::new(metadata, tasks).spawn(move || job.clone());
 }
@@ -67,6 +71,7 @@ struct UntaggedExpiry {
     metadata: Metadata,
     audit: Audit,
     tasks: Tasks,
+    repositories: Worklist<RepositoryName>,
     /// Suspends deletions for an hour after the policy changes, so that a mistake can be corrected.
     delay: Arc<RuleDelay<u32>>,
     protection_delay: Arc<ProtectionDelay>,
@@ -90,16 +95,21 @@ impl Job for UntaggedExpiry {
         {
             return Ok(());
         }
-        for name in
-            paged(|last: Option<&String>, limit| view.repositories(last.map(String::as_str), limit))
-        {
+        let names = match self.repositories.begin() {
+            Some(changed) => Vec::from_iter(changed),
+            None => view.repositories_under(&Prefix::All)?,
+        };
+        for name in names {
             if view.collection_pause()?.is_some() {
-                break;
+                return failures.into_result();
             }
-            if let Ok(name) = name?.parse::<RepositoryName>() {
-                failures.record(&name, self.expire(&view, &name).await);
-            }
+            let expired = self.expire(&view, &name).await;
+            failures.record(
+                &name,
+                expired.inspect_err(|_| self.repositories.revisit(name.clone())),
+            );
         }
+        self.repositories.finish();
         failures.into_result()
     }
 }
@@ -107,10 +117,13 @@ impl Job for UntaggedExpiry {
 impl UntaggedExpiry {
     async fn expire(&self, view: &View, repository: &RepositoryName) -> io::Result<()> {
         let days = view.policy(&repository.into())?.untagged_days.value;
-        if days == 0
-            || !self.delay.has_elapsed(view, repository)?
+        if days == 0 {
+            return Ok(());
+        }
+        if !self.delay.has_elapsed(view, repository)?
             || !self.protection_delay.has_elapsed(view, repository)?
         {
+            self.repositories.revisit(repository.clone());
             return Ok(());
         }
         let (job, name) = (self.clone(), repository.clone());
@@ -126,6 +139,14 @@ impl UntaggedExpiry {
         let (now_ms, day_ms) = (view.log_time_ms()?, metadata.tuning().day_ms);
         let found = tasks.spawn_blocking(move || view.untagged(&name)).await;
         let found = found.map_err(io::Error::other)??;
+        // A full pass finds the manifests that expire later.
+        let horizon_ms = milliseconds(metadata.tuning().inventory_interval);
+        if found
+            .iter()
+            .any(|untagged| remaining_ms_with(untagged, days, now_ms, day_ms) <= Some(horizon_ms))
+        {
+            self.repositories.revisit(repository.clone());
+        }
         let is_due = |untagged: &&Untagged| {
             untagged.since_ms == 0 || remaining_ms_with(untagged, days, now_ms, day_ms) == Some(0)
         };

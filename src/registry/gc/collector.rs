@@ -1,4 +1,4 @@
-//! The garbage collector. Each node periodically scans its own blob files and deletes the
+//! The garbage collector. Each node periodically examines its own blob files and deletes the
 //! unreferenced ones, without coordinating with other nodes.
 //!
 //! A pin is the in-memory record of a receipt. A local link lets a repository use a blob that none
@@ -30,6 +30,7 @@ use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::push::replicator::Replicator;
 use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::audit::{Audit, Event, Outcome};
+use crate::util::worklist::Worklist;
 
 /// The delay after each deletion, which limits the deletion rate.
 const DELETE_INTERVAL: Duration = Duration::from_millis(5);
@@ -61,6 +62,7 @@ pub(crate) struct GarbageCollector {
     audit: Audit,
     grace_ms: u64,
     passes: Passes,
+    candidates: Worklist<Digest>,
 }
 
 impl GarbageCollector {
@@ -81,6 +83,7 @@ impl GarbageCollector {
             audit,
             grace_ms: node.metadata.tuning().gc_grace_ms,
             passes: Passes::default(),
+            candidates: node.file_worklist(),
         })
     }
 
@@ -106,8 +109,8 @@ impl GarbageCollector {
         }
         loop {
             passes.wait_until_due(interval).await;
-            passes.begin();
-            if let Err(error) = self.run_pass().await {
+            let is_requested = passes.begin();
+            if let Err(error) = self.run_pass(is_requested).await {
                 tracing::warn!(%error, "garbage collection failed");
                 passes.update(|pass| pass.obstacle = Some(error.to_string()));
             }
@@ -119,15 +122,21 @@ impl GarbageCollector {
         }
     }
 
-    /// Scans all files once, and stops early if an obstacle appears.
-    async fn run_pass(&self) -> Result<(), Error> {
+    /// Examines the files that may be garbage, or all if an operator `is_waiting`. Stops early if an
+    /// obstacle appears.
+    async fn run_pass(&self, is_waiting: bool) -> Result<(), Error> {
         let passes = &self.passes;
+        let is_stopped = || {
+            let obstacle = self.obstacle()?;
+            passes.update(|pass| pass.obstacle.clone_from(&obstacle));
+            io::Result::Ok(obstacle.is_some())
+        };
+        if is_stopped()? {
+            return Ok(());
+        }
+        let mut candidates = self.candidates.begin().filter(|_| !is_waiting);
         for shard in 0..SHARD_COUNT {
-            if let Some(obstacle) = self.obstacle()? {
-                passes.update(|pass| pass.obstacle = Some(obstacle));
-                return Ok(());
-            }
-            let digests = self.node.blobs.list_shard(shard).await?;
+            let digests = self.node.take_shard(&mut candidates, shard).await?;
             for digest in &digests {
                 passes.update(|pass| pass.scanned += 1);
                 if self.node.view().blob_references(digest)?.refs == 0
@@ -145,12 +154,13 @@ impl GarbageCollector {
             }
             passes.update(|pass| pass.shards = shard + 1);
             if !digests.is_empty() {
+                if is_stopped()? {
+                    return Ok(());
+                }
                 tokio::time::sleep(PAGE_DELAY).await;
             }
         }
-        // Report an obstacle that appeared during the last directory.
-        let obstacle = self.obstacle()?;
-        passes.update(|pass| pass.obstacle = obstacle);
+        self.candidates.finish();
         Ok(())
     }
 
@@ -252,6 +262,7 @@ impl GarbageCollector {
             self.local.set_stored_ms(digest, facts.now_ms)?;
         }
         if evaluation.keep.is_some() || self.obstacle()?.is_some() {
+            self.candidates.revisit(digest.clone());
             return Ok(None);
         }
         let event =

@@ -92,12 +92,16 @@ impl Passes {
         }
     }
 
-    pub fn begin(&self) {
+    /// Starts a pass, and returns whether it was requested.
+    pub fn begin(&self) -> bool {
+        let mut is_requested = false;
         self.passes.send_modify(|passes| {
+            is_requested = passes.requested > passes.started;
             passes.started += 1;
             passes.requested = passes.requested.max(passes.started);
             passes.last = Pass::default();
         });
+        is_requested
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut Pass)) {

@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
+use crate::blobs::BlobStore;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::local::node::LocalNode;
 use crate::state::query::Holder;
+use crate::util::worklist::{Items, Worklist};
 
 const PAGE_SIZE: usize = 500;
 
@@ -34,6 +36,30 @@ impl HeldCursor {
 }
 
 impl LocalNode {
+    /// Returns a worklist of the files that this node may no longer need.
+    pub fn file_worklist(&self) -> Worklist<Digest> {
+        self.metadata.worklist(&[
+            self.blobs.arrivals(),
+            &self.metadata.changes().unlinked_blobs,
+        ])
+    }
+
+    /// Removes and returns the `candidates` in a shard, or lists all its files. Shards must be taken in order.
+    pub async fn take_shard(
+        &self,
+        candidates: &mut Items<Digest>,
+        shard: usize,
+    ) -> io::Result<Vec<Digest>> {
+        let Some(candidates) = candidates else {
+            return self.blobs.list_shard(shard).await;
+        };
+        let mut digests = Vec::new();
+        while candidates.first().map(BlobStore::shard_of) == Some(shard) {
+            digests.extend(candidates.pop_first());
+        }
+        Ok(digests)
+    }
+
     /// Returns the next page of blobs that this node holds, in digest order, or `None` at the end.
     /// The flag is `true` for a replica and `false` for a cached copy.
     pub fn next_held_page(

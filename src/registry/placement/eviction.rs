@@ -31,6 +31,7 @@ use crate::registry::local::replicas::HeldCursor;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::pull::prefetch::Prefetcher;
 use crate::state::query::{Blob, Holder, NodeInfo};
+use crate::util::worklist::Worklist;
 
 /// The number of checks to skip after one that could not evict anything.
 const BACKOFF_INTERVALS: u32 = 10;
@@ -119,6 +120,10 @@ impl Evictor {
         let limit = test_limit.or(limit);
         let interval = self.node.metadata.tuning().blob_eviction_interval;
         let mut backoff_until = Instant::now();
+        let added = self
+            .node
+            .metadata
+            .worklist(&[&self.node.metadata.changes().cached_copies]);
         loop {
             tokio::time::sleep(interval).await;
             self.node.blobs.volume().wait_until_writable().await;
@@ -128,7 +133,7 @@ impl Evictor {
             if Instant::now() < backoff_until {
                 continue;
             }
-            match self.free_space(limit, test_limit.is_some()).await {
+            match self.free_space(limit, test_limit.is_some(), &added).await {
                 Ok(Some(0)) => backoff_until = Instant::now() + interval * BACKOFF_INTERVALS,
                 Ok(_) => {}
                 Err(error) => tracing::warn!(%error, "failed to evict cached blobs"),
@@ -141,6 +146,7 @@ impl Evictor {
         &self,
         limit: Option<u64>,
         ignore_disk: bool,
+        added: &Worklist<()>,
     ) -> Result<Option<u64>, Error> {
         // A bucket has no capacity limit, and the blob store trims its disk cache separately.
         let disk = if ignore_disk || self.node.blobs.location().is_in_bucket() {
@@ -155,9 +161,15 @@ impl Evictor {
         if is_pinned || !self.node.is_inventory_registered()? || !self.node.metadata.is_current() {
             return Ok(None);
         }
+        // A round finishes only if the cache is within its limit.
+        if added.begin().is_some_and(|added| added.is_empty()) && excess(0, None, disk) == 0 {
+            added.finish();
+            return Ok(None);
+        }
         let mut candidates = self.candidates().await?;
         let excess = excess(candidates.bytes, limit, disk);
         if excess == 0 || candidates.copies.is_empty() {
+            added.finish();
             return Ok(None);
         }
         candidates.sort();

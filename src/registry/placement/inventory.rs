@@ -378,6 +378,7 @@ impl Inventory {
         let (mut under_replicated, mut excluded, mut referenced) = (Vec::new(), Vec::new(), 0);
         let rules = self.node.view().copy_rules()?;
         for digest in files {
+            self.node.blobs.arrivals().add(digest);
             let view = self.node.view();
             let Some(blob) = view.blob(digest)?.filter(|blob| blob.refs > 0) else {
                 continue;

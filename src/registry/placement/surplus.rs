@@ -24,6 +24,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::placement::eviction::Evictor;
+use crate::util::worklist::{Items, Worklist};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two passes while the policies are unchanged.
@@ -37,7 +38,7 @@ const PAGE_SIZE: usize = 500;
 /// The `regions` setting of each policy prefix that has one.
 type PolicyRegions = Vec<(String, Regions)>;
 
-/// The result of one scan of all files.
+/// The result of one pass.
 struct Pass {
     policies: PolicyRegions,
     ended_at: Instant,
@@ -50,6 +51,7 @@ impl Evictor {
     /// Runs a pass whenever one is due, until the node stops.
     pub async fn delete_surplus(self: Arc<Self>) {
         let mut last: Option<Pass> = None;
+        let worklist = self.node.file_worklist();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let may_delete = matches!(self.node.deletion_blocker(), Ok(None));
@@ -59,12 +61,21 @@ impl Evictor {
             let started_at = Instant::now();
             let result = match self.policies_if_due(last.as_ref()) {
                 Ok(None) => continue,
-                Ok(Some(policies)) => self.surplus_pass().await.map(|has_remaining| Pass {
-                    policies,
-                    ended_at: Instant::now(),
-                    duration: started_at.elapsed(),
-                    has_remaining,
-                }),
+                Ok(Some(policies)) => {
+                    let is_settled = last
+                        .as_ref()
+                        .is_some_and(|last| last.policies == policies && !last.has_remaining)
+                        && matches!(self.holds_surplus(), Ok(false));
+                    self.surplus_pass(worklist.begin().filter(|_| is_settled), &worklist)
+                        .await
+                        .inspect(|_| worklist.finish())
+                        .map(|has_remaining| Pass {
+                            policies,
+                            ended_at: Instant::now(),
+                            duration: started_at.elapsed(),
+                            has_remaining,
+                        })
+                }
                 Err(error) => Err(error.into()),
             };
             match result {
@@ -107,15 +118,25 @@ impl Evictor {
     }
 
     /// Returns the referenced files that this region may not store, listing one shard at a time.
-    async fn disallowed_files(&self) -> io::Result<Vec<Digest>> {
+    async fn disallowed_files(
+        &self,
+        mut candidates: Items<Digest>,
+        worklist: &Worklist<Digest>,
+    ) -> io::Result<Vec<Digest>> {
         let mut disallowed = Vec::new();
         let rules = self.node.view().copy_rules()?;
         for shard in 0..SHARD_COUNT {
-            for digest in self.node.blobs.list_shard(shard).await? {
+            for digest in self.node.take_shard(&mut candidates, shard).await? {
                 tokio::task::consume_budget().await;
                 let blob = self.node.view().blob(&digest)?.filter(|blob| blob.refs > 0);
-                if blob.is_some_and(|blob| !rules.allows(&blob.wanted, self.node.region())) {
-                    disallowed.push(digest);
+                let is_allowed = blob.map(|blob| rules.allows(&blob.wanted, self.node.region()));
+                if is_allowed == Some(true) || self.node.blobs.stat(&digest).await?.is_none() {
+                    continue;
+                }
+                match is_allowed {
+                    Some(_) => disallowed.push(digest),
+                    // Its first manifest decides where the blob is allowed.
+                    None => worklist.revisit(digest),
                 }
             }
         }
@@ -123,10 +144,18 @@ impl Evictor {
     }
 
     /// Releases and deletes surplus copies. Returns whether any remain because they are needed.
-    async fn surplus_pass(&self) -> Result<bool, Error> {
+    async fn surplus_pass(
+        &self,
+        candidates: Items<Digest>,
+        worklist: &Worklist<Digest>,
+    ) -> Result<bool, Error> {
         let own_id = self.node.id();
         let mut has_remaining = false;
-        for page in self.disallowed_files().await?.chunks(PAGE_SIZE) {
+        for page in self
+            .disallowed_files(candidates, worklist)
+            .await?
+            .chunks(PAGE_SIZE)
+        {
             let view = self.node.view();
             let (rules, nodes) = (view.copy_rules()?, view.nodes()?);
             let (mut surplus, mut replicas, mut cached_copies) =

@@ -126,6 +126,7 @@ pub const TAGS: &[u8] = b"g";
 pub const TAG_HISTORIES: &[u8] = b"y";
 pub const REPOSITORY_MANIFESTS: &[u8] = b"l";
 pub(crate) const MANIFEST_TAGS: &[u8] = b"v";
+pub(crate) const HELD: &[u8] = b"i";
 pub(crate) const PARENT_INDEXES: &[u8] = b"e";
 pub(crate) const MANIFEST_BYTES: &[u8] = b"b";
 pub(crate) const SCAN_RESULTS: &[u8] = b"F";

@@ -1,0 +1,69 @@
+//! Derives the work of the cleanup jobs from the keys that applied entries write.
+
+use crate::db::kv::Batch;
+use crate::model::oci::{Digest, RepositoryName};
+use crate::state::keys;
+use crate::util::worklist::Feed;
+
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The blobs that a repository or recycle bin no longer links.
+    pub unlinked_blobs: Feed<Digest>,
+    /// The repositories that lost a tag, a manifest or an entry of their recycle bin.
+    pub removals: Feed<RepositoryName>,
+    /// The repositories that gained a manifest or received one again. A changed policy reports all.
+    pub additions: Feed<RepositoryName>,
+    /// Reports that some node has a new cached copy of a blob.
+    pub cached_copies: Feed<()>,
+}
+
+pub(super) enum Change {
+    UnlinkedBlob(Digest),
+    Removal(RepositoryName),
+    Addition(RepositoryName),
+    Policy,
+    CachedCopy,
+}
+
+pub(super) fn changes_in(batch: &Batch) -> Vec<Change> {
+    let changes = batch.writes.iter().filter_map(|(key, write)| {
+        let (kind, rest) = key.split_at_checked(1)?;
+        let repository = || keys::take_repository(key)?.parse().ok();
+        Some(match (kind, write.value.as_deref()) {
+            (keys::LINKS, None) => Change::UnlinkedBlob(keys::take_digest(rest)?.0),
+            (keys::MANIFEST_TAGS | keys::REPOSITORY_MANIFESTS | keys::BINNED, None) => {
+                Change::Removal(repository()?)
+            }
+            // A repeated pull only replaces a time in the record.
+            (keys::REPOSITORY_MANIFESTS, Some(record)) if write.replaces != Some(record.len()) => {
+                Change::Addition(repository()?)
+            }
+            (keys::POLICIES, _) => Change::Policy,
+            (keys::HELD, Some([0])) => Change::CachedCopy,
+            _ => return None,
+        })
+    });
+    changes.collect()
+}
+
+impl Changes {
+    pub(super) fn publish(&self, changes: &[Change]) {
+        for change in changes {
+            match change {
+                Change::UnlinkedBlob(digest) => self.unlinked_blobs.add(digest),
+                Change::Removal(repository) => self.removals.add(repository),
+                Change::Addition(repository) => self.additions.add(repository),
+                Change::Policy => self.additions.add_all(),
+                Change::CachedCopy => self.cached_copies.add(&()),
+            }
+        }
+    }
+
+    /// Reports that a snapshot has replaced the state.
+    pub(super) fn publish_all(&self) {
+        self.unlinked_blobs.add_all();
+        self.removals.add_all();
+        self.additions.add_all();
+        self.cached_copies.add_all();
+    }
+}
