@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
@@ -45,8 +44,6 @@ use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The time between two scans for expired links is at least this multiple of a scan's duration.
-const LINK_SCAN_DUTY_CYCLE_DIVISOR: u32 = 20;
 
 /// The dependencies and settings of a [`Registry`].
 pub struct Parts {
@@ -197,7 +194,7 @@ impl Registry {
         let (storage, scrubber, repairer) = (&inner.storage, &inner.scrubber, &inner.repairer);
         node.blobs.volume().start_monitor(tasks);
         tasks.spawn_until_stop(remove_expired(inner.clone()));
-        tasks.spawn_until_stop(remove_expired_links(inner.links.clone()));
+        tasks.spawn_until_stop(remove_expired_links(inner.clone()));
         tasks.spawn_until_stop(keep_connections_warm(node.clone()));
         tasks.spawn_until_stop(node.blobs.clone().probe_bucket());
         tasks.spawn_until_stop(storage.clone().track_health());
@@ -250,13 +247,17 @@ async fn remove_expired(inner: Shared<Inner>) {
 
 /// Periodically drops expired local links, which let a repository read a blob before a manifest
 /// references it. There is one for each recently pushed blob, so a scan can take seconds.
-async fn remove_expired_links(links: Arc<Links>) {
-    let mut interval = EXPIRY_INTERVAL;
+async fn remove_expired_links(inner: Shared<Inner>) {
+    let tuning = inner.node.metadata.tuning();
+    let mut interval = tuning.gc_interval();
     loop {
-        tokio::time::sleep(interval).await;
-        let started_at = Instant::now();
-        let removed = links.remove_expired().await;
-        interval = EXPIRY_INTERVAL.max(started_at.elapsed() * LINK_SCAN_DUTY_CYCLE_DIVISOR);
+        tokio::time::sleep(interval.max(EXPIRY_INTERVAL)).await;
+        interval = Duration::from_millis(tuning.gc_grace_ms / 2);
+        let removed = inner
+            .links
+            .remove_expired()
+            .await
+            .and(inner.local_blobs.forget_old_arrivals().await);
         if let Err(error) = removed {
             tracing::warn!(%error, "failed to clean up expired blob links");
         }

@@ -13,6 +13,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use crate::blobs::{ByteStream, FinishError, ReadError, Staged, Upload};
@@ -22,13 +23,17 @@ use crate::model::proto::state::v1::Receipt;
 use crate::registry::error::Error;
 use crate::registry::local::last_read::LastRead;
 use crate::registry::local::node::LocalNode;
+use crate::util::disk_io::may_block;
 
 /// Limits concurrent checks that the bucket still has a blob.
 pub(crate) const MAX_CONCURRENT_CONFIRMATIONS: usize = 32;
 
+const STORED_PREFIX: &str = "stored/";
+const PAGE_SIZE: usize = 500;
+
 /// Returns the local key of a file's arrival time. The value is log time as a big-endian `u64`.
 pub(crate) fn stored_key(digest: &Digest) -> Vec<u8> {
-    format!("stored/{digest}").into_bytes()
+    format!("{STORED_PREFIX}{digest}").into_bytes()
 }
 
 /// Returns the write that records a file's arrival at log time `at_ms`.
@@ -94,6 +99,39 @@ impl LocalBlobs {
         let value = self.node.metadata.local().get(&stored_key(digest))?;
         let value = value.and_then(|bytes| bytes.as_ref().try_into().ok());
         Ok(value.map(u64::from_be_bytes))
+    }
+
+    /// Deletes the arrival times of referenced blobs once they are older than a link's lifetime.
+    pub async fn forget_old_arrivals(&self) -> io::Result<()> {
+        let (local, mut after) = (self.node.metadata.local(), None::<Bytes>);
+        let cutoff_ms = self
+            .node
+            .view()
+            .log_time_ms()?
+            .saturating_sub(2 * self.node.metadata.tuning().gc_grace_ms);
+        loop {
+            after = may_block(|| {
+                let (mut page, mut batch) = (
+                    local.prefix_page(STORED_PREFIX.as_bytes(), after.as_deref(), PAGE_SIZE)?,
+                    Batch::default(),
+                );
+                for (key, at_ms) in &page {
+                    if at_ms[..] < cutoff_ms.to_be_bytes()[..]
+                        && let Ok(digest) =
+                            String::from_utf8_lossy(&key[STORED_PREFIX.len()..]).parse()
+                        && self.node.is_referenced(&digest)?
+                    {
+                        batch.delete(key.to_vec());
+                    }
+                }
+                local.apply(batch).map(|()| page.pop().map(|(key, _)| key))
+            })?;
+            if after.is_none() {
+                return Ok(());
+            }
+            // Lets a shutdown cancel a long scan.
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Returns the size of a local blob and its content from `offset` on.
