@@ -141,7 +141,7 @@ async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     let planned = walk.await?;
     let plans = planned.ok_or_else(|| {
         let message = format!("there are more than {MAX_PLAN_TAGS} tags under {prefix}");
-        let hint = "request a separate plan for each longer prefix";
+        let hint = "request a separate plan for each longer prefix or repository";
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "TOO_LARGE", message, hint)
     })?;
     let tags = plans.iter().map(|plan| plan.tags.len()).sum();

@@ -19,7 +19,7 @@ use crate::state::{Provenance, View, tagged_at_ms};
 /// of the tags, whichever is greater.
 const MAX_AUTOMATIC_TAGS: usize = 10;
 const MAX_AUTOMATIC_PERCENT: usize = 20;
-/// The maximum number of tags in one plan.
+/// The maximum number of tags that a preview lists, apart from those of the repository that it names.
 pub const MAX_PLAN_TAGS: usize = 500_000;
 
 /// A tag and the decision for it.
@@ -78,11 +78,31 @@ pub fn exceeds_automatic_limit(deleted: usize, total: usize) -> bool {
 /// Returns whether the plans delete too many tags for an automatic run. Retained signatures are not
 /// counted, since they would raise the limit.
 pub fn needs_confirmation(plans: &[Plan]) -> bool {
-    let tags = plans.iter().flat_map(|plan| &plan.tags);
-    let total =
-        tags.filter(|tag| tag.is_expired() || signed_image(&tag.tag, &tag.digest).is_none());
-    let deleted = plans.iter().flat_map(Plan::tags_to_delete);
-    exceeds_automatic_limit(deleted.count(), total.count())
+    let mut totals = Totals::default();
+    plans.iter().for_each(|plan| totals.add(plan));
+    totals.needs_confirmation()
+}
+
+/// The tag counts of the plans under one prefix.
+#[derive(Default)]
+pub(crate) struct Totals {
+    pub deleted: usize,
+    counted: usize,
+}
+
+impl Totals {
+    pub fn add(&mut self, plan: &Plan) {
+        self.deleted += plan.tags_to_delete().count();
+        self.counted += plan
+            .tags
+            .iter()
+            .filter(|tag| tag.is_expired() || signed_image(&tag.tag, &tag.digest).is_none())
+            .count();
+    }
+
+    pub fn needs_confirmation(&self) -> bool {
+        exceeds_automatic_limit(self.deleted, self.counted)
+    }
 }
 
 /// Plans with the stored policies. Returns `None` if there are more than [`MAX_PLAN_TAGS`] tags.
@@ -93,9 +113,7 @@ pub fn plan(view: &View, prefix: &Prefix, now_ms: u64) -> io::Result<Option<Vec<
 /// Returns the tags of one repository that the stored policy deletes now.
 pub fn due_tags(view: &View, repository: &RepositoryName, now_ms: u64) -> io::Result<HashSet<Tag>> {
     let planner = Planner::for_stored_policies(view, now_ms)?;
-    let records = planner.tag_records(repository, MAX_PLAN_TAGS)?;
-    let keep = view.policy(&repository.into())?.keep.value;
-    let tags = planner.evaluate(repository, &keep, records.unwrap_or_default())?;
+    let tags = planner.plan_repository(repository)?.tags;
     let expired = tags.into_iter().filter(PlannedTag::is_expired);
     Ok(expired.map(|tag| tag.tag).collect())
 }
@@ -130,45 +148,37 @@ impl<'a> Planner<'a> {
 
     /// Returns a plan per repository, or `None` if there are more than [`MAX_PLAN_TAGS`] tags.
     pub fn plan(&self, prefix: &Prefix) -> io::Result<Option<Vec<Plan>>> {
-        let (mut plans, mut limit) = (Vec::new(), MAX_PLAN_TAGS);
+        let (mut plans, mut tags) = (Vec::new(), 0);
         for repository in self.view.repositories_under(prefix)? {
-            let Some(records) = self.tag_records(&repository, limit)? else {
+            let plan = self.plan_repository(&repository)?;
+            if repository.as_str() != prefix.as_str() {
+                tags += plan.tags.len();
+            }
+            if tags > MAX_PLAN_TAGS {
                 return Ok(None);
-            };
-            limit -= records.len();
-            let policy = self.policy(&(&repository).into())?;
-            plans.push(Plan {
-                tags: self.evaluate(&repository, &policy.keep.value, records)?,
-                repository,
-                keep: policy.keep.value,
-                from: policy.keep.from,
-            });
+            }
+            plans.push(plan);
         }
         Ok(Some(plans))
     }
 
-    /// Returns the repository's tags, or `None` if there are more than `limit`.
-    fn tag_records(
-        &self,
-        repository: &RepositoryName,
-        limit: usize,
-    ) -> io::Result<Option<Vec<(String, pb::TagRecord)>>> {
-        let records = self.view.all_tags(repository).take(limit.saturating_add(1));
-        let records = records.collect::<io::Result<Vec<_>>>()?;
-        Ok((records.len() <= limit).then_some(records))
+    pub(crate) fn plan_repository(&self, repository: &RepositoryName) -> io::Result<Plan> {
+        let keep = self.policy(&repository.into())?.keep;
+        Ok(Plan {
+            tags: self.evaluate(repository, &keep.value)?,
+            repository: repository.clone(),
+            keep: keep.value,
+            from: keep.from,
+        })
     }
 
     /// Decides for each tag whether it is retained or deleted.
-    fn evaluate(
-        &self,
-        repository: &RepositoryName,
-        keep: &Keep,
-        records: Vec<(String, pb::TagRecord)>,
-    ) -> io::Result<Vec<PlannedTag>> {
+    fn evaluate(&self, repository: &RepositoryName, keep: &Keep) -> io::Result<Vec<PlannedTag>> {
         let view = self.view;
         let artifacts = view.manifests_with_subject(repository)?;
         let (mut tags, mut observed) = (Vec::new(), Vec::new());
-        for (tag, record) in records {
+        for entry in view.all_tags(repository) {
+            let (tag, record) = entry?;
             let (Ok(tag), Ok(digest)) = (tag.parse(), record.digest.parse()) else {
                 continue;
             };

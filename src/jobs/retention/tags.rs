@@ -14,7 +14,7 @@ use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, MA
 use crate::consensus;
 use crate::consensus::{Metadata, WriteError};
 use crate::jobs::retention::delay::RuleDelay;
-use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation, to_due_tag};
+use crate::jobs::retention::plan::{Plan, Planner, Totals, to_due_tag};
 use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::Immutable;
@@ -320,48 +320,67 @@ impl Retention {
             if keep.has_pull_rule() && coverage.is_none() {
                 coverage = Some(metadata.collect_pulls().await);
             }
-            match self.plan(view, &prefix, coverage.flatten()).await {
-                Ok(plans) => {
-                    for plan in plans {
-                        let repository = plan.repository.clone();
-                        if pass.covers(repository.as_str()) {
-                            failures.record(repository, self.execute_if_due(plan).await);
-                        }
-                    }
-                }
-                Err(error) => failures.record(&prefix, Err(error)),
-            }
+            let trimmed = self
+                .trim(&prefix, pass, coverage.flatten(), &mut failures)
+                .await;
+            failures.record(&prefix, trimmed);
         }
         failures.into_result()
     }
 
-    /// Plans the repositories whose rule is set on `prefix`. Fails if the plan needs an operator.
-    async fn plan(
+    /// Applies the rule that is set on `prefix`, with one plan in memory at a time. Fails if the plans
+    /// together need an operator.
+    async fn trim(
         &self,
-        view: View,
         prefix: &str,
+        pass: &Pass,
         coverage: Option<PullCoverage>,
-    ) -> Result<Vec<Plan>, JobError> {
-        let (scope, now_ms) = (prefix.parse()?, self.metadata.wall_ms());
-        let planned = self.tasks.spawn_blocking(move || {
-            Planner {
-                view: &view,
-                now_ms,
-                coverage,
-                proposal: None,
-            }
-            .plan(&scope)
-        });
-        let Some(mut plans) = planned.await?? else {
-            let reason = format!("more than {MAX_PLAN_TAGS} tags");
-            return Err(format!("skipped: {reason}; set `keep` on longer prefixes").into());
+        failures: &mut Failures,
+    ) -> Result<(), JobError> {
+        let (view, now_ms) = (self.metadata.view(), self.metadata.wall_ms());
+        let plan = |repository: RepositoryName| {
+            let view = view.clone();
+            self.tasks.spawn_blocking(move || {
+                let plan = Planner {
+                    view: &view,
+                    now_ms,
+                    coverage,
+                    proposal: None,
+                }
+                .plan_repository(&repository)?;
+                let has_work = plan.tags_to_delete().next().is_some()
+                    || !leftover_manifests(&view, &repository)?.is_empty();
+                io::Result::Ok((plan, has_work))
+            })
         };
-        plans.retain(|plan| plan.from.as_deref() == Some(prefix));
-        if needs_confirmation(&plans) {
-            let reason = "too many tags to delete automatically";
-            return Err(format!("skipped: {reason}; see `roadstead retention plan`").into());
+        let check = |totals: &Totals| match totals.needs_confirmation() {
+            true => Err(
+                "skipped: too many tags to delete automatically; see `roadstead retention plan`"
+                    .to_owned(),
+            ),
+            false => Ok(()),
+        };
+        let (mut totals, mut pending) = (Totals::default(), Vec::new());
+        for repository in view.repositories_under(&prefix.parse()?)? {
+            if view.policy(&(&repository).into())?.keep.from.as_deref() == Some(prefix) {
+                let (plan, has_work) = plan(repository).await??;
+                totals.add(&plan);
+                if has_work && pass.covers(plan.repository.as_str()) {
+                    pending.push((plan.tags_to_delete().count(), plan.repository));
+                }
+            }
         }
-        Ok(plans)
+        check(&totals)?;
+        for (counted, repository) in pending {
+            let (plan, _) = plan(repository.clone()).await??;
+            if plan.from.as_deref() == Some(prefix) {
+                // The repository may have changed since it was counted.
+                totals.deleted += plan.tags_to_delete().count().saturating_sub(counted);
+                check(&totals)?;
+                failures.record(repository, self.execute_if_due(plan).await);
+            }
+        }
+        Ok(())
     }
 
     async fn execute_if_due(&self, plan: Plan) -> Result<(), RunError> {

@@ -8,7 +8,7 @@ use crate::api::admin::effects::transition::{Transition, examples};
 use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
-use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, Planner, needs_confirmation};
+use crate::jobs::retention::plan::{Plan, Planner, Totals};
 use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::policy::{Keep, Key, Prefix};
 use crate::model::upstream::Upstream;
@@ -81,26 +81,31 @@ pub(super) async fn preview(
             ..DeletionPreview::default()
         };
         if expires_tags {
-            let planner = Planner { view, now_ms, coverage, proposal: None };
-            let Some(mut plans) = planner.plan(&prefix)? else {
-                let warning = format!("retention cannot evaluate more than {MAX_PLAN_TAGS} tags; set keep on longer prefixes");
-                return Ok((None, vec![warning]));
+            let planner = Planner {
+                view,
+                now_ms,
+                coverage,
+                proposal: None,
             };
-            let affected = change.repositories(&prefix, TAG_KEYS)?;
-            let affected: std::collections::HashSet<_> = affected.into_iter().collect();
-            plans.retain(|plan| affected.contains(&plan.repository));
-            // The limit applies to all tags under the prefix that sets the rule.
-            preview.needs_confirmation = view.policy_set(&prefix)?.keep.is_some() && needs_confirmation(&plans);
-            for plan in &plans {
+            let (mut totals, mut idle) = (Totals::default(), IdleRules::new(&new.keep.value));
+            for repository in change.repositories(&prefix, TAG_KEYS)? {
+                let plan = planner.plan_repository(&repository)?;
+                totals.add(&plan);
+                idle.add(&plan);
                 preview.total_tags += plan.tags.len();
-                preview.items.extend(plan.tags_to_delete().map(|tag| PlannedDeletion {
-                    reference: format!("{}:{}", plan.repository, tag.tag),
-                    due_at_ms: None,
-                }));
+                preview
+                    .items
+                    .extend(plan.tags_to_delete().map(|tag| PlannedDeletion {
+                        reference: format!("{}:{}", plan.repository, tag.tag),
+                        due_at_ms: None,
+                    }));
             }
+            // The limit applies to all tags under the prefix that sets the rule.
+            preview.needs_confirmation =
+                view.policy_set(&prefix)?.keep.is_some() && totals.needs_confirmation();
             preview.tags = Some(preview.items.len());
             if sets_keep {
-                warnings = idle_rules(&new.keep.value, &plans);
+                warnings = idle.warnings();
             }
         }
         if expires_untagged {
@@ -115,27 +120,46 @@ pub(super) async fn preview(
     Ok(preview)
 }
 
-/// Warns about the rules of `keep` that select or rank nothing.
-fn idle_rules(keep: &Keep, plans: &[Plan]) -> Vec<String> {
-    let (mut all, mut unranked) = (Vec::new(), Vec::new());
-    for plan in plans {
+/// Finds the rules of `keep` that select or rank nothing.
+struct IdleRules<'a> {
+    keep: &'a Keep,
+    unmatched: Vec<&'a str>,
+    unranked: Vec<String>,
+}
+
+impl<'a> IdleRules<'a> {
+    fn new(keep: &'a Keep) -> Self {
+        IdleRules {
+            keep,
+            unmatched: keep.unmatched_rules(&[]),
+            unranked: Vec::new(),
+        }
+    }
+
+    fn add(&mut self, plan: &Plan) {
         let tags: Vec<_> = plan.tags.iter().map(|tag| &tag.tag).collect();
-        unranked.extend(
-            keep.ranks_nothing(&tags)
+        let unmatched = self.keep.unmatched_rules(&tags);
+        self.unmatched.retain(|rule| unmatched.contains(rule));
+        self.unranked.extend(
+            self.keep
+                .ranks_nothing(&tags)
                 .then(|| plan.repository.to_string()),
         );
-        all.extend(tags);
     }
-    let unmatched = keep.unmatched_rules(&all).into_iter().map(|rule| {
+
+    fn warnings(self) -> Vec<String> {
+        let unranked = self.unranked;
+        let unmatched = self.unmatched.into_iter().map(|rule| {
         format!("the rule {rule:?} matches no existing tag; rules are tag globs, and keep=all turns retention off")
     });
-    let unranked = (!unranked.is_empty()).then(|| {
+        let unranked = (!unranked.is_empty()).then(|| {
         format!(
             "a highest= rule finds no version in {}, so it keeps all tags that it matches there",
             examples(&unranked)
         )
     });
-    unmatched.chain(unranked).collect()
+        unmatched.chain(unranked).collect()
+    }
 }
 
 /// Counts the manifests in the recycle bin that the first run with a shorter `bin` period deletes.
