@@ -37,17 +37,16 @@ impl View {
     pub fn untagged(&self, repository: &RepositoryName) -> io::Result<Vec<Untagged>> {
         let name = repository.as_str();
         let prefix = keys::manifests_of(name);
-        // The keys that map a manifest to its indexes cannot be used here, because pushes by the
-        // earliest releases have none.
-        let mut index_children: BTreeSet<Digest> = BTreeSet::new();
         let mut found = Vec::new();
         for pair in self.tree.scan(&prefix) {
             let (key, value) = &pair?;
             let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
+            if self.tree.has_prefix(&keys::tags_of(name, &digest))?
+                || self.tree.has_prefix(&keys::indexes(name, &digest))?
+            {
+                continue;
+            }
             let manifest = self.manifest_record(&digest)?.unwrap_or_default();
-            index_children.extend(manifest.child_digests()?);
-            let tags = keys::tags_of(name, &digest);
-            let is_tagged = self.tree.has_prefix(&tags)?;
             let has_live_subject = match manifest.subject.parse() {
                 // cosign can store signatures in another repository than their image.
                 Ok(subject) => {
@@ -57,7 +56,7 @@ impl View {
                 }
                 Err(_) => false,
             };
-            if !is_tagged && !has_live_subject {
+            if !has_live_subject {
                 let repo_manifest: pb::RepositoryManifestRecord =
                     decode("repository manifest record", value)?;
                 found.push(Untagged {
@@ -67,6 +66,19 @@ impl View {
                     expired: repo_manifest.expired,
                 });
             }
+        }
+        if found.is_empty() {
+            return Ok(found);
+        }
+        // An index from before command version 3 has no parent records, so only its own record tells.
+        let mut index_children: BTreeSet<Digest> = BTreeSet::new();
+        for pair in self.tree.scan(&prefix) {
+            let (digest, _) = keys::valid(keys::take_digest(&pair?.0[prefix.len()..]))?;
+            index_children.extend(
+                self.manifest_record(&digest)?
+                    .unwrap_or_default()
+                    .child_digests()?,
+            );
         }
         found.retain(|untagged| !index_children.contains(&untagged.digest));
         Ok(found)

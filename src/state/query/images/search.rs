@@ -151,6 +151,7 @@ fn digests(batch: &[Candidate], is_wanted: impl Fn(usize) -> bool) -> Vec<(&[u8]
 
 struct Search<'a> {
     view: &'a View,
+    query: &'a SearchQuery,
     principal: &'a Principal,
     now_ms: u64,
     scope: Scope,
@@ -158,10 +159,39 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Describes the repository that is stored as `name`, unless the principal may not pull from it.
+    /// Returns false if no manifest of `repository`, which is stored as `name`, can match the query.
+    fn may_match(&self, name: &str, repository: &str) -> io::Result<bool> {
+        let tree = &self.view.tree;
+        if let Some(layer) = &self.query.layer
+            && tree.get(&keys::link(name, layer))?.is_none()
+            && !tree.has_prefix(&keys::missing(name, layer))?
+        {
+            return Ok(false);
+        }
+        let text = self.query.name.as_deref().unwrap_or_default();
+        if let Ok(digest) = text.rsplit('@').next().unwrap_or(text).parse()
+            && !repository.ends_with(Digest::algorithm(&digest).as_str())
+        {
+            return Ok(tree
+                .get(&keys::repository_manifest(name, &digest))?
+                .is_some());
+        }
+        // A tag contains none of `:`, `@` and `/`.
+        Ok(match text.split_once([':', '@']) {
+            Some(("sha256" | "sha512", _)) => true,
+            Some((end, _)) => repository.ends_with(end),
+            None => !text.contains('/') || repository.contains(text),
+        })
+    }
+
+    /// Describes the repository that is stored as `name`, unless it has no match or the principal may not
+    /// pull from it.
     fn source(&self, name: &str) -> io::Result<Option<Source>> {
         let owner = keys::repository_of_bin(name);
         let repository: RepositoryName = owner.unwrap_or(name).parse().map_err(invalid)?;
+        if !self.may_match(name, repository.as_str())? {
+            return Ok(None);
+        }
         let rights = self.view.rights(self.principal, &repository, self.now_ms)?;
         let scanners = self.scanners.iter();
         let scanners = scanners.filter(|scanner| scanner.covers(&repository));
@@ -178,47 +208,51 @@ impl Search<'_> {
         let mut batch = Vec::new();
         let (mut current, mut source) = (String::new(), None);
         let (kind, end) = (keys::REPOSITORY_MANIFESTS, end_of(&[]));
-        self.scope
-            .scan(self.view, kind, (from, &end[..]), |path, value| {
-                let (name, _, _) = keys::split_path(&path).ok_or_else(invalid_key)?;
-                if name != current {
-                    source = self.source(name)?.map(Rc::new);
-                    name.clone_into(&mut current);
-                }
-                if let Some(source) = &source
-                    && !decode::<Origin>("repository manifest record", value)?.internal
-                {
-                    batch.push(Candidate {
-                        source: Rc::clone(source),
-                        path,
-                        digest_at: current.len() + 1,
-                        exposure: None,
-                    });
-                }
-                Ok(batch.len() < count)
-            })?;
+        let mut next = Some(from.to_vec());
+        while let Some(from) = next.take() {
+            self.scope
+                .scan(self.view, kind, (&from, &end[..]), |path, value| {
+                    let (name, _, _) = keys::split_path(&path).ok_or_else(invalid_key)?;
+                    if name != current {
+                        source = self.source(name)?.map(Rc::new);
+                        name.clone_into(&mut current);
+                    }
+                    let Some(source) = &source else {
+                        next = Some(end_of(&keys::path(name, &[])));
+                        return Ok(false);
+                    };
+                    if !decode::<Origin>("repository manifest record", value)?.internal {
+                        batch.push(Candidate {
+                            source: Rc::clone(source),
+                            path,
+                            digest_at: current.len() + 1,
+                            exposure: None,
+                        });
+                    }
+                    Ok(batch.len() < count)
+                })?;
+        }
         Ok(batch)
     }
 
     /// Calls `visit` with the repository, the digest and the rest of each key of `kind` in the
-    /// repositories from the first to the last of `batch`.
+    /// repositories of `batch`.
     fn scan_related(
         &self,
         batch: &[Candidate],
         kind: &[u8],
         mut visit: impl FnMut(&str, &[u8], &[u8]),
     ) -> io::Result<()> {
-        let (Some(first), Some(last)) = (batch.first(), batch.last()) else {
-            return Ok(());
-        };
-        let from = &first.path[..first.digest_at];
-        let to = end_of(&last.path[..last.digest_at]);
-        self.scope
-            .scan(self.view, kind, (from, &to[..]), |path, _| {
-                let (name, digest, rest) = keys::split_path(&path).ok_or_else(invalid_key)?;
-                visit(name, digest, rest);
-                Ok(true)
-            })
+        for candidates in batch.chunk_by(|one, next| Rc::ptr_eq(&one.source, &next.source)) {
+            let from = &candidates[0].path[..candidates[0].digest_at];
+            self.scope
+                .scan(self.view, kind, (from, &end_of(from)), |path, _| {
+                    let (name, digest, rest) = keys::split_path(&path).ok_or_else(invalid_key)?;
+                    visit(name, digest, rest);
+                    Ok(true)
+                })?;
+        }
+        Ok(())
     }
 
     fn filter_by_name(&self, batch: &mut Vec<Candidate>, text: &str) -> io::Result<()> {
@@ -340,6 +374,7 @@ impl View {
         let permitted = self.may_pull_under(principal, now_ms)?;
         let search = Search {
             view: self,
+            query,
             principal,
             now_ms,
             scope: Scope::new(&permitted, &query.repositories),

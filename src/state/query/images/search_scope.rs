@@ -13,7 +13,9 @@ use crate::model::access::Pattern;
 use crate::state::keys;
 use crate::state::query::view::View;
 
-const PAGE_SIZE: usize = 1000;
+/// Pages start small, because a search can abandon a scan at its first path.
+const MIN_PAGE_SIZE: usize = 8;
+const MAX_PAGE_SIZE: usize = 1024;
 /// Limits memory use when the values are manifests or scan results.
 const MAX_RECORDS_PER_PAGE: usize = 64;
 /// The number of bytes that a sequential read delivers in the time of one random read.
@@ -75,21 +77,23 @@ impl Scope {
         (from, to): (&[u8], &[u8]),
         mut visit: impl FnMut(Bytes, &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
+        let mut size = MIN_PAGE_SIZE;
         for prefix in &self.prefixes {
             let mut start = keys::of_path(kind, from.max(prefix.as_slice()));
             let end = keys::of_path(kind, to.min(end_of(prefix).as_slice()));
             while start < end {
                 let (lower, upper) = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-                let page = view.tree.page(lower, upper, PAGE_SIZE)?;
+                let page = view.tree.page(lower, upper, size)?;
                 for (key, value) in &page {
                     if !visit(key.slice(kind.len()..), value)? {
                         return Ok(());
                     }
                 }
-                match page.get(PAGE_SIZE - 1) {
+                match page.get(size - 1) {
                     Some((last, _)) => start = successor(last),
                     None => break,
                 }
+                size = MAX_PAGE_SIZE.min(size * 2);
             }
         }
         Ok(())
