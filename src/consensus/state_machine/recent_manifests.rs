@@ -5,9 +5,10 @@
 //! vulnerability scan without reading the whole catalog. The list is best effort: it is bounded,
 //! held in memory, and includes commands that were refused.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 
@@ -75,6 +76,19 @@ impl RecentManifests {
         let mut recent = self.lock();
         recent.first += recent.manifests.len() as u64 + 1;
         recent.manifests.clear();
+    }
+
+    /// Returns the last `limit` manifests of one repository.
+    pub fn latest_in(&self, repository: &str, limit: usize) -> BTreeSet<Digest> {
+        let recent = self.lock();
+        let own = recent
+            .manifests
+            .iter()
+            .rev()
+            .filter(|manifest| manifest.repository == repository);
+        own.take(limit)
+            .filter_map(|manifest| manifest.digest.parse().ok())
+            .collect()
     }
 
     /// Returns the manifests from `cursor` on, oldest first, and whether any were missed. Advances

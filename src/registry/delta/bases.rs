@@ -4,7 +4,7 @@
 //! duration of a transfer reveals nothing about the content of other repositories.
 
 use std::cmp::Reverse;
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
@@ -91,12 +91,13 @@ fn rank<'a>(
 fn shared_blobs(
     view: &View,
     repository: &RepositoryName,
+    latest: BTreeSet<Digest>,
     target: Option<&str>,
     nodes: [NodeId; 2],
     min_size: u64,
 ) -> io::Result<Vec<Digest>> {
     let (mut manifests, mut found) = (Vec::new(), Vec::new());
-    for manifest in view.recent_manifests(repository, MAX_EXAMINED_MANIFESTS)? {
+    for manifest in view.recent_manifests(repository, latest, MAX_EXAMINED_MANIFESTS)? {
         let mut blobs = view.manifest_record(&manifest)?.unwrap_or_default().blobs;
         blobs.truncate(MAX_EXAMINED_BLOBS);
         if blobs.iter().any(|blob| blob.size >= min_size) {
@@ -150,11 +151,24 @@ impl Deltas {
         conditions: Conditions,
     ) -> Vec<Digest> {
         let (view, repository) = (self.node.view(), repository.clone());
+        let latest = self
+            .node
+            .metadata
+            .recent_manifests()
+            .latest_in(repository.as_str(), 4 * RECENT_MANIFESTS);
         // A much smaller base cannot save enough.
         let min_size = (conditions.min_size / 2).max(MIN_BLOB_BYTES);
         let (nodes, target) = ([self.node.id(), peer], target.map(Digest::to_string));
-        let find =
-            self.run(move || shared_blobs(&view, &repository, target.as_deref(), nodes, min_size));
+        let find = self.run(move || {
+            shared_blobs(
+                &view,
+                &repository,
+                latest,
+                target.as_deref(),
+                nodes,
+                min_size,
+            )
+        });
         match timeout(search_timeout(conditions.min_rate), find).await {
             Ok(Ok(Ok(found))) => found,
             _ => Vec::new(),

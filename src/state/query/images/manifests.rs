@@ -4,6 +4,7 @@
 //! it, which is the permission to read it. This happens with sparse pushes and cached images.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
@@ -65,14 +66,27 @@ impl View {
         self.first_manifests(repository, usize::MAX)
     }
 
-    /// Returns up to `limit` recently pushed manifests, newest first. In a repository with more than
-    /// `MAX_RECENCY_SAMPLE` manifests, they are the newest of a sample.
+    /// Returns up to `limit` recently pushed manifests, newest first. In a large repository, they are the
+    /// newest among `latest` and a sample, which is smaller if `latest` has an earlier push.
     pub(crate) fn recent_manifests(
         &self,
         repository: &RepositoryName,
+        latest: BTreeSet<Digest>,
         limit: usize,
     ) -> io::Result<Vec<Digest>> {
-        let mut manifests = self.first_manifests(repository, MAX_RECENCY_SAMPLE)?;
+        let sample = if latest.len() > 1 {
+            limit
+        } else {
+            MAX_RECENCY_SAMPLE
+        };
+        let mut manifests = self.first_manifests(repository, sample)?;
+        manifests.retain(|(digest, _)| !latest.contains(digest));
+        for digest in latest {
+            manifests.extend(
+                self.held_manifest(repository, &digest)?
+                    .map(|record| (digest, record)),
+            );
+        }
         manifests.sort_by_key(|(_, record)| Reverse(record.pushed_at_ms));
         let newest = manifests.into_iter().take(limit);
         Ok(newest.map(|(digest, _)| digest).collect())
