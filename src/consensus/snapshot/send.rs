@@ -5,10 +5,12 @@
 //! when it stalls, but never for taking long: openraft sets no deadline, and its
 //! `install_snapshot_timeout` is not used.
 
+use std::collections::HashMap;
 use std::io;
 use std::io::SeekFrom;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -42,10 +44,20 @@ const JITTER: Duration = Duration::from_millis(20);
 /// After this long, the current round-trip time becomes the new baseline.
 const BASELINE_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The progress of one file across all attempts to send it.
+#[derive(Default)]
+struct Transfer {
+    length: u64,
+    /// The farthest offset that has been sent.
+    reached: u64,
+    advanced_at: Option<Instant>,
+}
+
 /// Sends snapshots, with one bandwidth limit for all receivers.
 pub struct SnapshotSender {
     rate: RateLimit,
-    last_activity: Mutex<Option<Instant>>,
+    /// The latest transfer to each node.
+    transfers: Mutex<HashMap<NodeId, Transfer>>,
     was_rejected: AtomicBool,
     metrics: Metrics,
 }
@@ -65,7 +77,7 @@ impl SnapshotSender {
     pub fn new(bytes_per_second: u64, metrics: Metrics) -> SnapshotSender {
         SnapshotSender {
             rate: RateLimit::new(bytes_per_second),
-            last_activity: Mutex::default(),
+            transfers: Mutex::default(),
             was_rejected: AtomicBool::new(false),
             metrics,
         }
@@ -73,8 +85,15 @@ impl SnapshotSender {
 
     /// Returns whether a transfer has recently made progress. An attempt to reach a node is none.
     pub fn is_active(&self) -> bool {
-        let last_activity = *self.last_activity.lock().expect("no panic while held");
-        last_activity.is_some_and(|at| at.elapsed() < ACTIVITY_WINDOW)
+        self.transfers().values().any(|transfer| {
+            transfer
+                .advanced_at
+                .is_some_and(|at| at.elapsed() < ACTIVITY_WINDOW)
+        })
+    }
+
+    fn transfers(&self) -> MutexGuard<'_, HashMap<NodeId, Transfer>> {
+        self.transfers.lock().expect("no panic while held")
     }
 
     /// Returns whether a receiver has rejected a snapshot since the last call, which suggests that
@@ -83,8 +102,17 @@ impl SnapshotSender {
         self.was_rejected.swap(false, Ordering::Relaxed)
     }
 
-    fn record_activity(&self) {
-        *self.last_activity.lock().expect("no panic while held") = Some(Instant::now());
+    /// Records that all but the `rest` of a file has been sent. Sending bytes again is no progress.
+    fn record_sent(&self, to: NodeId, rest: &Range<u64>) {
+        let mut transfers = self.transfers();
+        let transfer = transfers.entry(to).or_default();
+        if transfer.length != rest.end || transfer.reached < rest.start {
+            *transfer = Transfer {
+                length: rest.end,
+                reached: rest.start,
+                advanced_at: Some(Instant::now()),
+            };
+        }
     }
 
     /// Streams `file` from `offset` to a member that has asked for it.
@@ -100,6 +128,7 @@ impl SnapshotSender {
         // The member may be asking again because the file is corrupt.
         self.was_rejected.fetch_or(offset == 0, Ordering::Relaxed);
         let source = ChunkSource {
+            rest: offset..file.metadata().await?.len(),
             file,
             peers,
             to,
@@ -130,16 +159,18 @@ impl SnapshotSender {
         };
         // Ask how many bytes of this snapshot the receiver already has.
         let held = peers
-            .snapshot_held(to, request, RESUME_QUERY_TIMEOUT)
+            .snapshot_held(to, request.clone(), RESUME_QUERY_TIMEOUT)
             .await?;
         let offset = held.map_or(0, |response| response.held.min(id.length));
         opened.seek(SeekFrom::Start(offset)).await?;
         tracing::info!(%to, bytes = id.length, offset, "sending a snapshot");
+        let rest = offset..id.length;
         start.file = Some(id);
         start.offset = offset;
         let progress = Arc::new(Progress::default());
         let congestion = Congestion::default();
         let source = ChunkSource {
+            rest,
             file: opened,
             peers: peers.clone(),
             to,
@@ -155,12 +186,22 @@ impl SnapshotSender {
             tracing::warn!(%to, reason, "a node rejected the snapshot; verifying the local file");
             self.was_rejected.store(true, Ordering::Relaxed);
         }
+        // A node that responds, but has kept nothing, is not catching up.
+        if response.is_err()
+            && let Ok(Some(now)) = peers.snapshot_held(to, request, RESUME_QUERY_TIMEOUT).await
+            && now.held <= offset
+            && let Some(transfer) = self.transfers().get_mut(&to)
+        {
+            transfer.advanced_at = None;
+        }
         Ok(response?)
     }
 }
 
 /// Reads the chunks of one transfer at a throttled pace.
 struct ChunkSource {
+    /// The bytes of the file that have not been sent.
+    rest: Range<u64>,
     file: tokio::fs::File,
     peers: Peers,
     to: NodeId,
@@ -197,7 +238,8 @@ impl ChunkSource {
             .delay(self.peers.round_trip(self.to), Instant::now());
         tokio::time::sleep(delay).await;
         sender.rate.take(read as u64).await;
-        sender.record_activity();
+        self.rest.start += read as u64;
+        sender.record_sent(self.to, &self.rest);
         sender.metrics.snapshot_bytes_sent.inc_by(read as u64);
         self.progress.chunks_sent.fetch_add(1, Ordering::Relaxed);
         Some(chunk.freeze())
@@ -299,5 +341,15 @@ mod tests {
         assert_eq!(delay(170, 4000), CONGESTION_DELAY);
         assert_eq!(delay(170, 64_000), Duration::ZERO);
         assert_eq!(congestion.delay(None, start), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeated_bytes_are_no_progress() {
+        let sender = SnapshotSender::new(0, Metrics::new());
+        for (sent, is_progress) in [(10, true), (10, false), (5, false), (11, true)] {
+            tokio::time::advance(ACTIVITY_WINDOW).await;
+            sender.record_sent(NodeId(2), &(sent..100));
+            assert_eq!(sender.is_active(), is_progress, "{sent}");
+        }
     }
 }
