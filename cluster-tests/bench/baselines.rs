@@ -186,13 +186,15 @@ impl Baseline {
         Baseline::start(ZOT, (dir, address), program.args(["serve", &file]))
     }
 
-    /// Starts olareg over TLS. It is a small registry that never syncs and cannot verify a JWT.
-    pub fn olareg(identity: &Identity) -> Baseline {
+    /// Starts olareg. It is a small registry that never syncs and cannot verify a JWT.
+    pub fn olareg(mode: Mode) -> Baseline {
         let (dir, address) = allocate_dir_and_port();
         let mut program = tools::go_command("olareg");
         program.args(["serve", "--verbosity", "error"]);
-        program.args(["--tls-cert", &identity.cert_file]);
-        program.args(["--tls-key", &identity.key_file]);
+        if let Mode::Secure(identity) = mode {
+            program.args(["--tls-cert", &identity.cert_file]);
+            program.args(["--tls-key", &identity.key_file]);
+        }
         program.args(["--addr", &address.ip().to_string()]);
         program.args(["--port", &address.port().to_string(), "--dir"]);
         program.arg(dir.path());

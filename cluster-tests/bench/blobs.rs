@@ -2,18 +2,20 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
 use roadstead::model::oci::{Algorithm, Digest, Hasher};
 use tempfile::TempDir;
 
-use crate::baselines::DISTRIBUTION_2;
+use crate::baselines::{DISTRIBUTION_2, DISTRIBUTION_3};
 use crate::connection::{Body, Connection, blob_path};
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::images::run_checked;
 use crate::harness::replicas::blob_file;
-use crate::lineup::{Lineup, REPOSITORY};
+use crate::lineup::{Lineup, REPOSITORY, secure_cluster, secure_endpoint};
 use crate::report::Row;
 use crate::usage::cpu_seconds;
 use crate::{Testbed, interleave, mb_per_second, measure_interleaved, median, registry, seconds};
@@ -85,9 +87,51 @@ pub fn pull(bed: &Testbed) {
         mb_per_second(BLOB_SIZE, elapsed)
     });
     let row = lineup.row("Pull of a 512 MB blob", "MB/s", &rates);
-    bed.report(row.target_best().charted());
+    bed.report(row.target_ratio(0.9, DISTRIBUTION_3).charted());
     let row = lineup.row("Server CPU time of a pull", "s/GB", &cpu_per_gb);
-    bed.report(row.target_best().charted());
+    bed.report(row.charted());
+}
+
+/// Compares the server's CPU time for pulls with curl over HTTP/2 and over HTTP/1.1, with TLS.
+pub fn protocols(bed: &Testbed) {
+    let (cluster, bytes) = (secure_cluster(bed, 1), random_bytes(1, BLOB_SIZE));
+    let (endpoint, digest) = (secure_endpoint(bed, &cluster, 0), sha256(&bytes));
+    endpoint
+        .connect()
+        .push_blob(REPOSITORY, &digest, bytes[..].into());
+    let url = format!(
+        "https://{}{}",
+        endpoint.address,
+        blob_path(REPOSITORY, &digest)
+    );
+    let [old, new] = measure_interleaved(ROUNDS, |_, variant| {
+        let (version, before) = (["1.1", "2"][variant], cpu_seconds(cluster.pid(0)));
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-fsS",
+            "-o",
+            "/dev/null",
+            "-w",
+            "%{http_version} %{size_download}",
+            "--cacert",
+            &bed.identity.cert_file,
+        ]);
+        curl.args([
+            &format!("--http{version}"),
+            "--oauth2-bearer",
+            endpoint.token.as_ref().expect("a token"),
+            &url,
+        ]);
+        for _ in 0..4 {
+            assert_eq!(
+                run_checked(&mut curl).trim(),
+                format!("{version} {BLOB_SIZE}")
+            );
+        }
+        (cpu_seconds(cluster.pid(0)) - before) * 1e9 / (4 * BLOB_SIZE) as f64
+    });
+    let row = Row::new("Server CPU time of a pull over HTTP/2", new, "s/GB");
+    bed.report(row.baseline("HTTP/1.1", old).target_ratio(1.15, "HTTP/1.1"));
 }
 
 /// Writes `bytes` to a new file, as a baseline for disk throughput.

@@ -1,24 +1,30 @@
 //! One Roadstead node and the other registries as they are deployed in production: with TLS, and
 //! with token authentication unless a server's name says otherwise.
 
+use std::path::PathBuf;
+
 use crate::baselines::{Baseline, DISTRIBUTION_2, DISTRIBUTION_3, Mode};
 use crate::connection::Endpoint;
 use crate::harness::admin::fetch_bearer_token;
 use crate::harness::cluster::Cluster;
 use crate::report::Row;
-use crate::{Testbed, registry};
+use crate::{PREVIOUS, Testbed, baseline_binary, registry};
 
 /// The repository that the tokens give access to, which is also the first one of a `Catalog`.
 pub const REPOSITORY: &str = "bench/app0";
 
 /// Starts regions that use TLS and token authentication.
 pub fn secure_cluster(bed: &Testbed, regions: usize) -> Cluster {
+    secure_cluster_of(bed, bed.binary.clone(), regions)
+}
+
+fn secure_cluster_of(bed: &Testbed, binary: PathBuf, regions: usize) -> Cluster {
     let env = [
         ("ROADSTEAD_TEST__REPAIR", "off"),
         ("ROADSTEAD_REGISTRY__CERT", bed.identity.cert_file.as_str()),
         ("ROADSTEAD_REGISTRY__KEY", bed.identity.key_file.as_str()),
     ];
-    let binary = bed.binary.clone();
+
     bed.run(Cluster::start_with_accounts_and_binary(
         binary, regions, &env,
     ))
@@ -42,27 +48,55 @@ fn has_zot() -> bool {
 /// The servers of a comparison. Server 0 is Roadstead.
 pub struct Lineup {
     pub endpoints: Vec<Endpoint>,
-    cluster: Cluster,
+    /// The measured binary, and the previous release if there is one.
+    clusters: Vec<Cluster>,
     baselines: Vec<Baseline>,
 }
 
 impl Lineup {
     pub fn start(bed: &Testbed) -> Lineup {
-        let (identity, cluster) = (&bed.identity, secure_cluster(bed, 1));
+        let (identity, is_plain) = (
+            &bed.identity,
+            std::env::var_os("ROADSTEAD_PLAIN_HTTP").is_some(),
+        );
+        let mode = if is_plain {
+            Mode::Plain
+        } else {
+            Mode::Secure(identity)
+        };
+        let start = |binary| {
+            if is_plain {
+                let cluster = bed.run(Cluster::start_for_bench(1, &[], None, binary));
+                (registry(&cluster, 0).into(), cluster)
+            } else {
+                let cluster = secure_cluster_of(bed, binary, 1);
+                (secure_endpoint(bed, &cluster, 0), cluster)
+            }
+        };
+        let (endpoints, clusters) = [bed.binary.clone()]
+            .into_iter()
+            .chain(baseline_binary())
+            .map(start)
+            .unzip();
         let mut lineup = Lineup {
-            endpoints: vec![secure_endpoint(bed, &cluster, 0)],
-            cluster,
+            endpoints,
+            clusters,
             baselines: Vec::new(),
         };
         for version in [DISTRIBUTION_2, DISTRIBUTION_3] {
-            let distribution = Baseline::distribution(version, Mode::Secure(identity));
+            let distribution = Baseline::distribution(version, mode);
             lineup.add(bed, distribution, Some(identity.token(REPOSITORY, true)));
         }
         if has_zot() {
-            let zot = Baseline::zot(Mode::Secure(identity));
+            let zot = Baseline::zot(mode);
             lineup.add(bed, zot, Some(identity.token(REPOSITORY, false)));
         }
-        lineup.add(bed, Baseline::olareg(identity), None);
+        lineup.add(bed, Baseline::olareg(mode), None);
+        if is_plain {
+            for endpoint in &mut lineup.endpoints {
+                *endpoint = endpoint.address.into();
+            }
+        }
         lineup
     }
 
@@ -75,9 +109,11 @@ impl Lineup {
         self.baselines.push(baseline);
     }
 
-    /// Adds nginx with `content` at `path`, and verifies that every server returns that content.
+    /// Adds nginx with `content` at `path` if the servers use TLS, and verifies that every server returns that content.
     pub fn add_nginx(&mut self, bed: &Testbed, path: &str, content: &[u8]) {
-        self.add(bed, Baseline::nginx(&bed.identity, path, content), None);
+        if self.endpoints[0].tls.is_some() {
+            self.add(bed, Baseline::nginx(&bed.identity, path, content), None);
+        }
         let accept = format!("accept: {}\r\n", crate::harness::client::IMAGE_MEDIA_TYPE);
         for endpoint in &self.endpoints {
             endpoint.connect().verify(path, &accept, content);
@@ -85,8 +121,8 @@ impl Lineup {
     }
 
     pub fn pid(&self, server: usize) -> u32 {
-        match server.checked_sub(1) {
-            None => self.cluster.pid(0),
+        match server.checked_sub(self.clusters.len()) {
+            None => self.clusters[server].pid(0),
             Some(i) => self.baselines[i].pid(),
         }
     }
@@ -97,7 +133,12 @@ impl Lineup {
         if !has_zot() {
             row = row.note("zot is not installed");
         }
-        let baselines = self.baselines.iter().zip(&results[1..]);
+        if self.clusters.len() > 1 {
+            row = row
+                .baseline(PREVIOUS, results[1])
+                .target_ratio(1.0, PREVIOUS);
+        }
+        let baselines = self.baselines.iter().zip(&results[self.clusters.len()..]);
         baselines.fold(row, |row, (server, value)| {
             row.baseline(server.name, *value)
         })

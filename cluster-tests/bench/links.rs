@@ -1,13 +1,21 @@
 //! Benchmarks of many regions, distant learners and unreliable links.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 use crate::blobs::region_without;
 use crate::connection::{Connection, blob_path};
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
+use crate::harness::damage::files_under;
 use crate::harness::faults::Links;
+use crate::harness::images::run_checked;
+use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
 use crate::regions::{push_like_containerd, transferred_bytes};
 use crate::report::Row;
@@ -235,4 +243,100 @@ pub fn idle(bed: &Testbed) {
     pause(PERIOD);
     let rate = (delivered(&cluster) - before) / PERIOD.as_secs_f64() / 1e3;
     bed.report(Row::new("Idle traffic of 25 regions", rate, "kB per second").at_most(200.0));
+}
+
+/// Measures the traffic of concurrent cold pulls just after a fast link has become slow.
+pub fn slowdown(bed: &Testbed) {
+    const SIZE: usize = 270_000;
+    let env = [
+        ("ROADSTEAD_TEST__REPAIR", "off"),
+        ("ROADSTEAD_CACHE__PREFETCH", "false"),
+    ];
+    let cluster = bed.mixed_cluster([3, 0], 20, &env);
+    let layers = (0..16)
+        .map(|seed| random_bytes(seed, SIZE))
+        .chain([random_bytes(16, 64 << 20)]);
+    let image = Image::new("small", layers.collect());
+    let policy = |args: &[&str]| {
+        let output = bed
+            .command(args)
+            .args(["--server", &cluster.servers()])
+            .output();
+        assert!(output.expect("run the CLI").status.success());
+    };
+    policy(&["policy", "set", REPOSITORY, "regions=r1,r2"]);
+    Connection::new(registry(&cluster, 0)).push(REPOSITORY, "v1", &image);
+    policy(&["policy", "unset", REPOSITORY, "regions"]);
+    let address = registry(&cluster, 2);
+    let pull = |n: usize| {
+        let (digest, bytes) = &image.blobs[n];
+        Connection::new(address).verify(&blob_path(REPOSITORY, digest), "", bytes)
+    };
+    pull(17);
+    (0..2).for_each(|i| cluster.slow_link(i, 2, 900_000));
+    let before = delivered(&cluster);
+    std::thread::scope(|scope| (1..=16).for_each(|n| drop(scope.spawn(move || pull(n)))));
+    pause(SETTLE_TIME);
+    let crossed = (delivered(&cluster) - before) / (16 * SIZE) as f64;
+    bed.report(
+        Row::new(
+            "16 small blobs after a link drops to 900 kB/s",
+            crossed,
+            "x their size",
+        )
+        .at_most(1.15),
+    );
+}
+
+/// Returns a gzipped archive of about 18 MB of Go's source files, of which `build` changes a few.
+fn source_layer(build: usize) -> Image {
+    let root = run_checked(Command::new("go").args(["env", "GOROOT"]));
+    let mut files = files_under(&Path::new(root.trim()).join("src"));
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "go"));
+    files.sort();
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
+    for (n, file) in files.iter().enumerate() {
+        let mut content = std::fs::read(file).expect("read a source file");
+        if n % 1000 == 1 {
+            content.extend(format!("// build {build}\n").repeat(build).bytes());
+        }
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        archive
+            .append_data(&mut header, format!("{n}.go"), &content[..])
+            .expect("write to memory");
+    }
+    let layer = archive
+        .into_inner()
+        .and_then(GzEncoder::finish)
+        .expect("write to memory");
+    Image::new("source", vec![layer.into()])
+}
+
+/// Measures the traffic until three regions have a layer, and a rebuild that is pushed right after it.
+pub fn rebuild(bed: &Testbed) {
+    let (images, cluster) = ([1, 2].map(source_layer), bed.mixed_cluster([3, 0], 80, &[]));
+    for (i, j) in [(0, 1), (0, 2), (1, 2)] {
+        cluster.slow_link(i, j, 2_000_000);
+    }
+    for image in &images {
+        Connection::new(registry(&cluster, 0)).push(REPOSITORY, "latest", image);
+    }
+    bed.run(eventually(
+        "every region has both layers",
+        TIMEOUT,
+        || async {
+            let is_stored = |image: &Image| {
+                (0..3).all(|i| blob_file(&cluster, i, image.blobs[1].0.hex()).exists())
+            };
+            images.iter().all(is_stored).then_some(())
+        },
+    ));
+    let size = images[0].blobs[1].1.len() as f64;
+    let row = Row::new(
+        "A rebuild to two regions at 2 MB/s",
+        transferred_bytes(bed, &cluster) / size - 2.0,
+        "x its size",
+    );
+    bed.report(row.note(format!("{:.0} MB", size / 1e6)).at_most(0.5));
 }

@@ -5,6 +5,9 @@
 //! runs the named benchmarks or groups. A benchmark's group is the part of its name before a hyphen.
 //! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
 //! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
+//!
+//! `ROADSTEAD_BASELINE_BINARY` instead adds a release to the one-node and scale benchmarks, as one more
+//! baseline. `ROADSTEAD_PLAIN_HTTP` runs the one-node comparisons without TLS and authentication.
 
 #[allow(dead_code, reason = "the cluster tests use the rest")]
 #[allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
@@ -48,10 +51,11 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 36] = [
+const BENCHMARKS: [(&str, Bench); 40] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
+    ("protocols", blobs::protocols),
     ("read", manifests::read),
     ("policies", policies::tag_reads),
     ("networks", policies::protected_tag_reads),
@@ -66,6 +70,8 @@ const BENCHMARKS: [(&str, Bench); 36] = [
     ("propagation", regions::propagation),
     ("links-learners", links::learners),
     ("links-small", links::small_blobs),
+    ("links-slowdown", links::slowdown),
+    ("links-rebuild", links::rebuild),
     ("links-outage", links::outage),
     ("links-idle", links::idle),
     ("history-platforms", history::platforms),
@@ -78,6 +84,7 @@ const BENCHMARKS: [(&str, Bench); 36] = [
     ("reports", retention::in_use_reports),
     ("scale", scale::scale),
     ("distinct", scale::distinct_blobs),
+    ("disk", scale::slow_disk),
     ("million", scale::million),
     ("search", search::search),
     ("delta-sizes", delta::sizes),
@@ -152,6 +159,13 @@ impl Testbed {
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
         self.runtime.block_on(work)
     }
+}
+
+/// The name of the baseline that [`baseline_binary`] provides.
+pub const PREVIOUS: &str = "previous release";
+
+pub fn baseline_binary() -> Option<PathBuf> {
+    std::env::var_os("ROADSTEAD_BASELINE_BINARY").map(PathBuf::from)
 }
 
 pub fn registry(cluster: &Cluster, i: usize) -> SocketAddr {

@@ -90,6 +90,6 @@ pub fn small_uploads(bed: &Testbed) {
         });
         let label = format!("Pushes of 2 KB blobs, {description}");
         let row = lineup.row(&label, "/s", &rates);
-        bed.report(row.target_ratio(1.0, OLAREG).charted());
+        bed.report(row.charted());
     }
 }

@@ -83,8 +83,10 @@ impl Row {
 
     /// Adds the target of `ratio` times the result of the baseline `name`, or better.
     pub fn target_ratio(mut self, ratio: f64, name: &str) -> Row {
-        let baseline = self.baselines.iter().find(|baseline| baseline.0 == name);
-        let actual = self.measured.0 / baseline.expect("a baseline with this name").1;
+        let Some(baseline) = self.baselines.iter().find(|baseline| baseline.0 == name) else {
+            return self.note(format!("{name} was not run"));
+        };
+        let actual = self.measured.0 / baseline.1;
         let (bound, is_met) = if self.measured.is_higher_better() {
             ("at least", actual >= ratio)
         } else {

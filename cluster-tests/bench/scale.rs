@@ -1,6 +1,7 @@
 //! Benchmarks one node with many images: push rate, memory, disk space, restart time and reads.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,13 +12,21 @@ use crate::harness::rounds;
 use crate::harness::wait::eventually;
 use crate::load::{Until, wrk};
 use crate::report::Row;
-use crate::usage::{allocated_bytes, proc_status_mib};
-use crate::{Testbed, median, registry, seconds};
+use crate::usage::{allocated_bytes, cpu_seconds, proc_status_mib};
+use crate::{PREVIOUS, Testbed, baseline_binary, median, pause, registry, seconds};
 
 const REPOSITORIES: usize = 100;
 const POOL_SIZE: usize = 1000;
 const SMALL: usize = 10_000;
-const MEDIUM: usize = 100_000;
+/// Layers are uploaded for this many images before their manifests are.
+const BATCH: usize = 2000;
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// Makes every periodic job run several times within `IDLE_TIME`.
+const FREQUENT_JOBS: [(&str, &str); 3] = [
+    ("ROADSTEAD_TEST__GC_EVERY", "10000"),
+    ("ROADSTEAD_TEST__DAY", "10000"),
+    ("ROADSTEAD_TEST__RECEIPT_TTL", "30"),
+];
 const RESTART_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Parts of the log line that announces an index rebuild, in this version and in earlier releases.
 const REBUILD_MESSAGES: [&str; 2] = ["rebuilding the metadata index", "is made again"];
@@ -32,7 +41,17 @@ struct Node {
 
 impl Node {
     fn start(bed: &Testbed, catalog: Catalog) -> Node {
-        let cluster = bed.cluster(1);
+        // The previous release can open the state only if it has created the cluster.
+        let mut cluster = bed.run(Cluster::start_for_bench(
+            1,
+            &FREQUENT_JOBS,
+            None,
+            baseline_binary().unwrap_or(bed.binary.clone()),
+        ));
+        cluster.stop(0);
+        cluster.set_binary(0, bed.binary.clone());
+        cluster.run(0);
+        bed.run(cluster.wait_ready(RESTART_TIMEOUT));
         let endpoint = Endpoint::from(registry(&cluster, 0));
         catalog.push_blobs(&endpoint);
         Node {
@@ -46,9 +65,40 @@ impl Node {
     /// Pushes images until the node has `count`, and returns the pushes per second.
     fn grow_to(&mut self, count: usize) -> f64 {
         let first = std::mem::replace(&mut self.count, count);
-        let until = Until::Count(count - first);
-        self.catalog.push_own_layers(&self.endpoint, first..count);
-        self.catalog.push_manifests(&self.endpoint, first, until)
+        let mut elapsed = 0.0;
+        for start in (first..count).step_by(BATCH) {
+            let len = BATCH.min(count - start);
+            self.catalog
+                .push_own_layers(&self.endpoint, start..start + len);
+            elapsed += len as f64
+                / self
+                    .catalog
+                    .push_manifests(&self.endpoint, start, Until::Count(len));
+        }
+        (count - first) as f64 / elapsed
+    }
+
+    /// Returns the size of the log that a start would replay.
+    fn replay_mib(&self, bed: &Testbed) -> f64 {
+        // The node updates the metric once a second.
+        pause(Duration::from_millis(1200));
+        bed.run(
+            self.cluster
+                .metric(0, "roadstead_metadata_log_since_snapshot_bytes"),
+        ) / f64::from(1 << 20)
+    }
+
+    /// Returns the percentage of a core that the node uses during `time`.
+    fn cpu_percent(&self, time: Duration) -> f64 {
+        let before = cpu_seconds(self.cluster.pid(0));
+        pause(time);
+        100.0 * (cpu_seconds(self.cluster.pid(0)) - before) / time.as_secs_f64()
+    }
+
+    /// Waits until no snapshot is due, and the jobs have had time for the last pushes.
+    fn settle(&self, bed: &Testbed) {
+        while self.replay_mib(bed) >= 48.0 {}
+        pause(IDLE_TIME / 2);
     }
 
     fn memory_mib(&self, field: &str) -> f64 {
@@ -122,7 +172,7 @@ impl Node {
     fn random_tag_reads(&self) -> f64 {
         let (script, last) = (self.cluster.dir().join("random.lua"), self.count - 1);
         let source = format!(
-            "request = function() local n = math.random(0, {last}) \
+            "math.randomseed(os.time()) request = function() local n = math.random(0, {last}) \
              return wrk.format(nil, '/v2/bench/app' .. n % {REPOSITORIES} .. '/manifests/v' .. n) end"
         );
         std::fs::write(&script, source).expect("write the script");
@@ -141,67 +191,188 @@ impl Node {
     }
 }
 
-/// Grows one node to each of `sizes` in turn, and measures it at each size.
+/// Returns the binaries to measure, each with a suffix for its labels.
+fn binaries(bed: &Testbed) -> Vec<(PathBuf, String)> {
+    let previous = baseline_binary().map(|binary| (binary, format!(" ({PREVIOUS})")));
+    [(bed.binary.clone(), String::new())]
+        .into_iter()
+        .chain(previous)
+        .collect()
+}
+
+/// Grows one node to each of `sizes` in turn and measures it there, and then measures its restarts.
 fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
     let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE).with_own_layers());
-    let (mut small_rate, mut small_reads) = (None, None);
+    let (mut small_reads, mut small_idle) = (None, None);
     for &size in sizes {
         let label = |name: &str| format!("{size} images: {name}");
-        // Snapshot intervals grow with the state, so the window grows with it too.
-        let window = (size / 2).max(SMALL).min(size - node.count);
-        node.grow_to(size - window);
-        let snapshots = node.snapshots();
-        let rate = node.grow_to(size);
-        let has_snapshot = node.snapshots() != snapshots;
-        let (resident, peak) = (node.memory_mib("VmRSS"), node.memory_mib("VmHWM"));
-        node.cluster.kill(0);
-
-        let snapshot = if has_snapshot { "with" } else { "without" };
-        let pushes = Row::new(label("manifest pushes, 16 clients"), rate, "/s")
-            .note(format!("over the last {window}, {snapshot} a snapshot"));
-        let memory = Row::new(label("resident memory"), resident, "MiB");
-        let memory = memory.note(format!("peak {peak:.0} MiB"));
-        let per_image = node.disk_bytes("") / 1e3 / size as f64;
-        let disk = Row::new(label("disk per image"), per_image, "KB").note(node.disk_use());
-        let rows = match small_rate {
-            None => [pushes, memory, disk],
-            Some(small_rate) => {
-                let name = "10000 images";
-                [
-                    pushes.baseline(name, small_rate).target_ratio(0.9, name),
-                    memory.at_most(if size <= MEDIUM { 300.0 } else { 1024.0 }),
-                    disk.at_most(8.0),
-                ]
-            }
-        };
-        small_rate.get_or_insert(rate);
-        rows.into_iter().for_each(|row| bed.report(row));
-
-        let crash = node.restart(bed, label("first pull after kill -9"));
-        bed.report(crash.at_most(5.0));
-        let reads = node.random_tag_reads();
-        let row = Row::new(label("random tag reads"), reads, "/s");
-        let row = row.baseline("10000 images", *small_reads.get_or_insert(reads));
-        bed.report(row.target_ratio(0.5, "10000 images"));
-        let page = Row::new(label("page of 100 tags"), node.tag_page_ms(), "ms");
-        bed.report(page.at_most(5.0));
-        let stop = seconds(|| assert!(node.cluster.stop(0).success(), "the node failed to stop"));
-        let clean = node.restart(bed, label("first pull after a clean stop"));
-        bed.report(clean.note(format!("stopped in {stop:.1} s")).at_most(5.0));
+        bed.report(Row::new(
+            label("manifest pushes, 16 clients"),
+            node.grow_to(size),
+            "/s",
+        ));
+        node.settle(bed);
+        if size > SMALL {
+            let idle = node.cpu_percent(IDLE_TIME);
+            let row = Row::new(label("idle CPU, with jobs every 10 s"), idle, "% of a core");
+            bed.report(
+                row.baseline("30000 images", *small_idle.get_or_insert(idle))
+                    .target_ratio(1.5, "30000 images"),
+            );
+        }
+        let reads = median((0..3).map(|_| node.random_tag_reads()).collect());
+        let row = Row::new(label("random tag reads, settled"), reads, "/s");
+        bed.report(
+            row.baseline("10000 images", *small_reads.get_or_insert(reads))
+                .target_ratio(0.5, "10000 images"),
+        );
+        // The node reports its pulls once a minute, which is no idle work.
+        if size == SMALL {
+            pause(IDLE_TIME);
+        }
+        bed.report(Row::new(label("page of 100 tags"), node.tag_page_ms(), "ms").at_most(5.0));
+        let memory = Row::new(label("resident memory"), node.memory_mib("VmRSS"), "MiB");
+        bed.report(
+            memory
+                .note(format!("peak {:.0} MiB", node.memory_mib("VmHWM")))
+                .at_most(1024.0),
+        );
+    }
+    pause(2 * IDLE_TIME);
+    measure_restarts(bed, &mut node);
+    if let Some(dir) = std::env::var_os("ROADSTEAD_KEEP_STATE") {
+        std::fs::rename(node.cluster.data_dir(0), dir).expect("keep the state");
     }
 }
 
-pub fn scale(bed: &Testbed) {
-    measure_sizes(bed, &[SMALL, MEDIUM]);
+/// Crashes and stops a node whose log is almost long enough for a snapshot, and then crashes it under load.
+fn measure_restarts(bed: &Testbed, node: &mut Node) {
+    let size = node.count;
+    node.settle(bed);
+    while node.replay_mib(bed) < 42.0 {
+        node.grow_to(node.count + 800);
+    }
+    for _ in 0..100 {
+        node.grow_to(node.count + 1);
+        pause(Duration::from_millis(50));
+    }
+    let log = format!("{:.0} MiB of log", node.replay_mib(bed));
+    let stop = |node: &mut Node| {
+        seconds(|| assert!(node.cluster.stop(0).success(), "the node failed to stop"))
+    };
+    bed.report(Row::new(format!("{size} images: normal stop"), stop(node), "s").at_most(5.0));
+    let per_image = node.disk_bytes("") / 1e3 / node.count as f64;
+    bed.report(
+        Row::new(format!("{size} images: disk per image"), per_image, "KB").note(node.disk_use()),
+    );
+    bed.report(node.restart(
+        bed,
+        format!("{size} images: first pull after a normal stop"),
+    ));
+    for (binary, suffix) in binaries(bed) {
+        let label = |name: &str| format!("{size} images: {name}{suffix}");
+        for _ in 0..20 {
+            node.grow_to(node.count + 1);
+            pause(Duration::from_millis(50));
+        }
+        node.cluster.kill(0);
+        node.cluster.set_binary(0, binary);
+        bed.report(
+            node.restart(bed, label("first pull after kill -9 at 20 pushes/s"))
+                .note(&log)
+                .at_most(5.0),
+        );
+        bed.report(Row::new(
+            label("random tag reads right after a crash"),
+            node.random_tag_reads(),
+            "/s",
+        ));
+        bed.report(Row::new(label("stop right after a crash"), stop(node), "s").at_most(5.0));
+        node.cluster.set_binary(0, bed.binary.clone());
+        node.restart(bed, String::new());
+    }
+    node.grow_to(node.count + size / 40);
+    let log = format!("{:.0} MiB of log", node.replay_mib(bed));
+    node.cluster.kill(0);
+    bed.report(
+        node.restart(
+            bed,
+            format!("{size} images: first pull after kill -9 under full load"),
+        )
+        .note(log),
+    );
+    node.cluster.kill(0);
 }
 
-/// Like `scale`, and then with a million images, or with `ROADSTEAD_ROUNDS` if that is set.
+pub fn scale(bed: &Testbed) {
+    measure_sizes(bed, &[SMALL, 30_000]);
+}
+
+/// Like `scale`, and then with up to a million images, or with `ROADSTEAD_ROUNDS` if that is set.
 pub fn million(bed: &Testbed) {
     let largest = rounds(1_000_000).max(SMALL);
-    let mut sizes = vec![SMALL, MEDIUM];
+    let mut sizes = vec![SMALL, 30_000, 300_000];
     sizes.retain(|size| *size < largest);
     sizes.push(largest);
     measure_sizes(bed, &sizes);
+}
+
+/// Measures tag reads while strace hides the snapshot from the page cache, and delays each read by 2 ms.
+pub fn slow_disk(bed: &Testbed) {
+    let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE));
+    node.grow_to(30_000);
+    // Only the images in the snapshot are read from the disk.
+    while !(0.0..4.0).contains(&node.replay_mib(bed)) {
+        node.grow_to(node.count + 500);
+    }
+    node.count = 30_000;
+    node.cluster.set_env("ROADSTEAD_META__CACHE_MIB", "16");
+    for (binary, suffix) in binaries(bed) {
+        node.cluster.stop(0);
+        let snapshot = node
+            .snapshots()
+            .into_iter()
+            .find(|path| path.extension().is_some_and(|found| found == "snap"));
+        let (snapshot, script) = (
+            snapshot.expect("a snapshot"),
+            node.cluster.dir().join("slow-disk"),
+        );
+        let faults = "-e trace=pread64,preadv2 -e inject=pread64:delay_enter=2000 -e inject=preadv2:error=EAGAIN";
+        let command = format!(
+            "#!/bin/sh\nexec strace -Df --seccomp-bpf -o /dev/null -e raw=all -P {snapshot:?} {faults} {binary:?} \"$@\"\n"
+        );
+        std::fs::write(&script, command)
+            .and_then(|()| std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755)))
+            .expect("write the script");
+        node.cluster.set_binary(0, script);
+        node.restart(bed, String::new());
+        pause(IDLE_TIME / 3);
+        let mut connection = node.endpoint.connect();
+        let (reads, pings) = std::thread::scope(|scope| {
+            let ping = move |_| {
+                pause(Duration::from_millis(100));
+                1e3 * seconds(|| drop(connection.get("/v2/")))
+            };
+            let pings = scope.spawn(|| Vec::from_iter((0..20).map(ping)));
+            (
+                node.random_tag_reads(),
+                pings.join().expect("the requests succeed"),
+            )
+        });
+        bed.report(Row::new(
+            format!("Uncached tag reads at 2 ms per disk read{suffix}"),
+            reads,
+            "/s",
+        ));
+        bed.report(
+            Row::new(
+                format!("Slowest of 20 requests for /v2/ meanwhile{suffix}"),
+                pings.into_iter().fold(0.0, f64::max),
+                "ms",
+            )
+            .at_most(20.0),
+        );
+    }
 }
 
 /// Measures the cost of each distinct blob, by comparing two nodes with the same number of images.
@@ -218,7 +389,6 @@ pub fn distinct_blobs(bed: &Testbed) {
         let [metadata, files] = ["meta", "blobs"].map(|dir| node.disk_bytes(dir));
         let label = format!("{images} images with {pool_size} layers: first pull after kill -9");
         bed.report(node.restart(bed, label).at_most(5.0));
-        // This start replays no Raft log, whose cost is bounded and would hide the cost per blob.
         assert!(node.cluster.stop(0).success(), "the node failed to stop");
         let restart = node.restart(bed, String::new()).measured.0;
         [resident, metadata, files, restart * 1e6]

@@ -428,7 +428,7 @@ async fn verify_blobs_detects_missing_and_altered_files() {
         blob_path(&cluster, empty, missing),
     );
     std::fs::create_dir_all(to.parent().unwrap()).unwrap();
-    std::fs::copy(from, to).unwrap();
+    std::fs::copy(&from, &to).unwrap();
     let mut bytes = std::fs::read(blob_path(&cluster, 0, oversized)).unwrap();
     bytes.push(b'!');
     std::fs::write(blob_path(&cluster, 0, oversized), bytes).unwrap();
