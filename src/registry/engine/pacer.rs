@@ -441,6 +441,12 @@ impl Flow {
         share.map_or(MIN_SHARE_BYTES, |share| link.range_len(&share))
     }
 
+    /// Returns a counter of the bytes that the link has delivered for other flows.
+    pub fn confirmed_for_others(&self) -> u64 {
+        let link = self.pacer.link.borrow();
+        link.confirmed - link.flows.get(&self.id).map_or(0, |flow| flow.confirmed)
+    }
+
     /// Returns about how many bytes the link delivers in `time`.
     pub fn bytes_in(&self, time: Duration) -> u64 {
         let link = self.pacer.link.borrow();

@@ -36,6 +36,8 @@ const HEAD_START_ROUND_TRIP: Duration = Duration::from_millis(10);
 const MIN_PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 /// A request is late if it needs more than this many further periods at its current rate.
 const MAX_REMAINING_PERIODS: u64 = 3;
+/// A request may get no data for this many periods while its link serves other fetches.
+const QUEUED_PERIODS: u32 = 6;
 /// A request without data for this many periods is repeated even if all links are behind.
 const STUCK_PERIODS: u32 = 10;
 /// How long a holder gets no new ranges after one was taken from it.
@@ -59,6 +61,8 @@ struct Request {
     received: Arc<AtomicU64>,
     /// The start of the current progress period, and `received` at that time.
     period_start: (Instant, u64),
+    /// The bytes that the link had delivered for other fetches at that time.
+    others_before: Option<u64>,
     is_late: bool,
     /// The number of consecutive periods without data.
     idle_periods: u32,
@@ -69,12 +73,20 @@ struct Request {
 
 impl Request {
     /// Updates `is_late` if the current period has ended.
-    fn judge(&mut self, period: Duration) {
+    fn judge(&mut self, period: Duration, others: u64) {
+        let others_before = *self.others_before.get_or_insert(others);
         let (since, before) = self.period_start;
         if since.elapsed() >= period {
             let received = self.received.load(Ordering::Relaxed);
             let remaining = self.range.end - self.range.start - received;
-            self.is_late = remaining > (received - before) * MAX_REMAINING_PERIODS;
+            // Sharing a link is no reason to transfer a range twice.
+            let shared = if self.idle_periods < QUEUED_PERIODS {
+                others - others_before
+            } else {
+                0
+            };
+            self.others_before = Some(others);
+            self.is_late = remaining > (received - before + shared) * MAX_REMAINING_PERIODS;
             self.idle_periods = if received == before {
                 self.idle_periods + 1
             } else {
@@ -196,7 +208,16 @@ impl ParallelFetch {
         });
         for request in self.requests.values_mut() {
             let round_trip = download.fetcher.node.peers.round_trip(request.node);
-            request.judge(MIN_PROGRESS_PERIOD + round_trip.unwrap_or_default() * 4);
+            if let Some(holder) = self
+                .holders
+                .iter()
+                .find(|holder| holder.node == request.node)
+            {
+                request.judge(
+                    MIN_PROGRESS_PERIOD + round_trip.unwrap_or_default() * 4,
+                    holder.flow.0.confirmed_for_others(),
+                );
+            }
         }
         let is_on_time = |holder: &Holder| {
             let is_late = |request: &Request| request.node == holder.node && request.is_late;
@@ -341,6 +362,7 @@ impl ParallelFetch {
             period_start: (Instant::now(), 0),
             is_late: false,
             idle_periods: 0,
+            others_before: None,
             is_reassigned: false,
             abort,
         };
@@ -412,6 +434,7 @@ mod tests {
             period_start: (Instant::now(), 0),
             is_late,
             idle_periods: 0,
+            others_before: None,
             is_reassigned: false,
             abort: AbortHandle::new_pair().0,
         }
@@ -438,5 +461,18 @@ mod tests {
         requests.clear();
         drop_failed_holders(&mut holders, &mut requests);
         assert_eq!(holders[0].node, WORKING);
+    }
+
+    #[test]
+    fn request_is_late_only_if_its_link_is_slow_or_it_is_stuck() {
+        for (others_per_period, periods_on_time) in [(0, 0), (1000, 0), (450_000, QUEUED_PERIODS)] {
+            let mut request = request(NodeId(1), false);
+            (request.range, request.others_before) = (0..270_000, Some(0));
+            let on_time = (1..20).take_while(|period| {
+                request.judge(Duration::ZERO, period * others_per_period);
+                !request.is_late
+            });
+            assert_eq!(on_time.count(), periods_on_time as usize);
+        }
     }
 }
