@@ -198,6 +198,11 @@ impl BlobStore {
         lookup::exists(&self.path(digest)).await
     }
 
+    /// Like [`Self::has_file`], but blocks.
+    pub(crate) fn has_file_blocking(&self, digest: &Digest) -> bool {
+        self.path(digest).exists()
+    }
+
     async fn upload_all(&self, bucket: &Bucket) -> io::Result<()> {
         let (blobs, bytes) = self.count().await?;
         self.location().set_remaining(blobs, bytes);

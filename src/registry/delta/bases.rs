@@ -87,13 +87,14 @@ fn rank<'a>(
     ranked.into_iter().map(|(_, blob)| blob).collect()
 }
 
-/// Returns the repository's recent blobs of at least `min_size` that all `nodes` hold, best first.
+/// Returns the repository's recent blobs of at least `min_size` that are usable, given their holders,
+/// best first.
 fn shared_blobs(
     view: &View,
     repository: &RepositoryName,
     latest: BTreeSet<Digest>,
     target: Option<&str>,
-    nodes: [NodeId; 2],
+    is_usable: impl Fn(&Digest, &[NodeId]) -> bool,
     min_size: u64,
 ) -> io::Result<Vec<Digest>> {
     let (mut manifests, mut found) = (Vec::new(), Vec::new());
@@ -118,8 +119,10 @@ fn shared_blobs(
         }
         let holders = view.blob(&digest)?.map(|blob| blob.holders);
         let holders = holders.unwrap_or_default();
-        let is_holder = |node: &NodeId| holders.iter().any(|holder| holder.node == *node);
-        if nodes.iter().all(is_holder) {
+        if is_usable(
+            &digest,
+            &Vec::from_iter(holders.iter().map(|holder| holder.node)),
+        ) {
             found.push(digest);
         }
         if found.len() == MAX_CANDIDATES {
@@ -150,6 +153,35 @@ impl Deltas {
         peer: NodeId,
         conditions: Conditions,
     ) -> Vec<Digest> {
+        let node = self.node.clone();
+        // A file that has just arrived is not registered yet.
+        let is_shared = move |digest: &Digest, holders: &[NodeId]| {
+            holders.contains(&peer)
+                && (holders.contains(&node.id()) || node.blobs.has_file_blocking(digest))
+        };
+        self.find_bases(repository, target, conditions, is_shared)
+            .await
+    }
+
+    /// Returns the likely predecessor of `target`, wherever it is stored.
+    pub async fn predecessor(
+        &self,
+        repository: &RepositoryName,
+        target: &Digest,
+    ) -> Option<Digest> {
+        self.find_bases(repository, Some(target), self.in_background()?, |_, _| true)
+            .await
+            .into_iter()
+            .next()
+    }
+
+    async fn find_bases(
+        &self,
+        repository: &RepositoryName,
+        target: Option<&Digest>,
+        conditions: Conditions,
+        is_usable: impl Fn(&Digest, &[NodeId]) -> bool + Send + 'static,
+    ) -> Vec<Digest> {
         let (view, repository) = (self.node.view(), repository.clone());
         let latest = self
             .node
@@ -158,14 +190,14 @@ impl Deltas {
             .latest_in(repository.as_str(), 4 * RECENT_MANIFESTS);
         // A much smaller base cannot save enough.
         let min_size = (conditions.min_size / 2).max(MIN_BLOB_BYTES);
-        let (nodes, target) = ([self.node.id(), peer], target.map(Digest::to_string));
+        let target = target.map(Digest::to_string);
         let find = self.run(move || {
             shared_blobs(
                 &view,
                 &repository,
                 latest,
                 target.as_deref(),
-                nodes,
+                is_usable,
                 min_size,
             )
         });

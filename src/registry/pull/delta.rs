@@ -29,6 +29,9 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 /// could be faster.
 const MIN_CLIENT_RATE: u64 = 100_000;
 const MAX_CONCURRENT_FRAMES: usize = 2;
+/// The repair of a smaller blob does not wait for its base.
+const MIN_WAITING_BYTES: u64 = 4 << 20;
+const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delta part of a fetch.
 pub(super) struct DeltaFetch {
@@ -43,6 +46,37 @@ pub(super) struct DeltaFetch {
 }
 
 impl DeltaFetch {
+    /// Delays a repair while an earlier fetch delivers its likely base, until a client wants the blob.
+    pub async fn wait_for_base(download: &Download) {
+        let Download {
+            fetcher,
+            fetch,
+            digest,
+            kind,
+            ..
+        } = download;
+        let wait = async {
+            let base = fetcher
+                .deltas
+                .predecessor(fetch.base_repository()?, digest)
+                .await?;
+            let base = fetcher.in_flight(&base).filter(|base| {
+                base.started_at < fetch.started_at
+                    && base.size.abs_diff(fetch.size) < fetch.size / 4
+            })?;
+            tokio::time::timeout(BASE_TIMEOUT, base.finished())
+                .await
+                .ok()
+        };
+        if *kind == "repair" && fetch.size >= MIN_WAITING_BYTES {
+            let mut wanted = fetch.wanted.subscribe();
+            tokio::select! {
+                _ = wait => {}
+                () = async { drop(wanted.wait_for(|_| !fetch.is_background()).await) } => {}
+            }
+        }
+    }
+
     /// Prepares a delta from the first of `holders`, if one is worth trying. Until [`Self::run`] has
     /// returned, the parallel fetch then requests only the bytes that the delta skips.
     pub fn claim(download: &Arc<Download>, holders: &[NodeId]) -> Option<DeltaFetch> {

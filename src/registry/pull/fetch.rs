@@ -125,6 +125,7 @@ impl BlobFetcher {
         let (source, source_rx) = watch::channel(None);
         let (status, status_rx) = watch::channel(FetchStatus::Running);
         let fetch = Arc::new(Fetch {
+            started_at: tokio::time::Instant::now(),
             growing: assembly.follow(),
             written: assembly.written(),
             wanted: watch::Sender::new(wanted.into_iter().map(Arc::downgrade).collect()),
@@ -256,6 +257,7 @@ impl BlobFetcher {
     /// Such a round is repeated once if a holder responded. The responses to clients have then begun,
     /// and the round may have consisted of a single request whose connection broke.
     async fn transfer_from_holders(&self, download: &Arc<Download>) -> Result<(), Error> {
+        Box::pin(DeltaFetch::wait_for_base(download)).await;
         let mut may_repeat = true;
         let nearest = self.nearest_holders(&download.digest)?;
         let mut delta = DeltaFetch::claim(download, &nearest);

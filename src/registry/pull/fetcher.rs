@@ -246,6 +246,7 @@ pub(crate) struct Fetches {
 
 /// A running fetch, shared by its readers.
 pub(crate) struct Fetch {
+    pub(super) started_at: tokio::time::Instant,
     /// The staging file, which can be read while it is written.
     pub growing: UploadReader,
     /// The ranges that the staging file contains.
