@@ -163,7 +163,7 @@ persistence:
   # -- Store data on persistent volumes. If false, the chart uses `emptyDir`, which is suitable only for evaluation: a node that
   # loses its data must be removed from the cluster and added again.
   enabled: true
-  # -- Volume for the Raft log, the metadata and the node's identity. 10Gi holds about 500,000 manifests of 2 KB. To enlarge it
+  # -- Volume for the Raft log, the metadata and the node's identity. 10Gi holds about 138,000 manifests with three new blobs each. To enlarge it
   # later, see "Resize a volume" in the README.
   meta:
     size: 10Gi
