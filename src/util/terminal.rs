@@ -18,7 +18,11 @@ fn replace(
     needs_escape: impl Fn(char) -> bool,
     escape: fn(&mut String, char),
 ) -> Cow<'_, str> {
-    if !text.contains(&needs_escape) {
+    // Without an early exit, the first check is vectorized.
+    if text.bytes().fold(true, |is_plain, byte| {
+        is_plain & matches!(byte, b' '..=b'~')
+    }) || !text.contains(&needs_escape)
+    {
         return Cow::Borrowed(text);
     }
     let mut escaped = String::with_capacity(text.len() + 8);

@@ -41,8 +41,8 @@ pub async fn dispatch(
     let Some(required) = auth::required_access(&route) else {
         return match route {
             Route::Health => health(registry, request),
-            Route::GetToken => token::get(registry, login, request, origin).await,
-            Route::PostToken => token::post(registry, login, request, origin, body).await,
+            Route::GetToken => Box::pin(token::get(registry, login, request, origin)).await,
+            Route::PostToken => Box::pin(token::post(registry, login, request, origin, body)).await,
             _ => {
                 Ok(empty_response(StatusCode::OK).with_header(header::ALLOW, "GET, HEAD, OPTIONS"))
             }
@@ -59,7 +59,7 @@ pub async fn dispatch(
     };
     let RequiredAccess::Repository(name, action) = required else {
         return match route {
-            Route::Catalog => catalog(registry, &caller, request).await,
+            Route::Catalog => Box::pin(catalog(registry, &caller, request)).await,
             _ => Ok(json_response(&json!({}))),
         };
     };
@@ -128,10 +128,11 @@ async fn handle_repository_route(
         actor: repository.actor().to_owned(),
         caller,
     };
+    // The other handlers are boxed, so that a pull does not copy their large futures.
     match route {
         Route::GetBlob(_, digest) => get_blob(repository, digest, request).await,
         Route::DeleteBlob(_, digest) => {
-            let delete = repository.delete_blob(digest, Budget::default());
+            let delete = Box::pin(repository.delete_blob(digest, Budget::default()));
             let target = format!("{}@{digest}", repository.name());
             auditor.delete("delete-blob", &target, delete).await?;
             let accepted = empty_response(StatusCode::ACCEPTED);
@@ -142,11 +143,12 @@ async fn handle_repository_route(
         }
         Route::PutManifest(_, reference) => {
             let repository = mark_import(repository, request)?;
-            put_manifest(repository, &auditor, reference, request, body).await
+            Box::pin(put_manifest(repository, &auditor, reference, request, body)).await
         }
         Route::DeleteManifest(_, reference) => {
             let condition = precondition(&request.headers);
-            let delete = repository.delete_manifest(reference, condition, Budget::default());
+            let delete =
+                Box::pin(repository.delete_manifest(reference, condition, Budget::default()));
             let action = match reference {
                 Reference::Tag(_) => "delete-tag",
                 Reference::Digest(_) => "delete-manifest",
@@ -166,24 +168,27 @@ async fn handle_repository_route(
             Ok(response)
         }
         Route::StartUpload(_) => {
-            start_upload(registry, login, caller, repository, request, body).await
+            Box::pin(start_upload(
+                registry, login, caller, repository, request, body,
+            ))
+            .await
         }
         Route::UploadStatus(name, id) => {
-            let offset = run_step(&repository, id, Step::Offset).await?;
+            let offset = Box::pin(run_step(&repository, id, Step::Offset)).await?;
             Ok(upload_response(StatusCode::NO_CONTENT, name, id, offset))
         }
         Route::AppendUpload(name, id) => {
             let append = Step::Append(chunk_from_headers(&repository, request)?, body.stream());
-            let offset = run_step(&repository, id, append).await?;
+            let offset = Box::pin(run_step(&repository, id, append)).await?;
             Ok(upload_response(StatusCode::ACCEPTED, name, id, offset))
         }
-        Route::FinishUpload(_, id) => finish_upload(repository, id, request, body).await,
+        Route::FinishUpload(_, id) => Box::pin(finish_upload(repository, id, request, body)).await,
         Route::CancelUpload(_, id) => {
-            run_step(&repository, id, Step::Cancel).await?;
+            Box::pin(run_step(&repository, id, Step::Cancel)).await?;
             Ok(empty_response(StatusCode::NO_CONTENT))
         }
-        Route::Tags(_) => tags(repository, request).await,
-        Route::Referrers(_, digest) => referrers(repository, digest, request).await,
+        Route::Tags(_) => Box::pin(tags(repository, request)).await,
+        Route::Referrers(_, digest) => Box::pin(referrers(repository, digest, request)).await,
         Route::Health
         | Route::Version
         | Route::VersionOptions

@@ -325,7 +325,7 @@ pub(super) async fn get_blob(
         return Ok(response.with_header(headers::CONTENT_DIGEST, digest.to_string()));
     }
     if request.method == Method::HEAD {
-        let stat = repository.head_blob(digest, Budget::default()).await?;
+        let stat = Box::pin(repository.head_blob(digest, Budget::default())).await?;
         return Ok(with_blob_headers(Response::new(Body::empty()), stat.size));
     }
     let requested = headers::text(&request.headers, header::RANGE).and_then(parse_ranges);
@@ -336,7 +336,9 @@ pub(super) async fn get_blob(
         Some(several) => {
             let size = repository.stat_blob(digest).await?.size;
             if let Some(ranges) = resolve_all(several, size)? {
-                let parts = multipart::byteranges_response(repository, digest, ranges, size);
+                let parts = Box::pin(multipart::byteranges_response(
+                    repository, digest, ranges, size,
+                ));
                 return Ok(with_digest(parts.await?, digest));
             }
             None

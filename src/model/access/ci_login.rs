@@ -34,6 +34,9 @@ impl CiLogin {
 
     /// Reverses [`Self::attach_to`]. Any other credential ID has an empty login.
     pub fn detach(credential: &CredentialId) -> (CredentialId, CiLogin) {
+        if !credential.0.contains(';') {
+            return (credential.clone(), CiLogin::default());
+        }
         let mut parts = credential.0.split(';');
         let first = CredentialId(parts.next().unwrap_or_default().to_owned());
         let namespace = parts.next().filter(|name| !name.is_empty());

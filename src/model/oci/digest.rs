@@ -56,6 +56,15 @@ pub struct Digest {
     hex: Arc<str>,
 }
 
+/// Encodes a hash of up to 64 bytes with a single allocation.
+fn to_hex(hash: &[u8]) -> Arc<str> {
+    let digits = &mut [0; 128][..2 * hash.len()];
+    hex::encode_to_slice(hash, digits).expect("the lengths match");
+    std::str::from_utf8(digits)
+        .expect("the digits are ASCII")
+        .into()
+}
+
 impl Digest {
     /// Computes the digest of `bytes`.
     pub fn of(algorithm: Algorithm, bytes: &[u8]) -> Digest {
@@ -68,7 +77,7 @@ impl Digest {
     pub fn from_bytes(algorithm: Algorithm, bytes: &[u8]) -> Option<Digest> {
         (bytes.len() * 2 == algorithm.hex_len()).then(|| Digest {
             algorithm,
-            hex: hex::encode(bytes).into(),
+            hex: to_hex(bytes),
         })
     }
 
@@ -82,14 +91,17 @@ impl Digest {
 
     /// Returns the raw hash value.
     pub fn bytes(&self) -> Vec<u8> {
+        self.raw_bytes().collect()
+    }
+
+    pub(crate) fn raw_bytes(&self) -> impl Iterator<Item = u8> {
         // Hot path: every metadata key needs this. The digits are already validated, so decode them
         // without branches, which random digits would mispredict.
         let value = |digit: u8| (digit & 15) + 9 * (digit >> 6);
         let (pairs, _) = self.hex.as_bytes().as_chunks();
         pairs
             .iter()
-            .map(|&[high, low]| value(high) << 4 | value(low))
-            .collect()
+            .map(move |&[high, low]| value(high) << 4 | value(low))
     }
 }
 
@@ -177,7 +189,7 @@ impl Digester {
     pub fn finish(self) -> Digest {
         Digest {
             algorithm: self.0,
-            hex: hex::encode(self.1.finish()).into(),
+            hex: to_hex(self.1.finish().as_ref()),
         }
     }
 }

@@ -232,7 +232,7 @@ impl BlobFetcher {
                             LocalCopy::Unreadable,
                             budget,
                         );
-                        chunk = match read.await {
+                        chunk = match Box::pin(read).await {
                             Ok((_, rest)) => {
                                 bytes = rest;
                                 bytes.next().await?

@@ -63,7 +63,7 @@ impl BlobFetcher {
             }
         };
         tokio::select! {
-            read = self.read_from_peer(digest, range.clone(), size, fallback, local_copy, budget) => read,
+            read = Box::pin(self.read_from_peer(digest, range.clone(), size, fallback, local_copy, budget)) => read,
             bytes = Box::pin(self.retry_store(digest, range.clone())), if is_in_bucket => Ok(local(bytes)),
         }
     }

@@ -242,7 +242,7 @@ impl Replicator {
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
                 let is_complete = |receipts: &PushReceipts| lacking_receipts(receipts).is_empty();
-                let from_peers = self.peer_receipts(&missing, &regions, needed);
+                let from_peers = Box::pin(self.peer_receipts(&missing, &regions, needed));
                 receipts
                     .add_remote(from_peers, &self.transfers, &missing, is_complete)
                     .await;

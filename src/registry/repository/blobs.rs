@@ -94,7 +94,7 @@ impl Repository {
     async fn size(&self, digest: &Digest, origin: Option<&Origin>) -> Result<Option<u64>, Error> {
         let (links, cache) = (self.registry.links(), self.registry.upstream_cache());
         if let Some(origin) = origin
-            && let Some(size) = cache.declared_blob_size(digest, origin).await?
+            && let Some(size) = Box::pin(cache.declared_blob_size(digest, origin)).await?
         {
             origin.check_may_fetch(&self.principal)?;
             return Ok(Some(size));
@@ -105,7 +105,7 @@ impl Repository {
         ) {
             (None, Some(origin)) => {
                 origin.check_may_fetch(&self.principal)?;
-                let size = origin.blob_size(digest).await?;
+                let size = Box::pin(origin.blob_size(digest)).await?;
                 if size.is_some() {
                     // If the file is here for another repository, this one may now read it too.
                     links.link_if_stored(&self.name, digest).await?;
@@ -185,7 +185,7 @@ impl Repository {
         if let Some(size) = size
             && self.registry.view().upstream_of(&self.name)?.is_some()
         {
-            self.note_cache_read(digest, size).await?;
+            Box::pin(self.note_cache_read(digest, size)).await?;
         }
         Ok(size.map(|_| url.into()))
     }
@@ -257,7 +257,7 @@ impl Repository {
             fetcher.read_replica(digest, range.clone(), size, fallback, budget, store_timeout);
         let (source, body) = read.await?;
         if origin.is_some() && store_timeout.is_none() {
-            self.note_cache_read(digest, size).await?;
+            Box::pin(self.note_cache_read(digest, size)).await?;
         }
         Ok(BlobBody {
             size,

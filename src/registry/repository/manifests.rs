@@ -92,7 +92,7 @@ impl Repository {
         self.check_accepts_pushes()?;
         Box::pin(self.check_shadows_no_tag(&put)).await?;
         if self.copied_from.is_none() {
-            self.fetch_references(&put, budget).await?;
+            Box::pin(self.fetch_references(&put, budget)).await?;
         }
         let (writer, name) = (self.registry.manifest_writer(), self.name.clone());
         let records_provenance = self.registry.view().supports(VERSION_WITH_PROVENANCE)?;
@@ -338,11 +338,13 @@ impl Repository {
                 if record.is_some_and(|record| Provenance::of_tag(&record) == Provenance::Pushed) {
                     return Ok(Lookup::Stored(None));
                 }
-                Ok(Lookup::Stored(Some(cache.check_tag(&origin, tag).await?)))
+                Ok(Lookup::Stored(Some(
+                    Box::pin(cache.check_tag(&origin, tag)).await?,
+                )))
             }
             _ => {
                 origin.check_may_fetch(&self.principal)?;
-                cache.fetch_uncached(origin, reference, budget).await
+                Box::pin(cache.fetch_uncached(origin, reference, budget)).await
             }
         }
     }

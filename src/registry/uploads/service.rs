@@ -412,9 +412,7 @@ impl Uploads {
                 };
                 if !is_linked {
                     let (replicator, budget) = (&uploads.replicator, Budget::default());
-                    replicator
-                        .finish_elsewhere(transfers, &digest, size, budget)
-                        .await?;
+                    Box::pin(replicator.finish_elsewhere(transfers, &digest, size, budget)).await?;
                 }
                 // Running transfers can still read the deleted file to its end.
                 staged.discard();
@@ -428,7 +426,7 @@ impl Uploads {
             let size = uploads.store_and_link(&name, upload, &digest).await?;
             if let Some(layer) = &known {
                 // After a failure, the push of the manifest sends the blob where it is missing.
-                uploads.known.link_on_peers(&name, layer).await;
+                Box::pin(uploads.known.link_on_peers(&name, layer)).await;
             }
             uploads
                 .replicator
@@ -453,7 +451,7 @@ impl Uploads {
     ) -> Result<u64, Error> {
         let (node, links) = (&self.node, &self.links);
         let size = if node.blobs.location().is_in_bucket() {
-            self.local.store(upload, digest).await?
+            Box::pin(self.local.store(upload, digest)).await?
         } else {
             let (staged, arrival) = self.local.prepare(upload, digest).await?;
             let index = node.view().applied_index()?;

@@ -142,7 +142,7 @@ fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
         Algorithm::Sha256 => 1,
         Algorithm::Sha512 => 2,
     });
-    key.extend_from_slice(&digest.bytes());
+    key.extend(digest.raw_bytes());
 }
 
 fn algorithm_of(byte: u8) -> Option<Algorithm> {
