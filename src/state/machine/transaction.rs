@@ -164,8 +164,9 @@ impl<'a> Transaction<'a> {
     pub fn scan(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
         let stored = self.before.scan(prefix)?;
         let pairs = stored.iter().cloned();
-        let mut found: BTreeMap<Vec<u8>, Bytes> =
-            pairs.map(|(key, value)| (key.to_vec(), value)).collect();
+        // Collecting would sort the pairs again.
+        let mut found = BTreeMap::new();
+        found.extend(pairs.map(|(key, value)| (key.to_vec(), value)));
         overlay_writes(&mut found, &self.before.writes, prefix);
         overlay_writes(&mut found, &self.writes, prefix);
         Ok(found.into_iter().collect())
@@ -228,7 +229,9 @@ impl<'a> Transaction<'a> {
     /// Returns the entry's writes and the new state hash. Omits writes that change nothing.
     pub fn finish(self) -> io::Result<Batch> {
         let mut hash = StateHash::read(self.before.get(keys::HASH)?)?;
-        let mut batch = Batch::default();
+        let mut batch = Batch {
+            writes: Vec::with_capacity(self.writes.len() + 1),
+        };
         for (key, value) in self.writes {
             let before = self.before.get(&key)?;
             if before == value {

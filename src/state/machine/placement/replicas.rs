@@ -192,9 +192,16 @@ impl Apply<'_> {
         if !counted && self.tx.has(&key)? {
             return Ok(());
         }
-        self.tx.put_message(key, &pb::HolderRecord { counted });
-        self.tx
-            .put(keys::held(node, digest), vec![u8::from(counted)]);
+        // Most blobs of a push are held already.
+        let (record, held, flag) = (
+            pb::HolderRecord { counted },
+            keys::held(node, digest),
+            [u8::from(counted)],
+        );
+        if self.tx.message(&key)? != Some(record) || self.tx.get(&held)?.as_deref() != Some(&flag) {
+            self.tx.put_message(key, &record);
+            self.tx.put(held, flag.to_vec());
+        }
         Ok(())
     }
 
