@@ -143,11 +143,12 @@ impl Inventory {
     /// differs from the metadata.
     async fn stored_blobs(&self, shard: usize) -> io::Result<BTreeSet<Digest>> {
         let (blobs, mut stored) = (&self.node.blobs, BTreeSet::new());
-        let is_in_bucket = blobs.location().is_in_bucket();
+        if !blobs.location().is_in_bucket() {
+            return Ok(blobs.list_shard(shard).await?.into_iter().collect());
+        }
         for StoredBlob { digest, size } in blobs.list_shard_with_sizes(shard).await? {
             tokio::task::consume_budget().await;
-            if is_in_bucket
-                && let Some(recorded_size) = self.node.view().blob_size(&digest)?
+            if let Some(recorded_size) = self.node.view().blob_size(&digest)?
                 && recorded_size != size
             {
                 match blobs.check(&digest).await {
