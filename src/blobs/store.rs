@@ -335,8 +335,8 @@ impl BlobStore {
     /// size is opened to check it.
     pub async fn stat(&self, digest: &Digest) -> io::Result<Option<u64>> {
         let (path, recent) = (self.path(digest), &self.inner.recent_files);
-        if let Some(size) = recent.size(digest, &path) {
-            return Ok(Some(size));
+        if let Some(file) = recent.get(digest, &path) {
+            return Ok(Some(file.size));
         }
         let Some(file) = lookup::metadata(&path).await? else {
             return Ok(None);
@@ -346,10 +346,10 @@ impl BlobStore {
             Some(len) => len == checksums::encoded_len(size),
             // A listing created the file, and the first read will fetch the checksums.
             None if self.location().is_in_bucket() => size > 0,
-            None => blob::try_read_from_page_cache(&path, digest, &(0..size)).is_some(),
+            None => blob::try_read_from_page_cache(&path, digest, recent).is_some(),
         };
         if is_complete {
-            recent.insert(digest, &file);
+            recent.insert(digest, &file, None);
             return Ok(Some(size));
         }
         match Box::pin(self.open_file(digest)).await {
@@ -406,9 +406,21 @@ impl BlobStore {
         digest: &Digest,
         range: Range<u64>,
     ) -> Result<ByteStream, ReadError> {
-        if let Some(bytes) = blob::try_read_from_page_cache(&self.path(digest), digest, &range) {
+        if let Some(bytes) =
+            blob::try_read_from_page_cache(&self.path(digest), digest, &self.inner.recent_files)
+            && range.end <= bytes.len() as u64
+        {
+            let bytes = bytes.slice(range.start as usize..range.end as usize);
             return Ok(Box::pin(stream::once(ready(Ok(bytes)))));
         }
+        Box::pin(self.stream_file(digest, range)).await
+    }
+
+    async fn stream_file(
+        &self,
+        digest: &Digest,
+        range: Range<u64>,
+    ) -> Result<ByteStream, ReadError> {
         let opened = match self.open_file(digest).await {
             Err(ReadError::Unknown) if self.discover_in_bucket(digest).await => {
                 self.open_file(digest).await

@@ -21,6 +21,7 @@ use crate::blobs::disk::checksums;
 use crate::blobs::disk::checksums::{BLOCK_BYTES, corruption_error};
 use crate::blobs::disk::files::{checksums_path, create_dir, if_exists};
 use crate::blobs::disk::lookup;
+use crate::blobs::disk::lookup::RecentFiles;
 use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::incoming::upload::Staged;
 use crate::model::fault::Fault;
@@ -40,23 +41,32 @@ pub fn chunk_end(start: u64, max_len: u64) -> u64 {
 /// configurations, which every node of a Kubernetes cluster pulls.
 const MAX_FAST_READ_BYTES: u64 = BLOCK_BYTES as u64;
 
-/// Reads `range` of a small blob from the page cache on the calling thread, which is faster than
+/// Reads a small blob from the page cache on the calling thread, which is faster than
 /// handing the read to a blocking thread. Verifies the digest, which for so few bytes is cheaper
 /// than opening the checksum file.
 ///
 /// Returns `None` if the fast path fails for any reason. The caller then uses a regular read.
-pub fn try_read_from_page_cache(path: &Path, digest: &Digest, range: &Range<u64>) -> Option<Bytes> {
+pub fn try_read_from_page_cache(
+    path: &Path,
+    digest: &Digest,
+    recent: &RecentFiles,
+) -> Option<Bytes> {
+    if let Some(content) = recent.get(digest, path).and_then(|file| file.content) {
+        return Some(content);
+    }
     // Updating the access time is a write, which could block.
     let file = lookup::open_if_cached(path, OFlags::RDONLY | OFlags::NOATIME).ok()?;
-    let size = file.metadata().ok()?.len();
-    if size > MAX_FAST_READ_BYTES || range.end > size {
+    let metadata = file.metadata().ok()?;
+    let size = metadata.len();
+    if size > MAX_FAST_READ_BYTES {
         return None;
     }
     let mut bytes = vec![0; usize::try_from(size).ok()?];
     let is_intact =
         read_cached(&file, &mut bytes, 0) && Digest::of(digest.algorithm(), &bytes) == *digest;
-    let range = usize::try_from(range.start).ok()?..usize::try_from(range.end).ok()?;
-    is_intact.then(|| Bytes::from(bytes).slice(range))
+    is_intact
+        .then(|| Bytes::from(bytes))
+        .inspect(|content| recent.insert(digest, &metadata, Some(content)))
 }
 
 /// An open blob file and its block checksums.

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use bytes::Bytes;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
 use crate::blobs::disk::checksums;
@@ -69,35 +70,54 @@ fn version(file: &Metadata) -> FileVersion {
     (file.ino(), file.len(), file.ctime(), file.ctime_nsec())
 }
 
-/// The blob files that were just found to be complete. A push asks for each blob several times.
+/// A file that was just found to be complete.
+#[derive(Clone)]
+pub struct RecentFile {
+    pub size: u64,
+    /// The verified content, if it is small and has been read.
+    pub content: Option<Bytes>,
+    version: FileVersion,
+    checked_at: Instant,
+}
+
+/// Saves checking a file again. A push asks for each blob several times, and a rollout pulls one
+/// configuration many times.
 #[derive(Default)]
-pub struct RecentFiles(Mutex<HashMap<Digest, (FileVersion, Instant)>>);
+pub struct RecentFiles(Mutex<HashMap<Digest, RecentFile>>);
 
 impl RecentFiles {
-    const MAX_FILES: usize = 4096;
+    const MAX_FILES: usize = 1024;
+    const MAX_CONTENT_BYTES: usize = 16 << 10;
     /// The kernel still caches a path after this time, so a lookup does not wait for the disk.
     const MAX_AGE: Duration = Duration::from_secs(5);
 
-    pub fn insert(&self, digest: &Digest, file: &Metadata) {
+    pub fn insert(&self, digest: &Digest, file: &Metadata, content: Option<&Bytes>) {
+        let recent = RecentFile {
+            size: file.len(),
+            content: content
+                .filter(|content| content.len() <= Self::MAX_CONTENT_BYTES)
+                .cloned(),
+            version: version(file),
+            checked_at: Instant::now(),
+        };
         let mut files = self.0.lock().expect("no panic while held");
         if files.len() == Self::MAX_FILES {
             files.clear();
         }
-        files.insert(digest.clone(), (version(file), Instant::now()));
+        files.insert(digest.clone(), recent);
     }
 
-    /// Returns the size of the file at `path` if it is recent, still exists and is unchanged.
-    pub fn size(&self, digest: &Digest, path: &Path) -> Option<u64> {
+    /// Returns the file at `path` if it is recent, still exists and is unchanged.
+    pub fn get(&self, digest: &Digest, path: &Path) -> Option<RecentFile> {
         let recent = self
             .0
             .lock()
             .expect("no panic while held")
             .get(digest)
-            .copied();
-        let (known, _) = recent.filter(|(_, at)| at.elapsed() < Self::MAX_AGE)?;
-        fs::metadata(path)
-            .ok()
-            .filter(|file| version(file) == known)
-            .map(|file| file.len())
+            .cloned();
+        recent.filter(|recent| {
+            recent.checked_at.elapsed() < Self::MAX_AGE
+                && fs::metadata(path).is_ok_and(|file| version(&file) == recent.version)
+        })
     }
 }
