@@ -21,6 +21,7 @@ mod catalog;
 mod chart;
 mod connection;
 mod delta;
+mod generate;
 mod history;
 mod identity;
 mod import;

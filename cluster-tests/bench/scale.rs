@@ -3,24 +3,27 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::catalog::Catalog;
 use crate::connection::Endpoint;
+use crate::generate::add_images;
 use crate::harness::cluster::Cluster;
+use crate::harness::images::run_checked;
 use crate::harness::rounds;
 use crate::harness::wait::eventually;
 use crate::load::{Until, wrk};
 use crate::report::Row;
 use crate::usage::{allocated_bytes, cpu_seconds, proc_status_mib};
-use crate::{PREVIOUS, Testbed, baseline_binary, median, pause, registry, seconds};
+use crate::{PREVIOUS, Testbed, baseline_binary, interleave, median, pause, registry, seconds};
 
 const REPOSITORIES: usize = 100;
 const POOL_SIZE: usize = 1000;
 const SMALL: usize = 10_000;
 /// Layers are uploaded for this many images before their manifests are.
 const BATCH: usize = 2000;
-const IDLE_TIME: Duration = Duration::from_secs(30);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 /// Makes every periodic job run several times within `IDLE_TIME`.
 const FREQUENT_JOBS: [(&str, &str); 3] = [
     ("ROADSTEAD_TEST__GC_EVERY", "10000"),
@@ -62,6 +65,38 @@ impl Node {
         }
     }
 
+    /// Starts a node on a copy of the state with `count` images, which is generated on first use.
+    fn with_images(bed: &Testbed, count: usize) -> Node {
+        let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE).with_own_layers());
+        let kind = if baseline_binary().is_some() {
+            "upgraded"
+        } else {
+            "new"
+        };
+        let (saved, dir) = (
+            std::env::temp_dir().join(format!("roadstead-{kind}-{count}")),
+            node.cluster.data_dir(0),
+        );
+        node.grow_to(1);
+        node.cluster.stop(0);
+        node.count = count;
+        if saved.exists() {
+            std::fs::remove_dir_all(&dir).expect("delete the state");
+        } else {
+            bed.run(add_images(&dir, &node.catalog, 1..count))
+                .expect("generate the state");
+            // The first start verifies and indexes the snapshot.
+            node.restart(bed, String::new());
+            node.cluster.stop(0);
+            std::fs::rename(&dir, &saved).expect("save the state");
+        }
+        // A node replaces blobs and snapshots instead of changing them, so they can be shared.
+        let copy = r#"cp -al "$0" "$1" && cd "$0" && find . \( -name sha256 -o -name snapshots \) -prune -o -type f -exec cp -a --remove-destination {} "$1/{}" \;"#;
+        run_checked(Command::new("sh").args(["-c", copy]).args([&saved, &dir]));
+        node.restart(bed, String::new());
+        node
+    }
+
     /// Pushes images until the node has `count`, and returns the pushes per second.
     fn grow_to(&mut self, count: usize) -> f64 {
         let first = std::mem::replace(&mut self.count, count);
@@ -86,19 +121,6 @@ impl Node {
             self.cluster
                 .metric(0, "roadstead_metadata_log_since_snapshot_bytes"),
         ) / f64::from(1 << 20)
-    }
-
-    /// Returns the percentage of a core that the node uses during `time`.
-    fn cpu_percent(&self, time: Duration) -> f64 {
-        let before = cpu_seconds(self.cluster.pid(0));
-        pause(time);
-        100.0 * (cpu_seconds(self.cluster.pid(0)) - before) / time.as_secs_f64()
-    }
-
-    /// Waits until no snapshot is due, and the jobs have had time for the last pushes.
-    fn settle(&self, bed: &Testbed) {
-        while self.replay_mib(bed) >= 48.0 {}
-        pause(IDLE_TIME / 2);
     }
 
     fn memory_mib(&self, field: &str) -> f64 {
@@ -200,55 +222,57 @@ fn binaries(bed: &Testbed) -> Vec<(PathBuf, String)> {
         .collect()
 }
 
-/// Grows one node to each of `sizes` in turn and measures it there, and then measures its restarts.
+/// Compares settled nodes of the given `sizes`, and then measures the restarts of the largest.
 fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
-    let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE).with_own_layers());
-    let (mut small_reads, mut small_idle) = (None, None);
-    for &size in sizes {
-        let label = |name: &str| format!("{size} images: {name}");
-        bed.report(Row::new(
-            label("manifest pushes, 16 clients"),
-            node.grow_to(size),
-            "/s",
-        ));
-        node.settle(bed);
-        if size > SMALL {
-            let idle = node.cpu_percent(IDLE_TIME);
-            let row = Row::new(label("idle CPU, with jobs every 10 s"), idle, "% of a core");
-            bed.report(
-                row.baseline("30000 images", *small_idle.get_or_insert(idle))
-                    .target_ratio(1.5, "30000 images"),
-            );
-        }
-        let reads = median((0..3).map(|_| node.random_tag_reads()).collect());
-        let row = Row::new(label("random tag reads, settled"), reads, "/s");
+    let mut nodes = Vec::from_iter(sizes.iter().map(|size| Node::with_images(bed, *size)));
+    // After a start, a node loads 256 of up to 65,536 groups of per-blob records each second.
+    pause(Duration::from_secs(sizes[sizes.len() - 1].min(65_536) as u64 / 220) + IDLE_TIME / 2);
+    let cpu = || Vec::from_iter(nodes.iter().map(|node| cpu_seconds(node.cluster.pid(0))));
+    let before = cpu();
+    pause(IDLE_TIME);
+    let idle = Vec::from_iter(
+        cpu()
+            .iter()
+            .zip(before)
+            .map(|(after, before)| 100.0 * (after - before) / IDLE_TIME.as_secs_f64()),
+    );
+    let reads = interleave(3, nodes.len(), |_, i| nodes[i].random_tag_reads());
+    for (i, node) in nodes.iter().enumerate() {
+        let label = |name: &str| format!("{} images: {name}", node.count);
+        let row = Row::new(
+            label("idle CPU, with jobs every 10 s"),
+            idle[i],
+            "% of a core",
+        );
         bed.report(
-            row.baseline("10000 images", *small_reads.get_or_insert(reads))
+            row.baseline("30000 images", idle[1])
+                .target_ratio(1.5, "30000 images"),
+        );
+        let row = Row::new(label("random tag reads, settled"), reads[i], "/s");
+        bed.report(
+            row.baseline("10000 images", reads[0])
                 .target_ratio(0.5, "10000 images"),
         );
-        // The node reports its pulls once a minute, which is no idle work.
-        if size == SMALL {
-            pause(IDLE_TIME);
-        }
         bed.report(Row::new(label("page of 100 tags"), node.tag_page_ms(), "ms").at_most(5.0));
-        let memory = Row::new(label("resident memory"), node.memory_mib("VmRSS"), "MiB");
         bed.report(
-            memory
-                .note(format!("peak {:.0} MiB", node.memory_mib("VmHWM")))
-                .at_most(1024.0),
+            Row::new(label("resident memory"), node.memory_mib("VmRSS"), "MiB").at_most(1024.0),
         );
     }
-    pause(2 * IDLE_TIME);
-    measure_restarts(bed, &mut node);
-    if let Some(dir) = std::env::var_os("ROADSTEAD_KEEP_STATE") {
-        std::fs::rename(node.cluster.data_dir(0), dir).expect("keep the state");
-    }
+    let mut largest = nodes.pop().expect("a node");
+    drop(nodes);
+    // The node reports its pulls once a minute, which must not trigger a snapshot later.
+    pause(IDLE_TIME);
+    measure_restarts(bed, &mut largest);
 }
 
 /// Crashes and stops a node whose log is almost long enough for a snapshot, and then crashes it under load.
 fn measure_restarts(bed: &Testbed, node: &mut Node) {
     let size = node.count;
-    node.settle(bed);
+    bed.report(Row::new(
+        format!("{size} images: manifest pushes, 16 clients"),
+        node.grow_to(size + 4000),
+        "/s",
+    ));
     while node.replay_mib(bed) < 42.0 {
         node.grow_to(node.count + 800);
     }
@@ -292,7 +316,11 @@ fn measure_restarts(bed: &Testbed, node: &mut Node) {
         node.restart(bed, String::new());
     }
     node.grow_to(node.count + size / 40);
-    let log = format!("{:.0} MiB of log", node.replay_mib(bed));
+    let log = format!(
+        "{:.0} MiB of log, peak memory {:.0} MiB",
+        node.replay_mib(bed),
+        node.memory_mib("VmHWM")
+    );
     node.cluster.kill(0);
     bed.report(
         node.restart(
@@ -310,7 +338,7 @@ pub fn scale(bed: &Testbed) {
 
 /// Like `scale`, and then with up to a million images, or with `ROADSTEAD_ROUNDS` if that is set.
 pub fn million(bed: &Testbed) {
-    let largest = rounds(1_000_000).max(SMALL);
+    let largest = rounds(1_000_000).max(30_000);
     let mut sizes = vec![SMALL, 30_000, 300_000];
     sizes.retain(|size| *size < largest);
     sizes.push(largest);
@@ -319,13 +347,7 @@ pub fn million(bed: &Testbed) {
 
 /// Measures tag reads while strace hides the snapshot from the page cache, and delays each read by 2 ms.
 pub fn slow_disk(bed: &Testbed) {
-    let mut node = Node::start(bed, Catalog::new(REPOSITORIES, POOL_SIZE));
-    node.grow_to(30_000);
-    // Only the images in the snapshot are read from the disk.
-    while !(0.0..4.0).contains(&node.replay_mib(bed)) {
-        node.grow_to(node.count + 500);
-    }
-    node.count = 30_000;
+    let mut node = Node::with_images(bed, 30_000);
     node.cluster.set_env("ROADSTEAD_META__CACHE_MIB", "16");
     for (binary, suffix) in binaries(bed) {
         node.cluster.stop(0);
@@ -346,7 +368,7 @@ pub fn slow_disk(bed: &Testbed) {
             .expect("write the script");
         node.cluster.set_binary(0, script);
         node.restart(bed, String::new());
-        pause(IDLE_TIME / 3);
+        pause(IDLE_TIME / 4);
         let mut connection = node.endpoint.connect();
         let (reads, pings) = std::thread::scope(|scope| {
             let ping = move |_| {
