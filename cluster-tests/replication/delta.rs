@@ -464,3 +464,22 @@ async fn a_stored_layer_crosses_only_for_a_caller_who_may_not_pull_it() {
     });
     assert!(pushed.await >= MIB);
 }
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn only_a_rebuild_prefers_a_slow_link_to_an_unmeasured_one() {
+    let cluster = Cluster::start_with(3, &[ALWAYS_DELTA, NO_PREFETCH, NO_REPAIR]).await;
+    wait_for_all_pings(&cluster).await;
+    cluster.slow_link(SENDER, RECEIVER, 500_000);
+    for (regions, family, build, holder) in [
+        ("r1,r2", 1, 0, 1),
+        ("r1,r2,r3", 1, 1, 1),
+        ("r1,r2,r3", 2, 0, 2),
+    ] {
+        let policy = json!({"regions": regions, "copies": 2, "ack": 2});
+        put_policy(&cluster.client(SENDER), "app", policy).await;
+        let image = image_of(rebuilt_blob(family, build, 4 * MIB));
+        push(&cluster, "app", &image).await;
+        assert_stored(&cluster, holder, &image);
+    }
+}

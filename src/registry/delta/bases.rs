@@ -209,11 +209,12 @@ impl Deltas {
 
     /// Returns the candidates that resemble a blob that starts with `head`, best first.
     /// Ignores the candidates that cannot be read in time.
-    pub(super) async fn choose(
+    pub async fn choose(
         &self,
         head: Bytes,
         candidates: &[Digest],
         min_rate: Option<NonZero<u64>>,
+        min_overlap: usize,
     ) -> Option<VecDeque<Base>> {
         let sketch = |digest| timeout(search_timeout(min_rate), self.sketch(digest));
         let sketches = join_all(candidates.iter().map(sketch).collect::<Vec<_>>()).await;
@@ -227,6 +228,7 @@ impl Deltas {
         Some(
             best(&overlaps)
                 .into_iter()
+                .filter(|position| overlaps[*position] >= min_overlap)
                 .map(|position| sketches[position].0.clone())
                 .collect(),
         )

@@ -166,7 +166,7 @@ impl Deltas {
     ) -> Option<Encoder> {
         let permit = self.encoders.clone().try_acquire_owned();
         let permit = permit.ok().filter(|_| self.is_enabled())?;
-        let mut alternatives = self.choose(head, candidates, min_rate).await?;
+        let mut alternatives = self.choose(head, candidates, min_rate, 1).await?;
         let base = alternatives.pop_front()?;
         Some(Encoder {
             deltas: self.clone(),

@@ -133,8 +133,9 @@ fn time_at_min_rate(bytes: u64) -> Duration {
 async fn wait_until_within_lead(transfers: &mut [TransferWatch], max_wait: Duration) {
     let wait = async {
         for watch in transfers {
-            let has_started =
-                |transfer: &Transfer| transfer.flow.is_some() || transfer.is_finished();
+            let has_started = |transfer: &Transfer| {
+                transfer.flow.is_some() || transfer.is_finished() || transfer.needs_head
+            };
             let _ = watch.wait_for(has_started).await;
             let transfer = watch.borrow().clone();
             if let Some(flow) = transfer.flow.filter(|_| !transfer.is_interrupted) {

@@ -3,12 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
+
 use crate::model::oci::RepositoryName;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
 
 /// Round trips that differ by this, plus a quarter, count as equal.
 const SAME_DISTANCE: Duration = Duration::from_millis(5);
+/// The sketches of unrelated layers share fewer hashes than this, such as those of `usr/` and `etc/`.
+const REBUILD_OVERLAP: usize = 16;
 
 impl Replicator {
     /// Returns whether a node, which may be this one, may be reachable and has working storage.
@@ -50,11 +55,13 @@ impl Replicator {
     }
 
     /// Returns the receiver that shares the most possible delta bases with this node, among those
-    /// that are about as good as the first of `receivers`.
+    /// that are about as good as the first of `receivers`. A link that has never been measured is
+    /// tried before a slow one, unless the upload's `head` resembles a base behind the slow one.
     pub(super) async fn prefer_bases(
         &self,
         repository: &RepositoryName,
         receivers: &[NodeId],
+        head: impl Future<Output = Option<Bytes>>,
     ) -> Option<NodeId> {
         let (peers, first) = (&self.node.peers, *receivers.first()?);
         let rate = |node: NodeId| {
@@ -63,18 +70,26 @@ impl Replicator {
             rate.unwrap_or(u64::MAX)
         };
         let (mut best, mut most_bases) = (first, 0);
+        let is_unmeasured = self.transfers.pacer(first).measured_rate().is_none();
+        let head = head.shared();
         for &node in receivers.iter().take_while(|_| receivers.len() > 1) {
             let link = [self.transfers.pacer(node)];
+            let is_fast_enough = rate(node) >= rate(first) / 2;
             if let Some(conditions) = self.deltas.for_client(&link, Duration::ZERO)
                 && peers.is_responsive(node)
                 && peers.relays(node).len() <= peers.relays(first).len()
-                && rate(node) >= rate(first) / 2
+                && (is_fast_enough || is_unmeasured)
             {
                 let bases = self
                     .deltas
                     .candidates(repository, None, node, conditions)
                     .await;
-                if bases.len() > most_bases {
+                let similar = async {
+                    let (head, rate) = (head.clone().await?, conditions.min_rate);
+                    let similar = self.deltas.choose(head, &bases, rate, REBUILD_OVERLAP);
+                    similar.await?.pop_front()
+                };
+                if bases.len() > most_bases && (is_fast_enough || similar.await.is_some()) {
                     (best, most_bases) = (node, bases.len());
                 }
             }

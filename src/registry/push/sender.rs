@@ -17,6 +17,7 @@ use crate::blobs::ByteStream;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
+use crate::registry::delta::encoder::Input;
 use crate::registry::engine::pacer::Flow;
 use crate::registry::push::outgoing::StreamedUpload;
 use crate::registry::push::parts::{sequential, split};
@@ -36,6 +37,8 @@ use crate::util::telemetry::CopyResult;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Replaces `STALL_TIMEOUT` if pings show that the connection is lost, and there is an alternative.
 const LOST_LINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the choice of a receiver may wait for the start of an upload.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Replicator {
@@ -47,7 +50,7 @@ impl Replicator {
     ) {
         let mut receipt = None;
         while receipt.is_none() && !upload.is_abandoned() && !transfer.borrow().is_paused {
-            let Some(to) = self.reserve_receiver(&upload).await else {
+            let Some(to) = self.reserve_receiver(&upload, &transfer).await else {
                 break;
             };
             let mut completed = upload.completed.clone();
@@ -68,11 +71,26 @@ impl Replicator {
     }
 
     /// Returns the best receiver in an untried region, and marks that region as tried.
-    async fn reserve_receiver(&self, upload: &StreamedUpload) -> Option<NodeId> {
+    async fn reserve_receiver(
+        &self,
+        upload: &StreamedUpload,
+        transfer: &watch::Sender<Transfer>,
+    ) -> Option<NodeId> {
         loop {
             let mut untried = self.untried_receivers(upload);
             let nodes: Vec<NodeId> = untried.iter().map(|(node, _)| *node).collect();
-            let best = self.prefer_bases(&upload.repository, &nodes).await?;
+            let head = async {
+                let bytes = follow(
+                    upload.growing.clone(),
+                    upload.completed.clone(),
+                    transfer.clone(),
+                );
+                transfer.send_modify(|transfer| transfer.needs_head = true);
+                let input = tokio::time::timeout(HEAD_TIMEOUT, Input::open(bytes)).await;
+                transfer.send_modify(|transfer| transfer.needs_head = false);
+                input.ok()?.head()
+            };
+            let best = self.prefer_bases(&upload.repository, &nodes, head).await?;
             let (_, region) = untried.swap_remove(nodes.iter().position(|node| *node == best)?);
             // Another transfer of the upload may have taken the region in the meantime.
             if upload
