@@ -62,11 +62,13 @@ pub fn write(bed: &Testbed) {
     });
     let replicated = rates.split_off(lineup.endpoints.len());
     let row = lineup.row("Manifest pushes, 16 clients", "/s", &rates);
+    let baselines = row.baselines.clone();
     bed.report(row.target_ratio(8.0, DISTRIBUTION_2).charted());
     for (node, rate) in ["the leader", "a follower"].into_iter().zip(replicated) {
-        rates[0] = rate;
         let label = format!("Manifest pushes at {node} of three nodes");
-        let row = lineup.row(&label, "/s", &rates);
+        let mut row = Row::new(label, rate, "/s");
+        row.baselines
+            .extend(baselines.iter().filter(|(name, _)| *name == DISTRIBUTION_2));
         bed.report(row.target_ratio(3.0, DISTRIBUTION_2));
     }
 }
