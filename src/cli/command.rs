@@ -16,8 +16,8 @@ use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
     apply, audit, backup, certs, config, dev, drill, gc, harbor, help, jobs, login, maintenance,
-    manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve, status,
-    transfer, upgrade, upstream, verify, webhook,
+    manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve, signer,
+    status, transfer, upgrade, upstream, verify, webhook,
 };
 
 /// A geo-replicated container registry.
@@ -130,6 +130,14 @@ enum Command {
   roadstead policy show team/app
   roadstead policy unset team copies")]
     Policy(policy::Command),
+    /// Manage the identities whose keyless Sigstore signatures are trusted
+    ///
+    /// To block pulls of other images, run `roadstead policy set PREFIX unsigned=refuse`.
+    #[command(subcommand)]
+    #[command(after_help = "Examples:
+  roadstead signer list
+  roadstead signer add release --trusted-root trusted_root.json")]
+    Signer(signer::Command),
     /// Manage pull-through caches of upstream registries
     #[command(subcommand)]
     #[command(after_help = "Examples:
@@ -456,6 +464,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Policy(command) => Box::pin(policy::run(command, connection.open()?, format)),
         Command::Upstream(command) => Box::pin(upstream::run(command, connection.open()?, format)),
         Command::Apply(args) => Box::pin(apply::apply(args, connection.open()?, format)),
+        Command::Signer(command) => Box::pin(signer::run(command, connection.open()?, format)),
         Command::Dump => Box::pin(apply::dump(connection.open()?, format)),
         Command::Import(args) => Box::pin(transfer::import(args, connection, format)),
         Command::Harbor(args) => Box::pin(harbor::run(args, connection.open()?, format)),

@@ -9,7 +9,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Image commands",
         &["image", "repo", "tag", "undelete", "bin"],
     ),
-    ("Policy commands", &["policy", "retention", "hold", "usage"]),
+    (
+        "Policy commands",
+        &["policy", "signer", "retention", "hold", "usage"],
+    ),
     (
         "Access commands",
         &[

@@ -43,6 +43,7 @@ mod scrub;
 mod secrets;
 mod selftest;
 mod serve;
+mod signer;
 mod status;
 mod test_policy;
 mod transfer;

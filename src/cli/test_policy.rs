@@ -55,7 +55,7 @@ pub(super) async fn check(client: &Client) -> Result<Naming, Failure> {
     }
     let findings = value("findings");
     let needs_scan = !["", "any"].contains(&findings.as_str()) && !findings.starts_with("warn");
-    if needs_scan || (value("unsigned") == "refuse" && value("signed-by") != "anyone") {
+    if needs_scan || value("unsigned") == "refuse" {
         note(
             "a pull policy blocks the test images for ordinary clients; this command reads them as an administrator, which the audit log records",
         );

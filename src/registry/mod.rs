@@ -55,6 +55,7 @@ mod uploads;
 mod upstream;
 
 pub(crate) use admission::check::ManifestRequest;
+pub(crate) use admission::sigstore::normalize_roots;
 pub(crate) use delta::bases::MAX_CANDIDATES;
 pub(crate) use delta::records::FramesRequest;
 pub use error::Error;

@@ -26,6 +26,7 @@ mod router;
 mod scanners;
 mod scrub;
 mod secrets;
+mod signers;
 mod status;
 mod transfers;
 mod upgrade;

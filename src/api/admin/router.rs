@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 use crate::api::admin::call::{Access, Api, ApiError, Caller, Route};
 use crate::api::admin::{
     accounts, backup, configuration, drills, gc, health, images, in_use, jobs, openapi, policies,
-    regions, retention, risk, scanners, scrub, secrets, transfers, upgrade, upstreams, usage,
-    verify, webhooks,
+    regions, retention, risk, scanners, scrub, secrets, signers, transfers, upgrade, upstreams,
+    usage, verify, webhooks,
 };
 
 /// Returns the admin API and the browser sign-in routes. All other requests go to `registry`.
@@ -97,6 +97,7 @@ fn all_routes() -> Vec<Route> {
         scanners::routes(),
         scrub::routes(),
         secrets::routes(),
+        signers::routes(),
         transfers::reports::routes(),
         transfers::rules::routes(),
         transfers::sync::routes(),

@@ -55,6 +55,33 @@ sparse_structs! {
         scanners: BTreeMap<String, ScannerSpec>,
         providers: BTreeMap<String, DeclaredProvider>,
         replication: BTreeMap<String, ReplicationSpec>,
+        signers: BTreeMap<String, SignerSpec>,
+    }
+
+    /// A Sigstore identity whose keyless signatures are trusted.
+    pub(crate) struct SignerSpec {
+        /// The repository prefix for which the signatures count, or `*`.
+        prefix: String,
+        /// The content of a `trusted_root.json`, or of several. A listing has its digest instead.
+        trusted_root: String,
+        /// The URL of the OIDC issuer.
+        issuer: String,
+        /// The certificate's subject, such as a workflow URL or an email address. `*` matches any text.
+        identity: String,
+        /// The URL of the repository that was built. `*` matches any text. Required for GitHub Actions.
+        source_repository: String,
+        /// Whether a SLSA provenance attestation counts as a signature.
+        provenance: bool,
+    }
+
+    /// The changes to a signer, with the fields of `SignerSpec`. Omitted fields keep their values.
+    pub(crate) struct SignerChange {
+        prefix: Option<String>,
+        trusted_root: Option<String>,
+        issuer: Option<String>,
+        identity: Option<String>,
+        source_repository: Option<String>,
+        provenance: Option<bool>,
     }
 
     /// The sections of a configuration that release 0.3.0 has.
@@ -564,4 +591,10 @@ pub(crate) struct WithEffects<T> {
     pub value: T,
     /// Warnings about the change, such as the images that it blocks or makes evictable.
     pub effects: Vec<String>,
+}
+
+/// The keyless signers, by name.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct SignerList {
+    pub signers: BTreeMap<String, SignerSpec>,
 }

@@ -129,7 +129,9 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
 }
 
 pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
-    let configuration: Value = client.get(&format!("{CONFIGURATION_PATH}?ci=true")).await?;
+    let configuration: Value = client
+        .get(&format!("{CONFIGURATION_PATH}?ci=true&signers=true"))
+        .await?;
     format.show(&configuration, |value| {
         format!("{DUMP_HEADER}{}", to_yaml(value))
     })

@@ -23,7 +23,10 @@ fn render(results: &ImageVerdicts) -> String {
 fn render_image(image: &ImageVerdict) -> String {
     let signed = match (&image.signature_error, image.signers.len()) {
         (Some(error), _) => format!("signatures unknown: {error}"),
-        (None, 0) => "not signed by a trusted key".to_owned(),
+        (None, 0) => "not signed by a trusted key or signer".to_owned(),
+        (None, _) if image.signers.iter().any(|it| it.starts_with("keyless:")) => {
+            "signed by a trusted signer".to_owned()
+        }
         (None, 1) => "signed by a trusted key".to_owned(),
         (None, keys) => format!("signed by {keys} trusted keys"),
     };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 
-use crate::api::types::{Policies, Upstream};
+use crate::api::types::{Policies, SignerList, Upstream};
 use crate::cli::connection::Client;
 use crate::cli::connection::docker_config::host;
 use crate::cli::output;
@@ -76,12 +76,15 @@ fn docker_mirrors(upstream: &Upstream, servers: &[String]) -> Vec<String> {
 }
 
 /// Returns whether a policy can refuse an image under the upstream's prefix.
-fn has_pull_policy(upstream: &Upstream, policies: &Policies) -> bool {
+fn has_pull_policy(upstream: &Upstream, policies: &Policies, signers: Option<SignerList>) -> bool {
     let is_under =
         |name: &str, prefix: &str| prefix.is_empty() || ancestors(name).any(|it| it == prefix);
-    let mut related = policies.policies.iter().filter(|it| {
-        is_under(&it.prefix, &upstream.prefix) || is_under(&upstream.prefix, &it.prefix)
-    });
+    let is_related =
+        |prefix: &str| is_under(prefix, &upstream.prefix) || is_under(&upstream.prefix, prefix);
+    if signers.is_some_and(|list| list.signers.values().any(|it| is_related(&it.prefix))) {
+        return true;
+    }
+    let mut related = policies.policies.iter().filter(|it| is_related(&it.prefix));
     related.any(|it| {
         ["findings", "signed-by", "min-age"].iter().any(|key| {
             it.set
@@ -112,7 +115,13 @@ impl MirrorClient {
                 next_step,
             ));
         }
-        if !enforces && has_pull_policy(upstream, &client.get("/api/v1/policies").await?) {
+        if !enforces
+            && has_pull_policy(
+                upstream,
+                &client.get("/api/v1/policies").await?,
+                client.find("/api/v1/signers").await?,
+            )
+        {
             output::eprint(&format!(
                 "warning: the client pulls an image that a policy refuses from {} instead; {}\n",
                 upstream.registry,

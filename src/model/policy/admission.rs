@@ -1,7 +1,7 @@
 //! Pull admission: decides whether a caller may read a manifest under the repository's policies.
 //!
 //! There are two rules. The signature rule (policies `signed-by` and `unsigned`) requires a
-//! signature by a trusted key. The vulnerability rule (`findings` and `excepted`) limits the
+//! trusted signature. The vulnerability rule (`findings` and `excepted`) limits the
 //! severity of the vulnerabilities that scans found. Both are evaluated and the strictest result
 //! wins. A missing scan result or an unavailable input never counts in an image's favor.
 
@@ -168,6 +168,8 @@ pub(crate) struct ManifestEvidence {
     pub image: String,
     pub kind: Result<Kind, String>,
     pub is_signed: Result<bool, String>,
+    /// Present if keyless signers apply: why they reject the image's signatures, if it has any.
+    pub keyless_rejection: Option<String>,
     /// The runnable format of an artifact, and whether the cluster version blocks it.
     pub format: (Result<Option<&'static str>, String>, bool),
     /// One entry for each scanner that covers the repository, except new scanners that are still
@@ -194,13 +196,9 @@ struct Objection {
 // `Effective` is a repository's policy after inheritance. Each field has a `value`, and in `from`
 // the repository prefix that set it.
 impl Effective {
-    /// Returns whether pulls need a signature. `unsigned` has no effect without a key.
-    pub(crate) fn checks_signatures(&self) -> bool {
+    /// Returns whether pulls need a signature by a key, if there is no keyless signer.
+    fn checks_signatures(&self) -> bool {
         self.unsigned.value != Unsigned::Allow && self.signers.value != Signers::Anyone
-    }
-
-    pub(crate) fn checks_pulls(&self) -> bool {
-        self.checks_signatures() || self.findings.value.from.is_some()
     }
 }
 
@@ -232,7 +230,7 @@ pub(crate) fn evaluate(
 }
 
 fn signature_objection(policy: &Effective, evidence: &ManifestEvidence) -> Option<Objection> {
-    if !policy.checks_signatures() {
+    if !policy.checks_signatures() && evidence.keyless_rejection.is_none() {
         return None;
     }
     let prefix = policy.unsigned.from.as_deref().unwrap_or_default();
@@ -246,10 +244,15 @@ fn signature_objection(policy: &Effective, evidence: &ManifestEvidence) -> Optio
         ),
         (Ok(_), Ok(false)) => (
             Effect::Deny,
-            format!(
-                "is not signed by a key listed in the `signed-by` policy {source}; sign it with \
-                 cosign, and pull again"
-            ),
+            match evidence.keyless_rejection.as_deref() {
+                None => format!(
+                    "is not signed by a key listed in the `signed-by` policy {source}; sign it with cosign, and pull again"
+                ),
+                Some("") => format!(
+                    "is not signed by a trusted key or signer {source}; sign it with cosign, and pull again"
+                ),
+                Some(reason) => format!("has no trusted signature {source}: {reason}"),
+            },
         ),
     };
     let effect = match policy.unsigned.value {

@@ -60,6 +60,7 @@ fn evidence(kind: Kind, is_signed: bool, scans: Vec<Scan>) -> ManifestEvidence {
         image: "app@digest".to_owned(),
         kind: Ok(kind),
         is_signed: Ok(is_signed),
+        keyless_rejection: None,
         scans,
         now_ms: 0,
     }

@@ -26,6 +26,7 @@ mod replicas;
 mod scanners;
 mod settings;
 mod signers;
+mod trust;
 mod version;
 pub mod vulnerabilities;
 
@@ -45,6 +46,7 @@ pub use replicas::{CopyRules, Demand, ReplicaRequirements, count as count_replic
 pub use scanners::Scanners;
 pub use settings::Settings;
 pub use signers::{Signers, Unsigned};
+pub(crate) use trust::{KeylessSigner, SignerRules, Trust};
 pub use version::Version;
 pub(crate) use vulnerabilities::MAX_EXCEPTIONS;
 pub use vulnerabilities::{Blocking, Excepted, Findings, Severity, blocking};

@@ -13,7 +13,7 @@ use aws_lc_rs::signature::{
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, VerifyingKey};
-use sha2::{Digest, Sha256, Sha512};
+use sha2::{Digest, Sha512};
 
 use crate::model::policy::key::{Invalid, Key};
 
@@ -112,18 +112,6 @@ impl Signers {
                 || verify_ed25519ph(&der, message, signature).is_some()
         };
         keys.iter().any(has_signed)
-    }
-
-    /// Returns a hash that identifies the set of keys.
-    pub(crate) fn fingerprint(&self) -> [u8; 32] {
-        let mut hash = Sha256::new();
-        if let Signers::Of(keys) = self {
-            for key in keys {
-                hash.update(key.as_bytes());
-                hash.update(b",");
-            }
-        }
-        hash.finalize().into()
     }
 
     /// Returns whether `keys` include a P-521 key. Older releases cannot parse one, so it is

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use crate::model::oci::{Digest, Inspection, Kind, RepositoryName, Tag};
-use crate::model::policy::Signers;
+use crate::model::policy::Trust;
+use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::admission::signature;
 use crate::registry::error::Error;
 
@@ -38,7 +39,7 @@ pub(super) struct Approval {
 pub(super) enum Search {
     Signed(Arc<Approval>),
     /// No signature was valid at this log index.
-    Unsigned(u64),
+    Unsigned(u64, Rejection),
 }
 
 type Fingerprint = [u8; 32];
@@ -46,9 +47,9 @@ type Fingerprint = [u8; 32];
 /// Caches the results of signature verifications and searches.
 #[derive(Default)]
 pub(crate) struct SignatureCache {
-    /// Verification results, keyed by signature manifest, subject and trusted keys. The value is
+    /// Verification results, keyed by signature manifest, subject and trust. The value is
     /// the blob with the valid signature, if any.
-    results: Cache<(Digest, Digest, Fingerprint), Option<Digest>>,
+    results: Cache<(Digest, Digest, Fingerprint), Verified<Digest>>,
     pub(super) searches: Cache<(RepositoryName, Digest, Fingerprint), Search>,
 }
 
@@ -58,10 +59,10 @@ impl SignatureCache {
         &self,
         manifest: &Digest,
         subject: &Digest,
-        signers: &Signers,
-    ) -> Option<Option<Digest>> {
+        trust: &Trust,
+    ) -> Option<Verified<Digest>> {
         self.results
-            .get(&(manifest.clone(), subject.clone(), signers.fingerprint()))
+            .get(&(manifest.clone(), subject.clone(), trust.fingerprint()))
     }
 
     /// Verifies a signature manifest and returns its valid blob. A blob that does not exist is not
@@ -71,18 +72,18 @@ impl SignatureCache {
         manifest: &Digest,
         bytes: &[u8],
         subject: &Digest,
-        signers: &Signers,
+        trust: &Trust,
         read_blob: impl Fn(Digest) -> F,
-    ) -> Result<Option<Digest>, Error>
+    ) -> Result<Verified<Digest>, Error>
     where
         F: Future<Output = Result<Bytes, Error>>,
     {
-        let blob = match signature::verify(bytes, subject, signers, read_blob).await {
+        let blob = match signature::verify(bytes, subject, trust, read_blob).await {
             // Not cached, because the blob may still be uploaded.
-            Err(Error::BlobUnknown) => return Ok(None),
+            Err(Error::BlobUnknown) => return Ok(Err(Rejection::Unsigned)),
             result => result?,
         };
-        let key = (manifest.clone(), subject.clone(), signers.fingerprint());
+        let key = (manifest.clone(), subject.clone(), trust.fingerprint());
         self.results.insert(key, blob.clone());
         Ok(blob)
     }

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use crate::model::access::{Principal, Rights, Who};
 use crate::model::oci::Digest;
 use crate::model::oci::Kind;
-use crate::model::policy::Effective;
 use crate::model::policy::admission::{
     Admission, Caller, Client, Exemption, ManifestEvidence, Scan, evaluate,
 };
+use crate::model::policy::{Effective, Trust, Unsigned};
 use crate::registry::error::Error;
 use crate::registry::repository::handle::Repository;
 use crate::state::View;
@@ -64,7 +64,7 @@ impl Repository {
             view.policy(&(&self.name).into())?,
             self.registry.metadata().wall_ms(),
         );
-        if !policy.checks_pulls() {
+        if !view.checks_pulls(&self.name)? {
             return Ok(None);
         }
         let caller = Caller {
@@ -118,31 +118,34 @@ impl Repository {
         denies_unscanned: bool,
     ) -> Result<Admission, Error> {
         let view = self.registry.view();
-        if !view.policy(&(&self.name).into())?.checks_pulls() {
-            return Ok(Admission::Allow);
-        }
+
         // An approval lasts until the next log entry, or until exceptions expire at midnight.
         let now_ms = self.registry.metadata().wall_ms();
-        let validity = (view.applied_index()?, now_ms / DAY_MS);
+        let validity = || Ok::<_, io::Error>((view.applied_index()?, now_ms / DAY_MS));
         let key = (self.name.clone(), manifest.digest.clone());
         let allowed_pulls = &self.registry.inner.admission.allowed_pulls;
-        if allowed_pulls.get(&key) == Some(validity) {
+        if let Some(approved) = allowed_pulls.get(&key)
+            && approved == validity()?
+        {
             return Ok(Admission::Allow);
         }
+        if !view.checks_pulls(&self.name)? {
+            return Ok(Admission::Allow);
+        }
+        let validity = validity()?;
         // Read the policy again, so that it is at least as new as the log index in `validity`.
         let policy = view.policy(&(&self.name).into())?;
-        let gather_image_facts =
-            Box::pin(self.gather_image_facts(&view, &policy, manifest, now_ms)).await?;
+        let facts = Box::pin(self.gather_image_facts(&view, &policy, manifest, now_ms)).await?;
         let unexempted_caller = Caller {
             is_unauthenticated: !denies_unscanned,
             ..Caller::default()
         };
-        let mut decision = evaluate(&policy, &unexempted_caller, &gather_image_facts);
+        let mut decision = evaluate(&policy, &unexempted_caller, &facts);
         match (&decision, request) {
             (Ok(Admission::Allow), _) => allowed_pulls.insert(key, validity),
             (Ok(Admission::Deny(_)) | Err(_), Some(request)) => {
                 let caller = self.caller(&view, &manifest.digest, request, now_ms)?;
-                decision = evaluate(&policy, &caller, &gather_image_facts);
+                decision = evaluate(&policy, &caller, &facts);
                 if let Ok(Admission::Deny(reason)) = &mut decision
                     && caller.may_push
                     && caller.client != Client::Other
@@ -157,8 +160,7 @@ impl Repository {
                 {
                     let scanner = self.listed_scanner()?;
                     let who = scanner.as_ref().map_or(self.actor(), |name| name.as_str());
-                    let event =
-                        Event::new(who, "pull-exempt", &gather_image_facts.image, Outcome::Done);
+                    let event = Event::new(who, "pull-exempt", &facts.image, Outcome::Done);
                     let detail = format!("{} ({:.200})", exemption.as_str(), request.user_agent);
                     let event = event.from(request.address).with_detail(detail);
                     self.registry.inner.audit.of(&self.principal).write(event);
@@ -178,10 +180,18 @@ impl Repository {
         now_ms: u64,
     ) -> Result<ManifestEvidence, Error> {
         let kind = split_unavailable(self.kind(manifest).await)?;
-        let mut is_signed = Ok(false);
-        if policy.checks_signatures() && kind != Ok(Kind::Attachment) {
-            let signers = &policy.signers.value;
-            is_signed = split_unavailable(self.is_signed(&manifest.digest, signers).await)?;
+        let (mut is_signed, mut keyless_rejection) = (Ok(false), None);
+        let trust = Trust::resolve(&(&self.name).into(), policy, &view.signers()?);
+        if policy.unsigned.value != Unsigned::Allow
+            && !trust.is_empty()
+            && kind != Ok(Kind::Attachment)
+        {
+            let verified = split_unavailable(self.check_signature(&manifest.digest, &trust).await)?;
+            keyless_rejection = (!trust.keyless.is_empty()).then(|| match &verified {
+                Ok(Err(rejection)) => rejection.to_string(),
+                _ => String::new(),
+            });
+            is_signed = verified.map(|verified| verified.is_ok());
         }
         let mut scans = Vec::new();
         if let (Some(min_severity), Ok(Kind::Image)) = (policy.findings.value.from, &kind) {
@@ -206,6 +216,7 @@ impl Repository {
             image: format!("{}@{}", self.name, manifest.digest),
             kind,
             is_signed,
+            keyless_rejection,
             scans,
             now_ms,
         })

@@ -3,6 +3,8 @@
 pub(super) mod cache;
 pub(super) mod check;
 pub(super) mod inspection;
+pub(super) mod keyless;
 mod kind;
 mod search;
 mod signature;
+pub(super) mod sigstore;

@@ -13,8 +13,9 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
 use crate::model::oci::{Digest, Tag, referrers_tag, signature_tag};
-use crate::model::policy::Signers;
+use crate::model::policy::{Signers, Trust};
 use crate::registry::admission::cache::{Approval, Evidence, Search};
+use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::admission::signature::MAX_BLOB_BYTES;
 use crate::registry::error::Error;
 use crate::registry::repository::handle::Repository;
@@ -82,16 +83,29 @@ impl Repository {
 
     /// Returns whether one of `signers` has signed the manifest or an index that contains it.
     /// Always false for `Signers::Anyone`, which has no key.
+    pub async fn is_signed(&self, digest: &Digest, signers: &Signers) -> Result<bool, Error> {
+        Ok(*signers != Signers::Anyone
+            && self
+                .check_signature(digest, &signers.clone().into())
+                .await?
+                .is_ok())
+    }
+
+    /// Searches for a trusted signature of the manifest or of an index that contains it.
     ///
     /// For a cached image without a stored signature, checks the upstream. Fails if the answer is
     /// unknown.
-    pub async fn is_signed(&self, digest: &Digest, signers: &Signers) -> Result<bool, Error> {
-        if *signers == Signers::Anyone {
-            return Ok(false);
-        }
-        let stored = self.approval(digest, signers).await;
-        if let Ok(Some(_)) = stored {
-            return Ok(true);
+    pub(super) async fn check_signature(
+        &self,
+        digest: &Digest,
+        trust: &Trust,
+    ) -> Result<Verified<()>, Error> {
+        let stored = self
+            .approval(digest, trust)
+            .await
+            .map(|found| found.map(drop));
+        if let Ok(Ok(())) = stored {
+            return stored;
         }
         let (cache, view) = (self.registry.upstream_cache(), self.registry.view());
         if let Some(origin) = cache.origin_of(&self.name)?
@@ -102,26 +116,34 @@ impl Repository {
         {
             let subjects = self.subjects(&view, digest)?.into_iter();
             let subjects = subjects.map(|subject| subject.digest).collect();
-            let recheck = cache.recheck_upstream_signatures(origin, digest, subjects, signers);
+            let recheck = cache.recheck_upstream_signatures(origin, digest, subjects, trust);
             if Box::pin(recheck).await? {
-                return Ok(true);
+                return Ok(Ok(()));
             }
         }
-        stored.map(|_| false)
+        stored
     }
 
     /// Returns the keys among `signers` with a stored signature of the manifest or of an index that
     /// contains it.
     pub async fn signed_by(&self, image: &Digest, signers: &Signers) -> Result<Vec<String>, Error> {
-        let (single_signers, mut searches) = (signers.each(), Vec::new());
-        for signer in &single_signers {
+        self.signers_of(image, &signers.clone().into()).await
+    }
+
+    /// Like [`Self::signed_by`], and includes the keyless signers.
+    pub(crate) async fn signers_of(
+        &self,
+        image: &Digest,
+        trust: &Trust,
+    ) -> Result<Vec<String>, Error> {
+        let (single_signers, mut searches) = (trust.each(), Vec::new());
+        for (_, signer) in &single_signers {
             searches.push(self.approval(image, signer));
         }
         let (mut keys, mut failure) = (Vec::new(), None);
-        for (signer, result) in single_signers.iter().zip(join_all(searches).await) {
+        for ((label, _), result) in single_signers.iter().zip(join_all(searches).await) {
             match result {
-                Ok(Some(_)) => keys.extend(signer.to_keys()),
-                Ok(None) => {}
+                Ok(approval) => keys.extend(approval.map(|_| label.clone())),
                 Err(error) => failure = Some(error),
             }
         }
@@ -131,18 +153,17 @@ impl Repository {
         }
     }
 
-    /// Returns the digest and size of the blob that a region needs to verify the image under its
-    /// `signed-by` policy.
+    /// Returns the digest and size of the blob that a region needs to verify the image.
     pub(crate) async fn signature_blob(
         &self,
         image: &Digest,
     ) -> Result<Option<(Digest, u64)>, Error> {
         let view = self.registry.view();
-        let signers = view.policy(&(&self.name).into())?.signers.value;
-        if signers == Signers::Anyone {
+        let trust = view.trust(&(&self.name).into())?;
+        if trust.is_empty() {
             return Ok(None);
         }
-        let Some(approval) = self.approval(image, &signers).await? else {
+        let Ok(approval) = self.approval(image, &trust).await? else {
             return Ok(None);
         };
         let size = view.blob_size(&approval.blob)?;
@@ -154,24 +175,26 @@ impl Repository {
     async fn approval(
         &self,
         image: &Digest,
-        signers: &Signers,
-    ) -> Result<Option<Arc<Approval>>, Error> {
+        trust: &Trust,
+    ) -> Result<Verified<Arc<Approval>>, Error> {
         let view = self.registry.view();
-        let key = (self.name.clone(), image.clone(), signers.fingerprint());
+        let key = (self.name.clone(), image.clone(), trust.fingerprint());
         let searches = &self.registry.inner.admission.signatures.searches;
         match searches.get(&key) {
             Some(Search::Signed(approval)) if self.still_exists(&view, &approval.evidence)? => {
                 // The blob is needed again after a restart, so it must not be evicted before the
                 // image's layers.
                 self.registry.local_blobs().last_read.record(&approval.blob);
-                return Ok(Some(approval));
+                return Ok(Ok(approval));
             }
-            Some(Search::Unsigned(index)) if index == view.applied_index()? => return Ok(None),
+            Some(Search::Unsigned(index, rejection)) if index == view.applied_index()? => {
+                return Ok(Err(rejection));
+            }
             _ => {}
         }
         let index = view.applied_index()?;
         // Boxed, because every pull would otherwise carry this large future.
-        let search = Box::pin(self.search(&view, image, signers));
+        let search = Box::pin(self.search(&view, image, trust));
         let Ok(result) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
             return Err(self.unverifiable(
                 image,
@@ -179,9 +202,10 @@ impl Repository {
             ));
         };
         let approval = result?.map(Arc::new);
-        let search = approval
-            .clone()
-            .map_or(Search::Unsigned(index), Search::Signed);
+        let search = approval.clone().map_or_else(
+            |rejection| Search::Unsigned(index, rejection),
+            Search::Signed,
+        );
         searches.insert(key, search);
         Ok(approval)
     }
@@ -203,10 +227,10 @@ impl Repository {
         &self,
         view: &View,
         image: &Digest,
-        signers: &Signers,
-    ) -> Result<Option<Approval>, Error> {
+        trust: &Trust,
+    ) -> Result<Verified<Approval>, Error> {
         let subjects = self.subjects(view, image)?;
-        let mut deferred = Vec::new();
+        let (mut deferred, mut closest) = (Vec::new(), Rejection::Unsigned);
         for subject in &subjects {
             let (mut candidates, mut after) = (self.tagged_candidates(view, subject)?, None);
             loop {
@@ -221,8 +245,8 @@ impl Repository {
                     candidates.push(subject.candidate(referrer, None));
                 }
                 for candidate in std::mem::take(&mut candidates) {
-                    match self.verify(&candidate, signers, Reach::ThisNode).await {
-                        Ok(None) => {}
+                    match self.verify(&candidate, trust, Reach::ThisNode).await {
+                        Ok(Err(rejection)) => closest = closest.max(rejection),
                         Ok(approval) => return Ok(approval),
                         Err(_) => deferred.push(candidate),
                     }
@@ -234,7 +258,7 @@ impl Repository {
             }
         }
         let fetch = |candidate: Candidate| async move {
-            self.verify(&candidate, signers, Reach::AnyRegion).await
+            self.verify(&candidate, trust, Reach::AnyRegion).await
         };
         let mut results = stream::iter(deferred)
             .map(fetch)
@@ -244,12 +268,14 @@ impl Repository {
         });
         while let Some(result) = results.next().await {
             match result {
-                Ok(None) => {}
+                Ok(Err(rejection)) => closest = closest.max(rejection),
                 Ok(approval) => return Ok(approval),
                 Err(error) => failure = Some(error.to_string()),
             }
         }
-        failure.map_or(Ok(None), |reason| Err(self.unverifiable(image, &reason)))
+        failure.map_or(Ok(Err(closest)), |reason| {
+            Err(self.unverifiable(image, &reason))
+        })
     }
 
     /// Returns the image and the indexes that contain it, nearest first.
@@ -299,24 +325,24 @@ impl Repository {
         Ok(candidates)
     }
 
-    /// Returns the approval if `candidate` holds a valid signature by one of `signers`.
+    /// Returns the approval if `candidate` holds a valid signature that `trust` accepts.
     async fn verify(
         &self,
         candidate: &Candidate,
-        signers: &Signers,
+        trust: &Trust,
         reach: Reach,
-    ) -> Result<Option<Approval>, Error> {
+    ) -> Result<Verified<Approval>, Error> {
         let (manifest, subject) = (&candidate.manifest, &candidate.subject);
         let cache = &self.registry.inner.admission.signatures;
-        let blob = match cache.result(manifest, subject, signers) {
+        let blob = match cache.result(manifest, subject, trust) {
             Some(blob) => blob,
             None => {
                 let Some(stored) = self.registry.view().manifest(&self.name, manifest)? else {
-                    return Ok(None);
+                    return Ok(Err(Rejection::Unsigned));
                 };
                 let read = |blob: Digest| self.read_signature(blob, reach);
                 cache
-                    .verify(manifest, &stored.bytes, subject, signers, read)
+                    .verify(manifest, &stored.bytes, subject, trust, read)
                     .await?
             }
         };

@@ -10,17 +10,18 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 
-use crate::model::oci::Digest;
-use crate::model::policy::Signers;
+use crate::model::oci::{Algorithm, Digest};
+use crate::model::policy::{Signers, Trust};
+use crate::registry::admission::keyless::{
+    self, CERTIFICATE_ANNOTATION, PROVENANCE_PREDICATE, Rejection, SIGNATURE_ANNOTATION,
+    SIGNATURE_PREDICATE, Verified,
+};
+use crate::registry::admission::sigstore::Content;
 use crate::registry::error::Error;
 
 const SIMPLE_SIGNING_TYPE: &str = "application/vnd.dev.cosign.simplesigning.v1+json";
 const BUNDLE_TYPE_PREFIX: &str = "application/vnd.dev.sigstore.bundle";
-const SIGNATURE_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
-/// The predicate type of a signature. Attestations, such as scan reports, have other types and may
-/// be signed with the same key.
-const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 pub(super) const MAX_BLOB_BYTES: u64 = 1 << 20;
 const MAX_SIGNATURES_PER_MANIFEST: usize = 1000;
 /// The maximum number of signatures to check in one bundle. cosign writes exactly one.
@@ -92,22 +93,46 @@ struct Subject {
 }
 
 enum Format {
-    /// The blob is the signed payload, and the manifest holds the signature in base64.
-    SimpleSigning(String),
+    /// The blob is the signed payload, and these annotations of its layer hold the signature.
+    SimpleSigning(BTreeMap<String, String>),
     /// The blob holds a DSSE envelope around an in-toto statement.
     Bundle,
 }
 
 impl Format {
-    fn verifies(&self, blob: &[u8], subject: &Digest, signers: &Signers) -> bool {
-        match self {
-            Format::SimpleSigning(signature) => {
-                serde_json::from_slice::<SimpleSigning>(blob)
-                    .is_ok_and(|payload| payload.critical.image.digest == subject.to_string())
-                    && is_valid(signature, blob, signers)
+    fn verify(&self, blob: &[u8], subject: &Digest, trust: &Trust) -> Result<Verified<()>, Error> {
+        let Format::SimpleSigning(annotations) = self else {
+            if serde_json::from_slice::<Bundle>(blob)
+                .is_ok_and(|bundle| bundle.dsse_envelope.verifies(subject, &trust.keys))
+            {
+                return Ok(Ok(()));
             }
-            Format::Bundle => serde_json::from_slice::<Bundle>(blob)
-                .is_ok_and(|bundle| bundle.dsse_envelope.verifies(subject, signers)),
+            return keyless::verify(
+                &trust.keyless,
+                &String::from_utf8_lossy(blob),
+                Content::Hash(&subject.bytes()),
+            );
+        };
+        if !serde_json::from_slice::<SimpleSigning>(blob)
+            .is_ok_and(|payload| payload.critical.image.digest == subject.to_string())
+        {
+            return Ok(Err(Rejection::Digest));
+        }
+        if annotations
+            .get(SIGNATURE_ANNOTATION)
+            .is_some_and(|signature| is_valid(signature, blob, &trust.keys))
+        {
+            return Ok(Ok(()));
+        }
+        match keyless::bundle_of_annotations(
+            annotations,
+            &Digest::of(Algorithm::Sha256, blob).bytes(),
+        ) {
+            Some(bundle) => keyless::verify(&trust.keyless, &bundle, Content::Bytes(blob)),
+            None if annotations.contains_key(CERTIFICATE_ANNOTATION) => Ok(Err(
+                Rejection::Invalid("it has no transparency log entry".to_owned()),
+            )),
+            None => Ok(Err(Rejection::Unsigned)),
         }
     }
 }
@@ -134,20 +159,29 @@ impl Envelope {
 
 fn is_valid(signature: &str, message: &[u8], signers: &Signers) -> bool {
     let signature = STANDARD.decode(signature);
-    signature.is_ok_and(|signature| signers.have_signed(message, &signature))
+    // `Anyone` would accept every signature.
+    *signers != Signers::Anyone
+        && signature.is_ok_and(|signature| signers.have_signed(message, &signature))
 }
 
 /// Returns the blobs of a manifest that may be signatures, newest first.
-fn signature_layers(manifest: &[u8]) -> Vec<(Digest, Format)> {
+fn signature_layers(manifest: &[u8], trust: &Trust) -> Vec<(Digest, Format)> {
     let manifest: SignatureManifest = serde_json::from_slice(manifest).unwrap_or_default();
     // The annotation is not signed, so it serves only to skip attestations without reading them.
     let is_attestation = manifest
         .annotations
         .and_then(|mut annotations| annotations.remove(PREDICATE_ANNOTATION))
-        .is_some_and(|predicate| predicate != SIGNATURE_PREDICATE);
+        .is_some_and(|predicate| {
+            predicate != SIGNATURE_PREDICATE
+                && (predicate != PROVENANCE_PREDICATE || trust.keyless.is_empty())
+        });
     let signature = |layer: Layer| {
         let format = if layer.media_type == SIMPLE_SIGNING_TYPE {
-            Format::SimpleSigning(layer.annotations?.remove(SIGNATURE_ANNOTATION)?)
+            Format::SimpleSigning(
+                layer
+                    .annotations
+                    .filter(|all| all.contains_key(SIGNATURE_ANNOTATION))?,
+            )
         } else if layer.media_type.starts_with(BUNDLE_TYPE_PREFIX) && !is_attestation {
             Format::Bundle
         } else {
@@ -163,16 +197,16 @@ fn signature_layers(manifest: &[u8]) -> Vec<(Digest, Format)> {
         .collect()
 }
 
-/// Returns the blob of `manifest` in which one of `signers` has signed `subject`.
+/// Returns the blob of `manifest` with a trusted signature of `subject`.
 ///
 /// Fails only if no signature is valid and a blob could not be read. The error is `BlobUnknown` if
 /// none of the unread blobs exists.
 pub(super) async fn verify<F>(
     manifest: &[u8],
     subject: &Digest,
-    signers: &Signers,
+    trust: &Trust,
     read_blob: impl Fn(Digest) -> F,
-) -> Result<Option<Digest>, Error>
+) -> Result<Verified<Digest>, Error>
 where
     F: Future<Output = Result<Bytes, Error>>,
 {
@@ -180,20 +214,23 @@ where
         let blob = read_blob(digest.clone());
         async move { (digest, format, blob.await) }
     };
-    let mut blobs = stream::iter(signature_layers(manifest))
+    let mut blobs = stream::iter(signature_layers(manifest, trust))
         .map(read)
         .buffer_unordered(MAX_CONCURRENT_READS);
-    let mut result = Ok(None);
+    let mut result = Ok(Rejection::Unsigned);
     while let Some((digest, format, blob)) = blobs.next().await {
-        match blob {
-            Ok(blob) if format.verifies(&blob, subject, signers) => return Ok(Some(digest)),
-            // Verification is CPU-bound, and blobs may be in memory.
-            Ok(_) => tokio::task::yield_now().await,
+        match blob.and_then(|blob| format.verify(&blob, subject, trust)) {
+            Ok(Ok(())) => return Ok(Ok(digest)),
+            Ok(Err(rejection)) => {
+                result = result.map(|closest| closest.max(rejection));
+                // Verification is CPU-bound, and blobs may be in memory.
+                tokio::task::yield_now().await;
+            }
             Err(Error::BlobUnknown) if result.is_err() => {}
             Err(error) => result = Err(error),
         }
     }
-    result
+    result.map(Err)
 }
 
 #[cfg(test)]
@@ -203,7 +240,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::oci::Algorithm;
 
     /// The output of cosign 3.1.3 for a key that was created with openssl and `cosign
     /// import-key-pair`.
@@ -238,9 +274,12 @@ mod tests {
                 let blob = (digest == own).then(|| Bytes::from(self.blob.clone()));
                 ready(blob.ok_or_else(error))
             };
-            let (image, key) = (self.image.parse().unwrap(), self.key.parse().unwrap());
+            let (image, key) = (
+                self.image.parse().unwrap(),
+                self.key.parse::<Signers>().unwrap().into(),
+            );
             let blob = verify(self.manifest.to_string().as_bytes(), &image, &key, read).await?;
-            Ok(blob.is_some())
+            Ok(blob.is_ok())
         }
 
         async fn is_valid(&self) -> bool {

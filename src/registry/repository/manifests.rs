@@ -106,12 +106,7 @@ impl Repository {
             copied_from: self.copied_from.clone(),
         };
         let pushed = writer.push(name, actor, put, false, budget).await?;
-        if self
-            .registry
-            .view()
-            .policy(&(&self.name).into())?
-            .checks_pulls()
-        {
+        if self.registry.view().checks_pulls(&self.name)? {
             if self.copied_from.is_none() && self.import.is_none() {
                 let key = (
                     self.name.clone(),

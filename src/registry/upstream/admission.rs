@@ -7,11 +7,12 @@
 use std::io;
 
 use crate::model::oci::{Digest, made_ms};
-use crate::model::policy::{Effective, Prefix, Signers};
+use crate::model::policy::{Effective, Prefix};
 use crate::model::proto::state::v1 as pb;
 use crate::model::units::approximate_duration;
 use crate::net::remote::FetchedManifest;
 use crate::registry::admission::inspection::is_upstream_attachment;
+use crate::registry::admission::keyless::Rejection;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, parse, upstream_error};
@@ -50,8 +51,11 @@ impl UpstreamCache {
     ) -> Result<(), Error> {
         let policy = self.policy_for(origin)?;
         let min_age_ms = u64::from(policy.min_age_hours.value) * HOUR_MS;
-        let (checks_age, signers) = (is_new && min_age_ms > 0, &policy.signers.value);
-        if !checks_age && *signers == Signers::Anyone {
+        let (checks_age, trust) = (
+            is_new && min_age_ms > 0,
+            self.node.view().trust(&(&origin.repository).into())?,
+        );
+        if !checks_age && trust.is_empty() {
             return Ok(());
         }
         // The children of an admitted index and attachments such as signatures are exempt.
@@ -80,11 +84,22 @@ impl UpstreamCache {
                 return deny(reason, "min-age", &policy.min_age_hours.from);
             }
         }
-        if *signers != Signers::Anyone
-            && !self
-                .is_signed_upstream(origin, &fetched.digest, signers)
+        if !trust.is_empty()
+            && let Err(rejection) = self
+                .is_signed_upstream(origin, &fetched.digest, &trust)
                 .await?
         {
+            if let Some(signer) = trust.keyless.first() {
+                let reason = match rejection {
+                    Rejection::Unsigned => "is not signed by a trusted key or signer".to_owned(),
+                    rejection => format!("has no trusted signature: {rejection}"),
+                };
+                return deny(
+                    reason,
+                    &format!("of signer {}", signer.name),
+                    &Some(signer.rules.prefix.clone()),
+                );
+            }
             let reason = "is not signed by a trusted key".to_owned();
             return deny(reason, "signed-by", &policy.signers.from);
         }

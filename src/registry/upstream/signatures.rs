@@ -10,8 +10,9 @@ use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 
 use crate::model::oci::{Digest, Reference, signature_tag};
-use crate::model::policy::Signers;
+use crate::model::policy::Trust;
 use crate::net::remote::{FetchedManifest, RemoteError};
+use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
@@ -29,18 +30,19 @@ const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLIENT_WAIT: Duration = Duration::from_secs(5);
 
 impl UpstreamCache {
-    /// Returns whether the upstream has a signature of `image` by one of `signers`, and caches that
+    /// Returns whether the upstream has a signature of `image` that `trust` accepts, and caches that
     /// signature.
     pub(super) async fn is_signed_upstream(
         &self,
         origin: &Origin,
         image: &Digest,
-        signers: &Signers,
-    ) -> Result<bool, Error> {
-        let search = self.find_upstream_signature(origin, image, signers);
+        trust: &Trust,
+    ) -> Result<Verified<()>, Error> {
+        let search = self.find_upstream_signature(origin, image, trust);
         let fetched = timeout(SEARCH_TIMEOUT, search).await;
-        let Some((reference, fetched)) = fetched.map_err(|_| too_slow(origin))?? else {
-            return Ok(false);
+        let (reference, fetched) = match fetched.map_err(|_| too_slow(origin))?? {
+            Ok(found) => found,
+            Err(rejection) => return Ok(Err(rejection)),
         };
         // A failure is not fatal: a pull that needs the signature checks the upstream again.
         if self.node.metadata.has_recent_quorum() {
@@ -51,7 +53,7 @@ impl UpstreamCache {
                 tracing::warn!(repository = %origin.repository, %image, %error, "failed to cache an upstream signature");
             }
         }
-        Ok(true)
+        Ok(Ok(()))
     }
 
     /// Checks the upstream for a cached image without a stored signature, such as one that predates
@@ -59,14 +61,14 @@ impl UpstreamCache {
     ///
     /// `subjects` are the image and its indexes. Concurrent pulls share one check, and its result
     /// is reused briefly.
-    pub async fn recheck_upstream_signatures(
+    pub(crate) async fn recheck_upstream_signatures(
         self: &Arc<Self>,
         origin: Origin,
         image: &Digest,
         subjects: Vec<Digest>,
-        signers: &Signers,
+        trust: &Trust,
     ) -> Result<bool, Error> {
-        let (name, keys) = (&origin.repository, hex::encode(signers.fingerprint()));
+        let (name, keys) = (&origin.repository, hex::encode(trust.fingerprint()));
         let key = format!("{name} signatures of {image} by {keys}");
         let failure = match self.updates.recent_result(&key) {
             Some(failure) => failure,
@@ -74,9 +76,9 @@ impl UpstreamCache {
                 let (mut progress, sender) = self.updates.begin(&key);
                 if let Some(sender) = sender {
                     let (cache, origin) = (self.clone(), origin.clone());
-                    let signers = signers.clone();
+                    let trust = trust.clone();
                     self.node.tasks.spawn_until_stop(async move {
-                        let result = cache.require_signature(&origin, subjects, &signers);
+                        let result = cache.require_signature(&origin, subjects, &trust);
                         let failure = result.await.err().map(Arc::new);
                         cache.updates.remember_result(&key, failure.clone());
                         cache.updates.end(&key);
@@ -105,13 +107,13 @@ impl UpstreamCache {
         &self,
         origin: &Origin,
         subjects: Vec<Digest>,
-        signers: &Signers,
+        trust: &Trust,
     ) -> Result<(), Error> {
         let mut failure = Error::ManifestUnknown;
         for subject in subjects.into_iter().take(MAX_SUBJECTS) {
-            match self.is_signed_upstream(origin, &subject, signers).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
+            match self.is_signed_upstream(origin, &subject, trust).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(_)) => {}
                 Err(error) => failure = error,
             }
         }
@@ -123,35 +125,41 @@ impl UpstreamCache {
         &self,
         origin: &Origin,
         image: &Digest,
-        signers: &Signers,
-    ) -> Result<Option<(Reference, FetchedManifest)>, Error> {
+        trust: &Trust,
+    ) -> Result<Verified<(Reference, FetchedManifest)>, Error> {
         let tag = Reference::Tag(signature_tag(image).parse().map_err(Error::internal)?);
-        let mut result = self.verify_upstream(origin, tag, image, signers).await;
-        if let Ok(Some(_)) = result {
-            return result;
+        let (mut closest, mut failure) = match self.verify_upstream(origin, tag, image, trust).await
+        {
+            Ok(Err(rejection)) => (rejection, None),
+            Ok(found) => return Ok(found),
+            Err(error) => (Rejection::Unsigned, Some(error)),
+        };
+        let mut referrers = Vec::new();
+        for referrer in origin.referrers(image).await? {
+            match self.signatures.result(&referrer, image, trust) {
+                Some(Err(rejection)) => closest = closest.max(rejection),
+                _ => referrers.push(referrer),
+            }
         }
-        let mut referrers = origin.referrers(image).await?;
-        let cache = &self.signatures;
-        referrers.retain(|referrer| cache.result(referrer, image, signers) != Some(None));
         if referrers.len() > MAX_REFERRERS {
             // Rejected referrers are cached, so the next attempt continues with the rest.
             referrers.truncate(MAX_REFERRERS);
-            result = Err(too_slow(origin));
+            failure = Some(too_slow(origin));
         }
         let verify = |referrer: Digest| {
-            self.verify_upstream(origin, Reference::Digest(referrer), image, signers)
+            self.verify_upstream(origin, Reference::Digest(referrer), image, trust)
         };
         let mut results = stream::iter(referrers)
             .map(verify)
             .buffer_unordered(MAX_CONCURRENT_FETCHES);
         while let Some(next) = results.next().await {
             match next {
-                Ok(None) => {}
+                Ok(Err(rejection)) => closest = closest.max(rejection),
                 Ok(fetched) => return Ok(fetched),
-                Err(error) => result = Err(error),
+                Err(error) => failure = Some(error),
             }
         }
-        result
+        failure.map_or(Ok(Err(closest)), Err)
     }
 
     /// Returns the upstream's manifest at `reference` if it holds a valid signature of `image`.
@@ -160,11 +168,11 @@ impl UpstreamCache {
         origin: &Origin,
         reference: Reference,
         image: &Digest,
-        signers: &Signers,
-    ) -> Result<Option<(Reference, FetchedManifest)>, Error> {
+        trust: &Trust,
+    ) -> Result<Verified<(Reference, FetchedManifest)>, Error> {
         let (remote, remote_name) = (&origin.remote, &origin.remote_name);
         let fetched = match remote.manifest(remote_name, &reference.to_string()).await {
-            Err(RemoteError::NotThere(_)) => return Ok(None),
+            Err(RemoteError::NotThere(_)) => return Ok(Err(Rejection::Unsigned)),
             fetched => fetched.map_err(upstream_error)?,
         };
         let read = |blob: Digest| async move {
@@ -174,11 +182,11 @@ impl UpstreamCache {
             }
         };
         let cache = &self.signatures;
-        let blob = match cache.result(&fetched.digest, image, signers) {
+        let blob = match cache.result(&fetched.digest, image, trust) {
             Some(blob) => blob,
             None => {
                 cache
-                    .verify(&fetched.digest, &fetched.bytes, image, signers, read)
+                    .verify(&fetched.digest, &fetched.bytes, image, trust, read)
                     .await?
             }
         };

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::model::oci::{Reference, RepositoryName, Tag};
-use crate::model::policy::Signers;
 use crate::model::units::approximate_duration;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
@@ -113,7 +112,11 @@ impl UpstreamCache {
     ) -> Result<Lookup, Error> {
         // Signature checks rely on the recorded index, and linearizable tag reads on the leader.
         let policy = self.node.view().policy(&(&origin.repository).into())?;
-        let must_record = policy.signers.value != Signers::Anyone
+        let must_record = !self
+            .node
+            .view()
+            .trust(&(&origin.repository).into())?
+            .is_empty()
             || policy.linearizable.value && matches!(reference, Reference::Tag(_));
         let mut progress = self.start_update(&origin, reference);
         let _waiting = self.node.metrics.hold();

@@ -76,6 +76,7 @@
 //! )                            empty: an earlier release may have stored responses with secrets
 //! & provider:NAME              the networks from which the users of the provider may log in
 //! < ISSUER 0 ACCOUNT           empty: the CI identity trusts the issuer
+//! ( NAME                       SignerRules as JSON, and a line for each trusted root
 //! + ACCOUNT                    empty: the CI identity is combined with other matching identities
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! & ACCOUNT                    the networks from which the account may be used, as text
@@ -135,7 +136,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -596,6 +597,7 @@ pub const TRANSFERS: &[u8] = b"T";
 pub const REPLICATION_RULES: &[u8] = b"6";
 pub const WEBHOOKS: &[u8] = b"V";
 pub const SCANNERS: &[u8] = b"R";
+pub(crate) const SIGNERS: &[u8] = b"(";
 pub const EVENTS: &[u8] = b"E";
 pub const EVENT_RANGE: &[u8] = b"M";
 pub const REJECTED_EVENTS: &[u8] = b"8";
@@ -701,6 +703,10 @@ pub fn webhook(name: &str) -> Vec<u8> {
 
 pub fn scanner(name: &str) -> Vec<u8> {
     with_name(SCANNERS, name.as_bytes())
+}
+
+pub(crate) fn signer(name: &str) -> Vec<u8> {
+    with_name(SIGNERS, name.as_bytes())
 }
 
 pub fn event(number: u64) -> Vec<u8> {

@@ -11,7 +11,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
-use crate::state::machine::context::{Apply, DONE, catch_refusal};
+use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::extension::Extension;
 use crate::state::machine::refusal;
 use crate::state::machine::transaction::Pending;
@@ -70,6 +70,26 @@ pub fn apply(before: &Pending, entry: &pb::Entry) -> Result<Applied, ApplyError>
 }
 
 impl Apply<'_> {
+    pub(super) fn extension(&mut self, extension: Extension) -> Decision {
+        match extension {
+            Extension::MarkUnlisted {
+                name,
+                images,
+                grace_ms,
+            } => self.mark_unlisted(&name, &images, grace_ms),
+            Extension::ExpectRegion { region, settings } => self.expect_region(&region, settings),
+            Extension::MarkForeign { store, is_foreign } => {
+                self.mark_foreign(NodeId(store), is_foreign)
+            }
+            Extension::RecordPaths {
+                name,
+                reporter,
+                paths,
+            } => self.record_paths(&name, &reporter, &paths),
+            Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
+        }
+    }
+
     fn command(&mut self, command: &pb::Command) -> Result<pb::Outcome, ApplyError> {
         use pb::command::Body;
         let unknown = ApplyError::Unknown { index: self.index };
@@ -159,22 +179,11 @@ impl Apply<'_> {
             Body::SetHold(set) => self.set_hold(set),
             Body::UpdateInUse(update) => match Extension::of(body) {
                 None => self.update_in_use(update),
-                Some(Extension::MarkUnlisted {
-                    name,
-                    images,
-                    grace_ms,
-                }) => self.mark_unlisted(&name, &images, grace_ms),
-                Some(Extension::ExpectRegion { region, settings }) => {
-                    self.expect_region(&region, settings)
-                }
-                Some(Extension::MarkForeign { store, is_foreign }) => {
-                    self.mark_foreign(NodeId(store), is_foreign)
-                }
-                Some(Extension::RecordPaths {
-                    name,
-                    reporter,
-                    paths,
-                }) => self.record_paths(&name, &reporter, &paths),
+                Some(extension) => self.atomically(|apply| {
+                    let signers = apply.signers()?;
+                    let result = apply.extension(extension)?;
+                    apply.check_signatures_enforced(&signers).map(|()| result)
+                }),
             },
             Body::NoteTransfer(note) => self.record_transfer(note),
             Body::PutReplicationRule(put) => self.put_replication_rule(put),

@@ -15,6 +15,7 @@ use crate::state::keys;
 use crate::state::machine::access::accounts::{namespace_refusal, parse_grants};
 use crate::state::machine::access::groups::MAX_GROUPS_PER_USER;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
+use crate::state::machine::extension::Extension;
 use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version;
 
@@ -41,7 +42,10 @@ fn object_key(step: &Step) -> Vec<u8> {
         Step::PutProvider(put) => keys::provider(&put.name),
         Step::RemoveProvider(remove) => keys::provider(&remove.name),
         Step::PutReplicationRule(put) => keys::replication_rule(&put.name),
-        Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
+        Step::RemoveReplicationRule(remove) => match Extension::of_step(step) {
+            Some(Extension::SetSigner { name, .. }) => keys::signer(&name),
+            _ => keys::replication_rule(&remove.name),
+        },
     }
 }
 
@@ -59,6 +63,7 @@ impl Apply<'_> {
         command: &pb::ApplyConfiguration,
     ) -> io::Result<Option<StepRefusal>> {
         let level_before = self.admin_level(command.now_ms)?;
+        let signers = self.signers()?;
         let checks_end = self.supports(version::VERSION_WITH_END_STATE_CHECK)?;
         let previous = checks_end.then(|| self.all_requirements()).transpose()?;
         for (position, step) in command.steps.iter().enumerate() {
@@ -80,7 +85,9 @@ impl Apply<'_> {
         if self.admin_level(command.now_ms)? < level_before {
             return Ok(Some((None, refusal::last_administrator())));
         }
-        Ok(None)
+        Ok(catch_refusal(self.check_signatures_enforced(&signers))?
+            .err()
+            .map(|refusal| (None, refusal)))
     }
 
     /// Ends the management of the object that `body` deleted, if it deleted one.
@@ -132,7 +139,10 @@ impl Apply<'_> {
             Step::PutProvider(put) => self.put_provider(put),
             Step::RemoveProvider(remove) => self.remove_provider(remove),
             Step::PutReplicationRule(put) => self.put_replication_rule(put),
-            Step::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
+            Step::RemoveReplicationRule(remove) => match Extension::of_step(body) {
+                Some(extension) => self.extension(extension),
+                None => self.remove_replication_rule(remove),
+            },
         }?;
         if !self.tx.has(&key)? {
             self.tx.delete(keys::managed(&key));

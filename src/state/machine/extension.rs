@@ -7,8 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::PathRecord;
+use crate::model::policy::SignerRules;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::topology::Role;
 
 const CARRIER_NAME: &str = "+extension";
@@ -43,9 +45,24 @@ pub(crate) enum Extension {
         reporter: String,
         paths: PathRecord,
     },
+    /// Stores a keyless signer with its trusted roots, or removes it.
+    SetSigner {
+        name: String,
+        signer: Option<(SignerRules, String)>,
+    },
 }
 
 impl Extension {
+    /// Returns the extension that a step of `ApplyConfiguration` carries.
+    pub fn of_step(step: &Step) -> Option<Extension> {
+        match step {
+            Step::RemoveReplicationRule(carrier) => {
+                serde_json::from_str(carrier.name.strip_prefix(CARRIER_NAME)?).ok()
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the extension that `body` carries. A malformed one is refused as an invalid report.
     pub fn of(body: &Body) -> Option<Extension> {
         match body {
@@ -54,6 +71,16 @@ impl Extension {
             }
             _ => None,
         }
+    }
+}
+
+/// The protobuf `Step` is public too, so the JSON follows a name that no replication rule can have.
+impl From<Extension> for Step {
+    fn from(extension: Extension) -> Step {
+        let json = serde_json::to_string(&extension).unwrap_or_default();
+        Step::RemoveReplicationRule(pb::RemoveReplicationRule {
+            name: format!("{CARRIER_NAME}{json}"),
+        })
     }
 }
 

@@ -67,6 +67,9 @@ refusals! {
     already_answered(): RequestSettled "answered before";
     // The command was encrypted for an earlier state. The proposer encrypts it again.
     secrets_changed(): PreconditionFailed "the secrets or their key changed meanwhile";
+    last_signer(prefix): Invalid "last signer"
+        => "without this signer, unsigned=refuse would have no effect for {prefix}, and every image could be pulled; first add another \
+            signer or key, or set unsigned=allow";
     empty_step(): Invalid "a configuration step is empty";
     not_managed(): Invalid "not managed" => "an object to prune was deleted or replaced after the plan was made";
 }

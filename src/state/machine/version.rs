@@ -151,6 +151,8 @@ pub(crate) const VERSION_WITH_REGION_REPLACEMENT: u32 = 15;
 pub(crate) const VERSION_WITH_REVOKED_SECRETS: u32 = 15;
 /// Records which stores have adopted the blobs of another cluster.
 pub(crate) const VERSION_WITH_FOREIGN_BLOBS: u32 = 15;
+/// Adds keyless Sigstore signers.
+pub(crate) const VERSION_WITH_KEYLESS_SIGNERS: u32 = 15;
 /// The `findings` policy blocks SIF and Wasm artifacts.
 pub(crate) const VERSION_WITH_UNSCANNABLE_FORMATS: u32 = 15;
 /// Indexes the CI identities by their issuer.
@@ -249,9 +251,32 @@ fn grants_separate_rights(body: &Body) -> bool {
     }
 }
 
+/// Returns the version of the extensions that `body` carries, if it has any.
+fn of_extensions(body: &Body) -> Option<u32> {
+    let version = |extension| match extension {
+        Extension::ExpectRegion { .. } => VERSION_WITH_REGION_REPLACEMENT,
+        Extension::MarkUnlisted { .. } => VERSION_WITH_LASTING_REPORTS,
+        Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
+        Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
+        Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
+    };
+    match body {
+        Body::ApplyConfiguration(apply) => apply
+            .steps
+            .iter()
+            .filter_map(|step| Extension::of_step(step.body.as_ref()?))
+            .map(version)
+            .max(),
+        body => Extension::of(body).map(version),
+    }
+}
+
 /// Returns the lowest version that can express the command, so that an older node stops only at
 /// commands that it would apply differently.
 pub fn of_command(body: &Body) -> u32 {
+    if let Some(version) = of_extensions(body) {
+        return version;
+    }
     let is_v5_key = |key: &String| {
         [Key::Regions, Key::OnUnmet, Key::TagReads]
             .map(Key::as_str)
@@ -278,14 +303,8 @@ _ if limits_provider(body) => VERSION_WITH_PROVIDER_NETWORKS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
         body if sets_networks(body) => VERSION_WITH_NETWORK_RULES,
         Body::EncryptSecrets(_) => VERSION_WITH_ENCRYPTION,
-        Body::UpdateInUse(_) => match Extension::of(body) {
-            None => VERSION_WITH_IN_USE_REPORTS,
-Some(Extension::ExpectRegion { .. }) => VERSION_WITH_REGION_REPLACEMENT,
-Some(Extension::MarkUnlisted { .. }) => VERSION_WITH_LASTING_REPORTS,
-Some(Extension::MarkForeign { .. }) => VERSION_WITH_FOREIGN_BLOBS,
-            Some(Extension::RecordPaths { .. }) => VERSION_WITH_CONSUMER_PATHS,
-        },
-        Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
+        Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
+Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,
         Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,

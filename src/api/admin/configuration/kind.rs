@@ -160,6 +160,19 @@ pub struct Object<'a> {
 }
 
 impl Object<'_> {
+    /// Fails unless the cluster version is at least `feature`.
+    pub fn require_version(&self, feature: u32) -> Result<(), Error> {
+        if self.context.view.supports(feature)? {
+            return Ok(());
+        }
+        Err(conflict(
+            "",
+            format!(
+                "this requires cluster version {feature}; upgrade every node, then run `roadstead upgrade finalize`"
+            ),
+        ))
+    }
+
     pub fn check_group(&self, group: &str) -> Result<(), Error> {
         if self.groups.contains(group) {
             return Ok(());

@@ -15,6 +15,7 @@ mod providers;
 mod replication;
 pub mod routes;
 mod scanner_account;
+mod signers;
 mod single;
 mod values;
 
@@ -22,5 +23,6 @@ pub use accounts::validate_password;
 pub use ci::parse_ci_trust;
 pub use policies::{check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step};
 pub use replication::remote;
+pub(crate) use signers::{MAX_ROOT_BYTES, signer_summary};
 pub use single::{Edit, respond};
 pub use values::parse_networks;

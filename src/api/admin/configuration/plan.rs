@@ -61,6 +61,7 @@ pub fn dump(view: &View) -> io::Result<Declared> {
         scanners: dump_section(view)?,
         providers: dump_section(view)?,
         replication: dump_section(view)?,
+        signers: dump_section(view)?,
     };
     // A mapping to a deleted group has no effect, and would make the dump invalid.
     let groups = &configuration.groups;
@@ -281,5 +282,6 @@ pub fn plan(context: &Context, mut configuration: Declared) -> io::Result<Planne
     planner.section(&configuration.scanners)?;
     planner.section(&configuration.providers)?;
     planner.section(&configuration.replication)?;
+    planner.section(&configuration.signers)?;
     planner.finish()
 }

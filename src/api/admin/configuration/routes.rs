@@ -31,7 +31,8 @@ pub fn routes() -> Vec<Route> {
         )
         .summary("Get the configuration, with placeholders for secrets")
         .response::<Declared>()
-        .query_param("ci", "`true` to include the CI identities"),
+        .query_param("ci", "`true` to include the CI identities")
+        .query_param("signers", "`true` to include the keyless signers"),
         Route::post(
             "/api/v1/configuration/plan",
             preview,
@@ -60,13 +61,17 @@ async fn show(
     State(api): State<Api>,
     query: QueryParams<Vec<(String, String)>>,
 ) -> ApiResult<Declared> {
-    let has_ci = parse_query(query, "see `roadstead dump --help`")?
-        .iter()
-        .any(|(name, value)| name == "ci" && value == "true");
+    let query = parse_query(query, "see `roadstead dump --help`")?;
+    let wants = |section: &str| {
+        query
+            .iter()
+            .any(|(name, value)| name == section && value == "true")
+    };
     catch_up(&api).await?;
     let mut configuration = api.walk(dump).await?;
-    // An earlier client cannot parse or apply the section.
-    configuration.ci.retain(|_, _| has_ci);
+    // An earlier client cannot parse or apply these sections.
+    configuration.ci.retain(|_, _| wants("ci"));
+    configuration.signers.retain(|_, _| wants("signers"));
     Ok(Json(configuration))
 }
 

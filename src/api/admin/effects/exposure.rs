@@ -18,14 +18,22 @@ pub(super) const PULL_KEYS: &[Key] = &[Key::Findings, Key::Excepted, Key::Unsign
 /// The time for all pull checks of one request, which may need signatures from other regions.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the repositories that each added, removed or moved scanner covers or covered, except those
+/// Returns the repositories that each changed scanner or signer covers or covered, except those
 /// whose pull policy changes too.
-pub(super) fn rescanned(change: &Transition) -> io::Result<BTreeMap<String, Vec<RepositoryName>>> {
+pub(super) fn rechecked(
+    change: &Transition,
+) -> io::Result<BTreeMap<(&'static str, String), Vec<RepositoryName>>> {
     let coverage = |view: &View| {
         let scanners = view.scanners()?.into_iter();
-        io::Result::Ok(Vec::from_iter(
-            scanners.map(|scanner| (scanner.name, scanner.settings.prefix)),
-        ))
+        let scanners = scanners.map(|it| (("scanners", it.name), it.settings.prefix, None));
+        let signers = view.signers()?.into_iter().map(|it| {
+            (
+                ("signers", it.name),
+                it.rules.prefix.clone(),
+                Some(it.rules),
+            )
+        });
+        io::Result::Ok(Vec::from_iter(scanners.chain(signers)))
     };
     let (old, new, mut covered) = (
         coverage(&change.before)?,
@@ -35,8 +43,8 @@ pub(super) fn rescanned(change: &Transition) -> io::Result<BTreeMap<String, Vec<
     let changed = old
         .iter()
         .chain(&new)
-        .filter(|scanner| old.contains(scanner) != new.contains(scanner));
-    for (name, prefix) in changed {
+        .filter(|it| old.contains(it) != new.contains(it));
+    for (name, prefix, _) in changed {
         let repositories: &mut Vec<_> = covered.entry(name.clone()).or_default();
         for repository in change
             .after
@@ -76,7 +84,7 @@ impl<'a> PullCheck<'a> {
     ) -> Result<Vec<String>, ApiError> {
         let (mut blocked, mut unchecked, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for name in repositories {
-            if !change.after.policy(&name.into())?.checks_pulls() {
+            if !change.after.checks_pulls(name)? {
                 continue;
             }
             let deadline = *self

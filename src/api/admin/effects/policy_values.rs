@@ -2,7 +2,9 @@
 
 use std::io;
 
-use crate::model::policy::{ALL, Effective, Immutable, Key, Prefix, Unsigned};
+use crate::model::policy::{
+    ALL, Effective, Immutable, Key, KeylessSigner, Prefix, Unsigned, ancestors,
+};
 use crate::model::scanner::Scanner;
 use crate::state::View;
 
@@ -129,10 +131,10 @@ fn pull_policy_warnings(
             others.filter(|other| other.ancestors().skip(1).any(|up| up == prefix.as_str()));
         for affected in std::iter::once(prefix.clone()).chain(below) {
             let policy = view.policy(&affected)?;
-            if policy.unsigned.value != Unsigned::Allow && !policy.checks_signatures() {
+            if policy.unsigned.value != Unsigned::Allow && view.trust(&affected)?.is_empty() {
                 warnings.push(format!(
                     "unsigned={} has no effect for {affected} without a trusted key, so unsigned \
-                     images can be pulled; set signed-by=@FILE",
+                     images can be pulled; set signed-by=@FILE, or run `roadstead signer add`",
                     policy.unsigned.value.as_str()
                 ));
             }
@@ -150,6 +152,19 @@ fn pull_policy_warnings(
             policy.findings.value
         ));
     }
+    if keys.contains(&Key::SignedBy) {
+        let trust = view.trust(prefix)?;
+        for signer in view.signers()? {
+            if prefix.ancestors().any(|up| up == signer.rules.prefix)
+                && !trust.keyless.contains(&signer)
+            {
+                warnings.push(format!(
+                    "signed-by overrides the signer {} for {prefix}",
+                    signer.name
+                ));
+            }
+        }
+    }
     if keys.contains(&Key::Scanners) {
         let mut ignored = Vec::new();
         for account in view.accounts()? {
@@ -165,6 +180,28 @@ fn pull_policy_warnings(
                 "scanners does not exempt {} from the pull policies: list a robot account that \
                  was created with `*:admin`",
                 ignored.join(", ")
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Warns about the places where a new or changed signer has no effect, or an unexpected one.
+pub(super) fn signer_warnings(view: &View, signer: &KeylessSigner) -> io::Result<Vec<String>> {
+    let prefix: Prefix = signer.rules.prefix.parse().map_err(io::Error::other)?;
+    let mut warnings = override_warnings(&prefix, &[Key::SignedBy], view)?;
+    if view.policy(&prefix)?.unsigned.value == Unsigned::Allow {
+        warnings.push(format!("stored images need no signature until you run `roadstead policy set '{prefix}' unsigned=refuse`"));
+    }
+    for upstream in view.upstreams()? {
+        let cached = upstream.prefix.as_str();
+        if cached.is_empty()
+            || prefix.ancestors().any(|up| up == cached)
+            || ancestors(cached).any(|up| up == prefix.as_str())
+        {
+            warnings.push(format!(
+                "under {prefix}, the upstream {} caches only images with a trusted signature",
+                upstream.name
             ));
         }
     }

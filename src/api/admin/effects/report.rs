@@ -74,9 +74,21 @@ impl Transition {
             );
         }
         let shared = change.clone();
-        for (name, covered) in api.walk(move |_| exposure::rescanned(&shared)).await? {
+        for (cause, covered) in api.walk(move |_| exposure::rechecked(&shared)).await? {
             let warnings = pulls.newly_blocked(&change, &covered).await?;
-            all.entry(("scanners", name)).or_default().warnings = warnings;
+            all.entry(cause).or_default().warnings = warnings;
+        }
+        let unchanged = change.before.signers()?;
+        for signer in change
+            .after
+            .signers()?
+            .iter()
+            .filter(|it| !unchanged.contains(it))
+        {
+            all.entry(("signers", signer.name.clone()))
+                .or_default()
+                .warnings
+                .extend(policy_values::signer_warnings(&change.after, signer)?);
         }
         let (shared, caller) = (change.clone(), caller.clone());
         for (section, name, warning) in api

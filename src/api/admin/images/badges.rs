@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::api::admin::call::{Api, ApiError, Caller, MAX_IMAGE_PARTS};
 use crate::api::types::{Badges, PullDecision};
 use crate::model::oci::{Digest, RepositoryName, Tag};
-use crate::model::policy::{Admission, Effective, Severity, Signers};
+use crate::model::policy::{Admission, Severity, Trust};
 use crate::registry::{Action, Repository};
 use crate::state::{Deletion, View};
 
@@ -49,7 +49,7 @@ pub async fn badges_of(
     });
     let images = walked.await?;
     let view = api.metadata.view();
-    let policy = view.policy(&name.into())?;
+    let (trust, checks_pulls) = (view.trust(&name.into())?, view.checks_pulls(name)?);
     let repository = api.registry.as_ref().and_then(|registry| {
         let authorized = registry.authorize(&caller.principal, Action::Pull, name);
         authorized.ok()
@@ -58,7 +58,8 @@ pub async fn badges_of(
         view,
         name,
         repository,
-        policy,
+        trust,
+        checks_pulls,
         deadline: Instant::now() + CHECK_TIMEOUT,
     };
     let mut checks = Vec::new();
@@ -110,7 +111,8 @@ struct PullChecker<'a> {
     name: &'a RepositoryName,
     /// `None` on a witness, which cannot read signatures.
     repository: Option<Repository>,
-    policy: Effective,
+    trust: Trust,
+    checks_pulls: bool,
     deadline: Instant,
 }
 
@@ -138,7 +140,7 @@ impl PullChecker<'_> {
 
     /// Returns the strictest decision for any of `manifests`, or the reason why it is unknown.
     async fn decide(&self, manifests: Option<&[Digest]>) -> Result<Admission, String> {
-        if !self.policy.checks_pulls() {
+        if !self.checks_pulls {
             return Ok(Admission::Allow);
         }
         let Some(repository) = &self.repository else {
@@ -166,11 +168,14 @@ impl PullChecker<'_> {
     }
 
     async fn is_signed(&self, digest: &Digest) -> Option<bool> {
-        let signers = &self.policy.signers.value;
-        if *signers == Signers::Anyone {
+        if self.trust.is_empty() {
             return None;
         }
-        let keys = self.repository.as_ref()?.signed_by(digest, signers).await;
+        let keys = self
+            .repository
+            .as_ref()?
+            .signers_of(digest, &self.trust)
+            .await;
         keys.ok().map(|keys| !keys.is_empty())
     }
 }

@@ -15,7 +15,7 @@ use crate::api::types::{
     Finding, FindingCount, ImageScan, ImageVerdict, ImageVerdicts, PullDecision,
 };
 use crate::model::oci::{Digest, Manifest};
-use crate::model::policy::{Admission, Severity, Signers};
+use crate::model::policy::{Admission, Severity, Trust};
 use crate::model::proto::state::v1 as pb;
 use crate::registry::{Action, Repository};
 use crate::state::query::{ScanResult, StoredManifest};
@@ -47,7 +47,7 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     });
     let manifests = walked.await?.ok_or_else(|| too_large(&name))?;
     let view = api.metadata.view();
-    let signers = view.policy(&(&name.repository).into())?.signers.value;
+    let signers = view.trust(&(&name.repository).into())?;
     let repository = api.registry.as_ref().and_then(|registry| {
         let authorized = registry.authorize(&caller.principal, Action::Pull, &name.repository);
         authorized.ok()
@@ -77,13 +77,13 @@ async fn add_checks(
     image: &mut ImageVerdict,
     repository: &Repository,
     stored: &StoredManifest,
-    signers: &Signers,
+    signers: &Trust,
     budget: Budget,
 ) {
     let deadline = budget.deadline();
     let (admission, keys) = tokio::join!(
         timeout_at(deadline, repository.check_pull(stored)),
-        timeout_at(deadline, repository.signed_by(&stored.digest, signers)),
+        timeout_at(deadline, repository.signers_of(&stored.digest, signers)),
     );
     let (decision, objection) = match admission {
         Ok(Ok(Admission::Allow)) => (PullDecision::Allow, None),

@@ -190,7 +190,7 @@ fn check(
             }
         }
     };
-    let checks_pulls = view.policy(&repository.into())?.checks_pulls();
+    let checks_pulls = view.checks_pulls(repository)?;
     Ok(Checked {
         to_admit: digest.filter(|_| checks_pulls),
         image,

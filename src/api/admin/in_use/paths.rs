@@ -34,7 +34,7 @@ pub fn plan(view: &View, images: &HashSet<ImageName>) -> io::Result<Option<Probe
         let parts = view.image(repository, &manifest, &mut remaining)?;
         for (blob, size) in parts.unwrap_or_default().blobs {
             if let Some(record) = view.blob(&blob)?.filter(|_| size > 0) {
-                let suitability = (!policy.public.value, !policy.checks_pulls());
+                let suitability = (!policy.public.value, !view.checks_pulls(repository)?);
                 candidates.push((
                     record.holders,
                     suitability,

@@ -57,7 +57,7 @@ export function Findings({ repository, digest, platforms, isAttachment }) {
     const title = platforms[image.digest] ?? short(image.digest), total = image.counts.reduce((sum, { count }) => sum + count, 0);
     const rows = image.findings.filter(row => (!filter.fixable || row.fixed_in) && `${row.id} ${row.package} ${row.severity}`.toLowerCase().includes(filter.text));
     return html`<h3>${image.digest === digest ? title : html`<a href="#/image/${repository}@${image.digest}">${title}</a>`}</h3>
-      <p>${summary(image)}; ${image.signers.length ? 'signed by a key listed in a policy' : 'not signed by any key listed in a policy'}</p>
+      <p>${summary(image)}; ${image.signers.length ? 'signed by a trusted key or signer' : 'not signed by a trusted key or signer'}</p>
       ${image.scans?.map(scan => scan.failure && html`<p class="warning response">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
       ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${withCode(image.objection)}</p>`}
       ${rows.length ? Table({ of: `Vulnerabilities in ${title}`, columns: COLUMNS, rows, stacked: true })

@@ -2,6 +2,7 @@
 
 pub(super) mod replication_rules;
 pub(super) mod scan_results;
+mod signers;
 pub(super) mod transfers;
 pub(super) mod upstreams;
 pub(super) mod webhooks;

@@ -94,7 +94,7 @@ impl View {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> io::Result<Vec<Digest>> {
-        let image = if self.policy(&repository.into())?.checks_pulls() {
+        let image = if self.checks_pulls(repository)? {
             self.image_with_signatures(repository, digest)?
         } else {
             let mut remaining = MAX_IMAGE_PARTS;

@@ -11,7 +11,9 @@ use bytes::Bytes;
 use crate::db::decode::invalid;
 use crate::model::oci::{RepositoryName, Tag};
 use crate::model::policy;
-use crate::model::policy::{CopyRules, Defaults, Effective, Key, Prefix, Regions, Settings};
+use crate::model::policy::{
+    CopyRules, Defaults, Effective, Key, KeylessSigner, Prefix, Regions, Settings, Trust, Unsigned,
+};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
@@ -34,6 +36,27 @@ pub(crate) struct AckPolicy {
 }
 
 impl View {
+    pub(crate) fn signers(&self) -> io::Result<Vec<KeylessSigner>> {
+        self.dry_run(|apply| apply.signers())
+    }
+
+    /// Returns the keys and signers whose signatures count under `prefix`.
+    pub(crate) fn trust(&self, prefix: &Prefix) -> io::Result<Trust> {
+        Ok(Trust::resolve(
+            prefix,
+            &self.policy(prefix)?,
+            &self.signers()?,
+        ))
+    }
+
+    /// Returns whether a policy can object to a pull. `unsigned` has no effect without a key or signer.
+    pub(crate) fn checks_pulls(&self, repository: &RepositoryName) -> io::Result<bool> {
+        let prefix = Prefix::from(repository);
+        let policy = self.policy(&prefix)?;
+        Ok(policy.findings.value.from.is_some()
+            || policy.unsigned.value != Unsigned::Allow && !self.trust(&prefix)?.is_empty())
+    }
+
     /// Returns the policy of `*`, and of each prefix that sets `ack`, `regions` or `on-unmet`.
     pub(crate) fn ack_policies(&self) -> io::Result<Vec<AckPolicy>> {
         let mut prefixes = vec![Prefix::All];

@@ -1,0 +1,185 @@
+//! Keyless signers as configuration objects.
+
+use std::io;
+
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::types::SignerSpec;
+use crate::model::oci::{Algorithm, Digest};
+use crate::model::policy::{KeylessSigner, Prefix, SignerRules, matches_glob};
+use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::validation::{check_name, is_http_url};
+use crate::registry::normalize_roots;
+use crate::state::machine::extension::Extension;
+use crate::state::machine::version::VERSION_WITH_KEYLESS_SIGNERS;
+use crate::state::{View, keys};
+
+pub(crate) const MAX_ROOT_BYTES: usize = 128 << 10;
+const MAX_FIELD_BYTES: usize = 500;
+/// Identities and repositories that only a pattern without an owner matches.
+const STRANGERS: [&str; 3] = ["~@~", "https://github.com/~/~", "https://gitlab.com/~/~"];
+
+/// Describes a signer with the digest of its trusted root.
+pub(crate) fn signer_summary(signer: &KeylessSigner) -> SignerSpec {
+    SignerSpec::describe(signer, &Placeholders::Redacted)
+}
+
+/// Rejects settings that would trust nobody, or everybody with an account at the issuer.
+fn check_claims(spec: &SignerSpec) -> Result<(), Error> {
+    for (field, text) in [
+        ("issuer", &spec.issuer),
+        ("identity", &spec.identity),
+        ("source_repository", &spec.source_repository),
+    ] {
+        if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) || text.trim() != text {
+            return Err(invalid(
+                field,
+                format!(
+                    "write one line of at most {MAX_FIELD_BYTES} bytes, without surrounding spaces"
+                ),
+            ));
+        }
+        if text.starts_with('^') || text.contains('\\') {
+            return Err(invalid(
+                field,
+                "regular expressions are not supported; `*` matches any text",
+            ));
+        }
+    }
+    let is_open = |pattern: &str| {
+        pattern.is_empty()
+            || STRANGERS
+                .iter()
+                .any(|it| matches_glob(pattern.as_bytes(), it.as_bytes()))
+    };
+    let source = spec.source_repository.as_str();
+    if !is_http_url(&spec.issuer) {
+        Err(invalid("issuer", "specify the URL of the OIDC issuer"))
+    } else if !source.is_empty() && !source.contains("://") {
+        Err(invalid(
+            "source_repository",
+            "specify a URL, such as https://github.com/acme/*",
+        ))
+    } else if spec.issuer.starts_with("https://token.actions.") && is_open(source) {
+        Err(invalid(
+            "source_repository",
+            "any repository can call a reusable workflow, so name yours, such as https://github.com/acme/*",
+        ))
+    } else if spec.identity.is_empty() || is_open(&spec.identity) && is_open(source) {
+        Err(invalid(
+            "identity",
+            "name the workflow or email address; otherwise every user of the issuer could sign",
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+impl Kind for SignerSpec {
+    const SECTION: &'static str = "signers";
+    const AUDIT_ACTIONS: [&'static str; 3] = ["signer-set", "signer-set", "signer-remove"];
+    type Record = KeylessSigner;
+
+    fn stored(view: &View) -> io::Result<Vec<(String, KeylessSigner)>> {
+        Ok(view
+            .signers()?
+            .into_iter()
+            .map(|it| (it.name.clone(), it))
+            .collect())
+    }
+
+    fn key(name: &str) -> Vec<u8> {
+        keys::signer(name)
+    }
+
+    fn describe(signer: &KeylessSigner, placeholders: &Placeholders) -> SignerSpec {
+        let rules = signer.rules.clone();
+        SignerSpec {
+            trusted_root: match placeholders {
+                Placeholders::Redacted => rules.roots_digest,
+                _ => String::from_utf8_lossy(&signer.roots).into_owned(),
+            },
+            prefix: rules.prefix,
+            issuer: rules.issuer,
+            identity: rules.identity,
+            source_repository: rules.source_repository,
+            provenance: rules.provenance,
+        }
+    }
+
+    fn put(
+        &self,
+        object: &mut Object,
+        _: Option<&KeylessSigner>,
+    ) -> Result<(KeylessSigner, Vec<Step>), Error> {
+        object.require_version(VERSION_WITH_KEYLESS_SIGNERS)?;
+        check_name(object.name).map_err(|error| invalid("", error))?;
+        let prefix = Prefix::from_input(&self.prefix).map_err(|error| invalid("prefix", error))?;
+        check_claims(self)?;
+        if self.trusted_root.len() > MAX_ROOT_BYTES {
+            return Err(invalid("trusted_root", "the file exceeds 128 KiB"));
+        }
+        let roots = normalize_roots(&self.trusted_root).map_err(|error| {
+            invalid(
+                "trusted_root",
+                format!("expected the content of a trusted_root.json: {error}"),
+            )
+        })?;
+        let rules = SignerRules {
+            prefix: prefix.to_string(),
+            issuer: self.issuer.clone(),
+            identity: self.identity.clone(),
+            source_repository: self.source_repository.clone(),
+            provenance: self.provenance,
+            roots_digest: Digest::of(Algorithm::Sha256, roots.as_bytes()).to_string(),
+        };
+        let name = object.name.to_owned();
+        let step = Extension::SetSigner {
+            name: name.clone(),
+            signer: Some((rules.clone(), roots.clone())),
+        };
+        Ok((
+            KeylessSigner {
+                name,
+                rules,
+                roots: roots.into(),
+            },
+            vec![step.into()],
+        ))
+    }
+
+    fn remove(_: &Context, name: String, _: &KeylessSigner) -> io::Result<Vec<Step>> {
+        Ok(vec![Extension::SetSigner { name, signer: None }.into()])
+    }
+}
+
+#[test]
+fn a_signer_must_name_an_owner() {
+    let (github, other) = (
+        "https://token.actions.githubusercontent.com",
+        "https://accounts.example.com",
+    );
+    for (issuer, identity, source, is_valid) in [
+        (github, "*", "https://github.com/acme/*", true),
+        (github, "https://github.com/acme/*", "", false),
+        (
+            github,
+            "https://github.com/acme/*",
+            "https://github.com/*",
+            false,
+        ),
+        (github, "*", "acme/app", false),
+        (other, "*@example.com", "", true),
+        (other, "*", "", false),
+        (other, "*@*", "", false),
+        (other, "^ann@example.com$", "", false),
+        ("", "ann@example.com", "", false),
+    ] {
+        let spec = SignerSpec {
+            issuer: issuer.into(),
+            identity: identity.into(),
+            source_repository: source.into(),
+            ..Default::default()
+        };
+        assert_eq!(check_claims(&spec).is_ok(), is_valid, "{spec:?}");
+    }
+}

@@ -1,0 +1,96 @@
+//! `roadstead signer`: manages keyless Sigstore signers.
+
+use std::path::PathBuf;
+
+use reqwest::Method;
+
+use crate::api::types::{Changed, SignerChange, SignerList};
+use crate::cli::accounts::path_segment;
+use crate::cli::connection::Client;
+use crate::cli::input;
+use crate::cli::output::{Columns, Failure, Format};
+
+const SIGNERS_PATH: &str = "/api/v1/signers";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Add or update a signer
+    ///
+    /// A new signer needs a prefix, a trusted root, an issuer and an identity. If the signer already exists,
+    /// omitted options keep their current values.
+    #[command(after_help = "Examples:
+  roadstead signer add release --prefix acme --trusted-root trusted_root.json \\
+    --issuer https://token.actions.githubusercontent.com \\
+    --identity 'https://github.com/acme/*' --source-repository 'https://github.com/acme/*'")]
+    Add(AddArgs),
+    /// List signers
+    List,
+    /// Remove a signer
+    Remove {
+        /// Signer name
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct AddArgs {
+    /// Signer name
+    name: String,
+    /// Trust the signer for the repositories under this prefix, or `*` for all
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Verify signatures against this Sigstore trusted_root.json
+    #[arg(long, value_name = "FILE")]
+    trusted_root: Option<PathBuf>,
+    /// Require this OIDC issuer
+    #[arg(long, value_name = "URL")]
+    issuer: Option<String>,
+    /// Require this workflow URL or email address; `*` matches any text
+    #[arg(long, value_name = "PATTERN")]
+    identity: Option<String>,
+    /// Require a build from this repository URL; mandatory for GitHub Actions
+    #[arg(long, value_name = "PATTERN")]
+    source_repository: Option<String>,
+    /// Also accept a SLSA provenance attestation, such as GitHub's
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    provenance: Option<bool>,
+}
+
+pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
+    let path = |name: &str| Ok::<_, Failure>(format!("{SIGNERS_PATH}/{}", path_segment(name)?));
+    match command {
+        Command::Add(args) => {
+            let change = SignerChange {
+                trusted_root: input::read_optional_file(args.trusted_root.as_deref())?,
+                prefix: args.prefix,
+                issuer: args.issuer,
+                identity: args.identity,
+                source_repository: args.source_repository,
+                provenance: args.provenance,
+            };
+            format.show(
+                &client
+                    .send(Method::PUT, &path(&args.name)?, &change)
+                    .await?,
+                render,
+            )
+        }
+        Command::List => format.show(&client.get(SIGNERS_PATH).await?, render),
+        Command::Remove { name } => {
+            let removed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            format.show(&removed, |_| format!("removed signer {name}\n"))
+        }
+    }
+}
+
+fn render(list: &SignerList) -> String {
+    Columns::of(&Vec::from_iter(&list.signers))
+        .column("NAME", |(name, _)| name)
+        .column("PREFIX", |(_, it)| &it.prefix)
+        .column("ISSUER", |(_, it)| &it.issuer)
+        .column("IDENTITY", |(_, it)| &it.identity)
+        .column("SOURCE REPOSITORY", |(_, it)| &it.source_repository)
+        .column("PROVENANCE", |(_, it)| it.provenance)
+        .column("ROOT", |(_, it)| format!("{:.19}", it.trusted_root))
+        .render()
+}

@@ -1,0 +1,99 @@
+//! The keys and keyless signers whose signatures count for a repository.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::model::policy::effective::Effective;
+use crate::model::policy::prefix::Prefix;
+use crate::model::policy::signers::Signers;
+
+/// The certificates that a keyless signer accepts. Stored as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SignerRules {
+    pub prefix: String,
+    pub issuer: String,
+    /// A glob for the certificate's subject.
+    pub identity: String,
+    /// A glob for the repository that was built. Empty if the certificate needs none.
+    pub source_repository: String,
+    /// Whether a provenance attestation counts as a signature.
+    pub provenance: bool,
+    /// The digest of [`KeylessSigner::roots`].
+    pub roots_digest: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct KeylessSigner {
+    pub name: String,
+    pub rules: SignerRules,
+    /// Sigstore trusted roots, as one line of JSON each.
+    pub roots: Bytes,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trust {
+    pub keys: Signers,
+    pub keyless: Vec<KeylessSigner>,
+}
+
+impl From<Signers> for Trust {
+    fn from(keys: Signers) -> Trust {
+        Trust {
+            keys,
+            keyless: Vec::new(),
+        }
+    }
+}
+
+impl Trust {
+    /// Selects the `signers` that apply to `prefix`, which has `policy`. `signed-by` overrides the
+    /// signers of shorter prefixes, as it does their keys.
+    pub fn resolve(prefix: &Prefix, policy: &Effective, signers: &[KeylessSigner]) -> Trust {
+        let mut trust = Trust::from(policy.signers.value.clone());
+        for ancestor in prefix.ancestors() {
+            trust.keyless.extend(
+                signers
+                    .iter()
+                    .filter(|it| it.rules.prefix == ancestor)
+                    .cloned(),
+            );
+            if policy.signers.from.as_deref() == Some(ancestor) {
+                break;
+            }
+        }
+        trust
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys == Signers::Anyone && self.keyless.is_empty()
+    }
+
+    /// Returns each key and each signer on its own, with its label.
+    pub fn each(&self) -> Vec<(String, Trust)> {
+        let keys = self
+            .keys
+            .each()
+            .into_iter()
+            .map(|key| (key.to_string(), key.into()));
+        let keyless = self.keyless.iter().map(|signer| {
+            (
+                format!("keyless:{}", signer.name),
+                Trust {
+                    keys: Signers::Anyone,
+                    keyless: vec![signer.clone()],
+                },
+            )
+        });
+        keys.chain(keyless).collect()
+    }
+
+    /// Returns a hash of everything that a verification depends on.
+    pub fn fingerprint(&self) -> [u8; 32] {
+        let mut hash = Sha256::new_with_prefix(self.keys.to_string());
+        for signer in &self.keyless {
+            hash.update(format!("{:?}", (&signer.name, &signer.rules)));
+        }
+        hash.finalize().into()
+    }
+}

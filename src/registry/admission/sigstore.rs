@@ -1,0 +1,128 @@
+//! Verifies Sigstore bundles offline. This is the only user of the `sigstore-verify` crate.
+
+use serde_json::Value;
+use sigstore_verify::bundle::Error as BundleError;
+use sigstore_verify::trust_root::TrustedRoot;
+use sigstore_verify::types::{Artifact, ArtifactDigest, Bundle, HashAlgorithm, SignatureContent};
+use sigstore_verify::{
+    CertificateError, Error, TimestampError, TransparencyLogError, VerificationPolicy, Verifier,
+};
+
+/// The content that a bundle must sign.
+#[derive(Clone, Copy)]
+pub(super) enum Content<'a> {
+    Bytes(&'a [u8]),
+    /// The SHA-256 or SHA-512 hash of the content.
+    Hash(&'a [u8]),
+}
+
+/// The facts that a valid bundle proves. A claim that its certificate lacks is empty.
+#[derive(Debug)]
+pub(super) struct Proof {
+    pub issuer: String,
+    pub identity: String,
+    pub source_repository: String,
+    /// The signed in-toto statement, if the bundle has one.
+    pub statement: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(super) enum Fault {
+    /// The root lacks the authority or the log that the bundle relies on.
+    UnknownAuthority(String),
+    OtherContent,
+    /// The log entry is newer than this node's clock, so a later attempt may succeed.
+    TooNew,
+    Invalid(String),
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        match error {
+            Error::ArtifactMismatch { .. } => Fault::OtherContent,
+// Such a bundle needs a root without logs.
+Error::Bundle(BundleError::MissingInclusionProof(_)) => Fault::UnknownAuthority("it has no transparency log entry".to_owned()),
+Error::Timestamp(TimestampError::Invalid(cause)) if cause.contains("GeneralizedTime") => Fault::Invalid("its timestamp is malformed, or has fractional seconds, which are not supported".to_owned()),
+            Error::TransparencyLog(TransparencyLogError::IntegratedTimeInFuture { .. }) => {
+                Fault::TooNew
+            }
+            Error::Certificate(
+                CertificateError::ChainInvalid(_) | CertificateError::NoValidAuthority { .. },
+            )
+            | Error::TransparencyLog(
+                TransparencyLogError::UnknownLog { .. }
+                | TransparencyLogError::LogKeyNotValidAt { .. },
+            )
+            | Error::Timestamp(
+                TimestampError::Invalid(_) | TimestampError::OutsideAuthorityValidity { .. },
+            ) => Fault::UnknownAuthority(error.to_string()),
+            error => Fault::Invalid(error.to_string()),
+        }
+    }
+}
+
+/// Validates a file with one or more trusted roots, and returns them as one line each.
+pub(crate) fn normalize_roots(text: &str) -> anyhow::Result<String> {
+    let mut lines = Vec::new();
+    for value in
+        serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter::<Value>()
+    {
+        let line = value?.to_string();
+        let root = TrustedRoot::from_json(&line)?;
+        Verifier::new(&root)?;
+        anyhow::ensure!(
+            !root.certificate_authorities.is_empty(),
+            "it lists no certificate authority"
+        );
+        anyhow::ensure!(
+            !root.tlogs.is_empty() || !root.timestamp_authorities.is_empty(),
+            "it lists neither a transparency log nor a timestamp authority"
+        );
+        lines.push(line);
+    }
+    anyhow::ensure!(!lines.is_empty(), "it is missing or empty");
+    Ok(lines.join("\n"))
+}
+
+/// Verifies `bundle` against one trusted root. The caller must check who signed it.
+pub(super) fn verify(root: &str, bundle: &str, content: Content<'_>) -> Result<Proof, Fault> {
+    let root = TrustedRoot::from_json(root).map_err(Error::from)?;
+    let bundle = Bundle::from_json(bundle).map_err(Error::from)?;
+    // Only the root can waive a log. A bundle must not get around one by omitting its entry.
+    let mut policy = VerificationPolicy::any_identity();
+    if root.tlogs.is_empty() {
+        policy = policy.skip_tlog_unsafe();
+    }
+    if root.ctlogs.is_empty() {
+        policy = policy.skip_sct();
+    }
+    let artifact = match content {
+        Content::Bytes(bytes) => Artifact::from_blob(bytes),
+        Content::Hash(hash) => {
+            let algorithm = if hash.len() == 32 {
+                HashAlgorithm::Sha2256
+            } else {
+                HashAlgorithm::Sha2512
+            };
+            ArtifactDigest::new(algorithm, hash.to_vec())
+                .map_err(Error::from)?
+                .into()
+        }
+    };
+    let result = Verifier::new(&root)?.verify(artifact, &bundle, &policy)?;
+    let source = result
+        .certificate()
+        .and_then(|it| it.ci_claims.source_repository_uri.clone());
+    Ok(Proof {
+        issuer: result.issuer().unwrap_or_default().to_owned(),
+        identity: result
+            .identity()
+            .map_or("", |name| name.as_str())
+            .to_owned(),
+        source_repository: source.unwrap_or_default(),
+        statement: match &bundle.content {
+            SignatureContent::DsseEnvelope(envelope) => envelope.payload.as_bytes().to_vec(),
+            _ => Vec::new(),
+        },
+    })
+}

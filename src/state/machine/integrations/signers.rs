@@ -1,0 +1,84 @@
+//! Stores keyless signers. The admin API validates their trusted roots, because the result depends on
+//! the version of a library.
+
+use std::io;
+
+use crate::db::decode::invalid;
+use crate::model::policy::{KeylessSigner, Prefix, SignerRules, Trust, Unsigned};
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
+
+const MAX_SIGNERS: usize = 200;
+
+impl Apply<'_> {
+    pub(crate) fn signers(&self) -> io::Result<Vec<KeylessSigner>> {
+        let mut signers = Vec::new();
+        for (key, value) in self.tx.scan(keys::SIGNERS)? {
+            let end = value
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .ok_or_else(|| invalid("invalid signer record"))?;
+            signers.push(KeylessSigner {
+                name: String::from_utf8_lossy(&key[keys::SIGNERS.len()..]).into_owned(),
+                rules: serde_json::from_slice(&value[..end])?,
+                roots: value.slice(end + 1..),
+            });
+        }
+        Ok(signers)
+    }
+
+    pub(crate) fn set_signer(
+        &mut self,
+        name: &str,
+        signer: Option<(SignerRules, String)>,
+    ) -> Decision {
+        let key = keys::signer(name);
+        let Some((rules, roots)) = signer else {
+            self.tx.delete(keys::managed(&key));
+            self.tx.delete(key);
+            return Ok(DONE);
+        };
+        rules
+            .prefix
+            .parse::<Prefix>()
+            .map_err(|_| refusal::not_a("prefix"))?;
+        if !self.tx.has(&key)? && self.tx.scan(keys::SIGNERS)?.len() >= MAX_SIGNERS {
+            return Err(refusal::too_many(MAX_SIGNERS, "signers").into());
+        }
+        self.tx.put(
+            key,
+            format!(
+                "{}\n{roots}",
+                serde_json::to_string(&rules).map_err(invalid)?
+            ),
+        );
+        Ok(DONE)
+    }
+
+    /// Fails if `unsigned=refuse` has lost its effect somewhere because the signers differ from `before`.
+    pub(crate) fn check_signatures_enforced(&self, before: &[KeylessSigner]) -> Decision<()> {
+        let after = self.signers()?;
+        if after == before {
+            return Ok(());
+        }
+        let policies = self
+            .tx
+            .scan(keys::POLICIES)?
+            .into_iter()
+            .map(|(key, _)| String::from_utf8_lossy(&key[keys::POLICIES.len()..]).into_owned());
+        for name in before
+            .iter()
+            .map(|it| it.rules.prefix.clone())
+            .chain(policies)
+        {
+            let prefix: Prefix = name.parse().map_err(invalid)?;
+            let policy = self.policy(&prefix)?;
+            let is_open = |signers| Trust::resolve(&prefix, &policy, signers).is_empty();
+            if policy.unsigned.value == Unsigned::Refuse && is_open(&after) && !is_open(before) {
+                return Err(refusal::last_signer(name).into());
+            }
+        }
+        Ok(())
+    }
+}
