@@ -60,7 +60,7 @@ enum Command {
   roadstead jobs
   roadstead jobs -o json")]
     Jobs,
-    /// List, inspect, pin and delete images
+    /// List, inspect, copy, block and delete images
     #[command(subcommand)]
     #[command(after_help = "Examples:
   roadstead image list team/app

@@ -61,6 +61,13 @@ impl<'a> Ledger<'a> {
         }
     }
 
+    pub async fn is_blocked(&self, digest: &Digest) -> Result<bool, TransferError> {
+        match self.image(&Reference::Digest(digest.clone())) {
+            Some((cluster, image)) => Ok(cluster.is_blocked(&image).await?),
+            None => Ok(false),
+        }
+    }
+
     /// Records that both sides have `digest`, unless `state` shows that this is impossible or
     /// unnecessary.
     pub async fn record(

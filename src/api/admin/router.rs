@@ -68,6 +68,7 @@ fn all_routes() -> Vec<Route> {
         gc::routes(),
         health::routes(),
         images::recycle_bin::routes(),
+        images::blocks::routes(),
         images::contents::routes(),
         images::copy::routes(),
         images::deletions::routes(),

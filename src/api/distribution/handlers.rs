@@ -219,6 +219,14 @@ pub(super) async fn get_manifest(
         is_head: request.method == Method::HEAD,
         address: caller.origin.client,
     };
+    if details.is_head
+        && matches!(reference, Reference::Tag(_))
+        && repository
+            .hides_from_push(&manifest.digest)
+            .map_err(crate::registry::Error::from)?
+    {
+        return Err(crate::registry::Error::ManifestUnknown.into());
+    }
     let warning = repository.admit(&manifest, details).await?;
     let mut response = if headers::is_not_modified(&request.headers, &manifest.digest) {
         StatusCode::NOT_MODIFIED.into_response()

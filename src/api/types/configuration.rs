@@ -56,6 +56,16 @@ sparse_structs! {
         providers: BTreeMap<String, DeclaredProvider>,
         replication: BTreeMap<String, ReplicationSpec>,
         signers: BTreeMap<String, SignerSpec>,
+        /// Blocks, keyed by manifest digest. They are never pruned.
+        blocks: BTreeMap<String, BlockSpec>,
+    }
+
+    /// The block of an image in every repository.
+    pub(crate) struct BlockSpec {
+        /// The text that clients get with the refusal.
+        reason: String,
+        /// Lifts the block, which must have this reason.
+        lifted: bool,
     }
 
     /// A Sigstore identity whose keyless signatures are trusted.

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod backups;
+mod blocks;
 mod configuration;
 mod copies;
 mod deletions;
@@ -32,6 +33,7 @@ mod webhooks;
 
 pub use accounts::*;
 pub(crate) use backups::*;
+pub(crate) use blocks::*;
 pub use configuration::*;
 pub use copies::*;
 pub use deletions::*;

@@ -13,6 +13,7 @@ use crate::api::types::{
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
 use crate::cli::connection::Client;
+use crate::cli::images::blocks::confirm_regions;
 use crate::cli::input;
 use crate::cli::output::{Failure, Format, confirm, print, time};
 use crate::util::terminal::escape_line;
@@ -125,12 +126,18 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     plan.applied = true;
     format.show(&plan, |plan| {
         format!("applied {} change(s)\n", plan.changes.len())
-    })
+    })?;
+    if plan.changes.iter().any(|change| change.section == "blocks") {
+        confirm_regions(&client).await?;
+    }
+    Ok(())
 }
 
 pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
     let configuration: Value = client
-        .get(&format!("{CONFIGURATION_PATH}?ci=true&signers=true"))
+        .get(&format!(
+            "{CONFIGURATION_PATH}?ci=true&signers=true&blocks=true"
+        ))
         .await?;
     format.show(&configuration, |value| {
         format!("{DUMP_HEADER}{}", to_yaml(value))

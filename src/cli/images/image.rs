@@ -18,7 +18,7 @@ use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::tags::{
     REQUEST_TIMEOUT, all_tags, format_size, repository_tags, short_digest,
 };
-use crate::cli::images::{copy, delete, find, scan_results};
+use crate::cli::images::{blocks, copy, delete, find, scan_results};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
 use crate::model::oci::{ImageName, RepositoryName};
@@ -104,6 +104,8 @@ pub enum Command {
         #[command(flatten)]
         how: DeleteArgs,
     },
+    #[command(flatten)]
+    Blocks(blocks::Command),
     /// Replicate an image to regions ahead of time
     ///
     /// The replicas remain until the image is deleted. To protect an image from pull-through cache eviction,
@@ -147,6 +149,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             search_and_sort(&mut response, &search, sort);
             format.show(&response, render_list)
         }
+        Command::Blocks(command) => blocks::run(command, &client, format).await,
         Command::Find(args) => find::run(&client, &args, format).await,
         Command::Where { image } => {
             let found: WithUsers<Where> = client.get(&format!("/api/v1/images/{image}")).await?;

@@ -1,5 +1,6 @@
 //! Commands that inspect and delete registry content: `roadstead image`, `repo` and `risk`.
 
+pub mod blocks;
 mod copy;
 pub mod delete;
 pub mod find;

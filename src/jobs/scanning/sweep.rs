@@ -42,7 +42,9 @@ impl Criteria {
     pub fn lane(&self, view: &View, image: &Image) -> io::Result<Option<Lane>> {
         let record = view.held_manifest(&image.repository, &image.digest)?;
         // Internal manifests are the reports that the registry itself attached.
-        if record.is_none_or(|record| record.internal) {
+        if record.is_none_or(|record| record.internal)
+            || view.manifest_block(&image.digest)?.is_some()
+        {
             return Ok(None);
         }
         if let Some((database, adapter_hash)) =

@@ -47,6 +47,8 @@ pub struct Worker {
     /// The sweeps for unscanned images and for outdated results, in that order.
     sweeps: [Sweep; 2],
     resweep_at: Option<Instant>,
+    /// Sweeps skip blocked images, so they are repeated when this changes.
+    last_unblock: u64,
     /// The position in the node's feed of newly stored manifests.
     arrivals_cursor: u64,
     in_flight: FuturesUnordered<BoxFuture<'static, Event>>,
@@ -70,6 +72,7 @@ impl Worker {
             queue: Queue::default(),
             sweeps: [Lane::Unscanned, Lane::Rescan].map(Sweep::new),
             resweep_at: None,
+            last_unblock: 0,
             arrivals_cursor: 0,
             in_flight: FuturesUnordered::new(),
             info: None,
@@ -108,6 +111,10 @@ impl Worker {
 
     /// Queues new images and one page of each sweep. Returns whether a sweep advanced.
     async fn fill_queue(&mut self) -> io::Result<bool> {
+        let last_unblock = self.context.metadata.view().last_unblock()?;
+        if std::mem::replace(&mut self.last_unblock, last_unblock) != last_unblock {
+            self.resweep_at = Some(Instant::now());
+        }
         if self
             .resweep_at
             .take_if(|at| *at <= Instant::now())

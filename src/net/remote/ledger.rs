@@ -30,6 +30,15 @@ fn path(image: &ImageName, peer: &str) -> String {
 }
 
 impl Remote {
+    /// Returns whether the cluster blocks an image. An earlier release blocks none.
+    pub(crate) async fn is_blocked(&self, image: &ImageName) -> Result<bool, RemoteError> {
+        match self.get_body("", &path(image, ""), MAX_STATE_BYTES).await {
+            Err(RemoteError::NotThere(_) | RemoteError::Refused(..)) => Ok(false),
+            body => Ok(serde_json::from_slice::<serde_json::Value>(&body?)
+                .is_ok_and(|state| state["is_blocked"] == true)),
+        }
+    }
+
     /// Reads the ledger entry of `image`. Returns `None` if the server runs an older release or
     /// rejects the call, as it does without a login.
     pub async fn sync_state(

@@ -1,4 +1,4 @@
-//! Enforces the signature and vulnerability policies on manifest reads.
+//! Enforces blocks and the signature and vulnerability policies on manifest reads.
 //!
 //! This file gathers what is known about the image (`ManifestEvidence`) and the caller, and
 //! `policy::admission` decides. Policies, accounts and scan results come from local state, so an
@@ -60,6 +60,9 @@ impl Repository {
         view: &View,
         image: &Digest,
     ) -> Result<Option<String>, Error> {
+        if let Some(reason) = view.image_block(image)? {
+            return Ok(Some(reason));
+        }
         let (policy, now_ms) = (
             view.policy(&(&self.name).into())?,
             self.registry.metadata().wall_ms(),
@@ -111,6 +114,13 @@ impl Repository {
         }
     }
 
+    /// Returns whether a client that is pushing must be told that a tag with this image is missing.
+    /// After a 403, containerd and BuildKit would not replace a blocked image.
+    pub(crate) fn hides_from_push(&self, image: &Digest) -> io::Result<bool> {
+        let has_push_token = self.principal.scopes.is_some() && self.rights.has_any(Rights::PUSH);
+        Ok(has_push_token && self.registry.view().manifest_block(image)?.is_some())
+    }
+
     async fn decide_pull(
         &self,
         manifest: &StoredManifest,
@@ -129,10 +139,14 @@ impl Repository {
         {
             return Ok(Admission::Allow);
         }
-        if !view.checks_pulls(&self.name)? {
-            return Ok(Admission::Allow);
+        let validity = view.checks_pulls(&self.name)?.then(validity).transpose()?;
+        // Read after the log index, so that an approval cannot hide a block.
+        if let Some(reason) = view.manifest_block(&manifest.digest)? {
+            return Ok(Admission::Deny(reason));
         }
-        let validity = validity()?;
+        let Some(validity) = validity else {
+            return Ok(Admission::Allow);
+        };
         // Read the policy again, so that it is at least as new as the log index in `validity`.
         let policy = view.policy(&(&self.name).into())?;
         let facts = Box::pin(self.gather_image_facts(&view, &policy, manifest, now_ms)).await?;

@@ -79,6 +79,11 @@ impl Repository {
         let checked = source.freshen(reference, Budget::default()).await?;
         warnings.extend(checked.and_then(|checked| checked.warning));
         let image = source.manifest(reference, Budget::default()).await?.value;
+        if let Some(reason) = view.image_block(&image.digest)? {
+            return Err(Error::Denied(format!(
+                "{reason}. It can be copied only after `roadstead image unblock`"
+            )));
+        }
         let mut previous = None;
         if let Some(tag) = &request.tag {
             previous = view.tag(&self.name, tag)?;

@@ -1,4 +1,4 @@
-//! Applies the `min-age` and `signed-by` policies to upstream images before they are cached.
+//! Applies blocks, `min-age` and `signed-by` to upstream images before they are cached.
 //!
 //! `min-age` delays a new image until it has reached a given age, and `signed-by` requires a
 //! signature by a trusted key. An image that is already cached stays cached, even if a policy would
@@ -6,7 +6,7 @@
 
 use std::io;
 
-use crate::model::oci::{Digest, made_ms};
+use crate::model::oci::{Digest, Reference, made_ms};
 use crate::model::policy::{Effective, Prefix};
 use crate::model::proto::state::v1 as pb;
 use crate::model::units::approximate_duration;
@@ -102,6 +102,30 @@ impl UpstreamCache {
             }
             let reason = "is not signed by a trusted key".to_owned();
             return deny(reason, "signed-by", &policy.signers.from);
+        }
+        Ok(())
+    }
+
+    /// Fails with `Denied` if a block covers the manifest or one of `platforms`. The manifest is then
+    /// cached without a tag, which extends its block to its platforms and saves fetching it again.
+    pub(super) async fn check_blocks(
+        &self,
+        origin: &Origin,
+        fetched: &FetchedManifest,
+        platforms: &[Digest],
+    ) -> Result<(), Error> {
+        for part in [&fetched.digest].into_iter().chain(platforms) {
+            if let Some(reason) = self.node.view().manifest_block(part)? {
+                let reference = Reference::Digest(fetched.digest.clone());
+                if self.node.metadata.has_recent_quorum()
+                    && let Err(error) = self
+                        .commit_manifest(origin, &reference, None, fetched.clone())
+                        .await
+                {
+                    tracing::warn!(%reference, %error, "failed to record a blocked manifest");
+                }
+                return Err(Error::Denied(reason));
+            }
         }
         Ok(())
     }

@@ -175,6 +175,7 @@ impl UpstreamCache {
         }
         let fetched = origin.manifest(&reference.to_string()).await?;
         self.check_policies(origin, &fetched, true).await?;
+        self.check_blocks(origin, &fetched, &[]).await?;
         progress.send_replace(Progress::Fetched(StoredManifest {
             digest: fetched.digest.clone(),
             media_type: parse(origin, &fetched)?.media_type,
@@ -210,6 +211,11 @@ impl UpstreamCache {
                 return record(Some(digest), false).await;
             }
             Err(RemoteError::NotThere(_)) => return record(None, true).await,
+            Ok(Some(digest)) if self.node.view().has_manifest(&origin.repository, &digest)? => {
+                if let Some(reason) = self.node.view().image_block(&digest)? {
+                    return Err(Error::Denied(reason));
+                }
+            }
             Ok(_) => {}
             Err(error) => return Err(upstream_error(error)),
         }
@@ -224,6 +230,8 @@ impl UpstreamCache {
         progress.send_replace(Progress::Downloading);
         self.check_policies(origin, &fetched, false).await?;
         let manifest = parse(origin, &fetched)?;
+        self.check_blocks(origin, &fetched, &child_manifests(&manifest))
+            .await?;
         check_pinned_platforms(origin, tag, &manifest, &fetched)?;
         self.fetch_tag_update(origin, &manifest, &fetched, cached_digest.as_ref())
             .await?;

@@ -77,6 +77,9 @@
 //! & provider:NAME              the networks from which the users of the provider may log in
 //! < ISSUER 0 ACCOUNT           empty: the CI identity trusts the issuer
 //! ( NAME                       SignerRules as JSON, and a line for each trusted root
+//! * DIGEST                     BlockRecord, as JSON: no client may read the manifest
+//! / DIGEST DIGEST              empty: a manifest, then a block that covers it
+//! -                            the log index at which a block was last lifted
 //! + ACCOUNT                    empty: the CI identity is combined with other matching identities
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! & ACCOUNT                    the networks from which the account may be used, as text
@@ -136,7 +139,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -334,6 +337,23 @@ pub(crate) fn scan_summary(digest: &Digest) -> Vec<u8> {
 
 pub(crate) fn inspection(digest: &Digest) -> Vec<u8> {
     with_digest(b'0', digest)
+}
+
+pub(crate) const BLOCKS: &[u8] = b"*";
+pub(crate) const LAST_UNBLOCK: &[u8] = b"-";
+pub(crate) const BLOCKED_PARTS: &[u8] = b"/";
+
+pub(crate) fn block(digest: &Digest) -> Vec<u8> {
+    with_digest(BLOCKS[0], digest)
+}
+
+/// Returns the prefix of the blocks that cover a manifest.
+pub(crate) fn blocks_covering(part: &Digest) -> Vec<u8> {
+    with_digest(BLOCKED_PARTS[0], part)
+}
+
+pub(crate) fn blocked_part(part: &Digest, block: &Digest) -> Vec<u8> {
+    [blocks_covering(part), encoded_digest(block)].concat()
 }
 
 pub fn manifest_bytes(digest: &Digest) -> Vec<u8> {

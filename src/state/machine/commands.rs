@@ -86,6 +86,7 @@ impl Apply<'_> {
                 reporter,
                 paths,
             } => self.record_paths(&name, &reporter, &paths),
+            Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
         }
     }

@@ -113,6 +113,10 @@ impl Apply<'_> {
 
     fn configuration_step(&mut self, step: &pb::ConfigurationStep, checks_ack: bool) -> Decision {
         let body = step.body.as_ref().ok_or_else(refusal::empty_step)?;
+        // A block is never managed, so pruning cannot lift it.
+        if let Some(block @ Extension::SetBlock { .. }) = Extension::of_step(body) {
+            return self.extension(block);
+        }
         let key = object_key(body);
         if step.prune && !self.tx.has(&keys::managed(&key))? {
             return Err(refusal::not_managed().into());

@@ -12,6 +12,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::topology::Role;
+use crate::state::machine::images::blocks::BlockRecord;
 
 const CARRIER_NAME: &str = "+extension";
 
@@ -44,6 +45,11 @@ pub(crate) enum Extension {
         name: String,
         reporter: String,
         paths: PathRecord,
+    },
+    /// Blocks a digest, or lifts its block.
+    SetBlock {
+        digest: String,
+        block: Option<BlockRecord>,
     },
     /// Stores a keyless signer with its trusted roots, or removes it.
     SetSigner {

@@ -152,6 +152,14 @@ pub(crate) fn rebuild(
             Ok(())
         })
     })?;
+    // Either of the two kinds of records restores a block.
+    for kind in [keys::BLOCKS, keys::BLOCKED_PARTS] {
+        each(found, kind, |key, _| {
+            let (first, rest) = split_digest(&key[1..])?;
+            let digest = keys::take_digest(rest).map_or(first.clone(), |(block, _)| block);
+            change(to, |apply| apply.restore_block(&digest, &first))
+        })?;
+    }
     Ok(lost)
 }
 
@@ -325,6 +333,15 @@ impl Apply<'_> {
             }
         }
         Ok(true)
+    }
+
+    /// Makes the block of `digest` cover `part`, and recreates the records that it has lost.
+    fn restore_block(&mut self, digest: &Digest, part: &Digest) -> io::Result<()> {
+        let mut block = self.block(digest)?.unwrap_or_default();
+        block.parts.push(part.to_string());
+        self.tx
+            .put(keys::block(digest), serde_json::to_vec(&block)?);
+        catch_refusal(self.set_block(&digest.to_string(), Some(block))).map(drop)
     }
 
     /// Creates a tag unless it exists. Returns false if its manifest is lost.

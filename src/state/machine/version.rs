@@ -151,6 +151,8 @@ pub(crate) const VERSION_WITH_REGION_REPLACEMENT: u32 = 15;
 pub(crate) const VERSION_WITH_REVOKED_SECRETS: u32 = 15;
 /// Records which stores have adopted the blobs of another cluster.
 pub(crate) const VERSION_WITH_FOREIGN_BLOBS: u32 = 15;
+/// Adds blocked digests.
+pub(crate) const VERSION_WITH_BLOCKS: u32 = 15;
 /// Adds keyless Sigstore signers.
 pub(crate) const VERSION_WITH_KEYLESS_SIGNERS: u32 = 15;
 /// The `findings` policy blocks SIF and Wasm artifacts.
@@ -258,6 +260,7 @@ fn of_extensions(body: &Body) -> Option<u32> {
         Extension::MarkUnlisted { .. } => VERSION_WITH_LASTING_REPORTS,
         Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
+        Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
     };
     match body {

@@ -35,6 +35,11 @@ pub trait Kind: Serialize + Sized {
         true
     }
 
+    /// Returns whether the settings declare that the object must not exist. `put` then deletes it.
+    fn is_removal(&self) -> bool {
+        false
+    }
+
     /// Converts a record to settings in a canonical form. Records with equal descriptions and
     /// secrets count as equal.
     fn describe(record: &Self::Record, placeholders: &Placeholders) -> Self;

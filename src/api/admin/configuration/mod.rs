@@ -5,6 +5,7 @@
 //! a file, and `single` serves the routes.
 
 mod accounts;
+mod blocks;
 mod carried_over;
 mod ci;
 mod integrations;

@@ -62,6 +62,7 @@ pub fn dump(view: &View) -> io::Result<Declared> {
         providers: dump_section(view)?,
         replication: dump_section(view)?,
         signers: dump_section(view)?,
+        blocks: dump_section(view)?,
     };
     // A mapping to a deleted group has no effect, and would make the dump invalid.
     let groups = &configuration.groups;
@@ -190,9 +191,11 @@ impl Planner<'_> {
             warnings: Vec::new(),
         };
         let (new, steps) = spec.put(&mut object, old)?;
-        let mut fields = diff::<K>(old, Some(&new))?;
+        let mut fields = diff::<K>(old, Some(&new).filter(|_| !spec.is_removal()))?;
         fields.extend(object.changed_secrets);
         let action = match old {
+            None if spec.is_removal() => return Ok(None),
+            Some(_) if spec.is_removal() => ConfigurationAction::Delete,
             None => ConfigurationAction::Create,
             Some(_) if fields.is_empty() => return Ok(None),
             Some(_) => ConfigurationAction::Update,
@@ -283,5 +286,6 @@ pub fn plan(context: &Context, mut configuration: Declared) -> io::Result<Planne
     planner.section(&configuration.providers)?;
     planner.section(&configuration.replication)?;
     planner.section(&configuration.signers)?;
+    planner.section(&configuration.blocks)?;
     planner.finish()
 }

@@ -7,11 +7,11 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Ro
 use crate::api::admin::call::{QueryParams, parse_query};
 use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
-use crate::api::admin::effects::Transition;
-use crate::api::types::MAX_CONFIGURATION_BYTES;
+use crate::api::admin::effects::{Transition, blocks};
 use crate::api::types::{
     ApplyRequest, ConfigurationChange, ConfigurationPlan, ConfigurationProblem, Declared,
 };
+use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::state::machine::version::VERSION_WITH_APPLY;
@@ -32,7 +32,8 @@ pub fn routes() -> Vec<Route> {
         .summary("Get the configuration, with placeholders for secrets")
         .response::<Declared>()
         .query_param("ci", "`true` to include the CI identities")
-        .query_param("signers", "`true` to include the keyless signers"),
+        .query_param("signers", "`true` to include the keyless signers")
+        .query_param("blocks", "`true` to include the blocked digests"),
         Route::post(
             "/api/v1/configuration/plan",
             preview,
@@ -71,6 +72,7 @@ async fn show(
     let mut configuration = api.walk(dump).await?;
     // An earlier client cannot parse or apply these sections.
     configuration.ci.retain(|_, _| wants("ci"));
+    configuration.blocks.retain(|_, _| wants("blocks"));
     configuration.signers.retain(|_, _| wants("signers"));
     Ok(Json(configuration))
 }
@@ -142,6 +144,17 @@ async fn add_effects(api: &Api, caller: &Caller, planned: &mut Planned) -> Resul
     let all = Transition::new(api.metadata.view(), after)?
         .effects(api, caller)
         .await?;
+    let deadline = tokio::time::Instant::now() + blocks::PREVIEW_TIMEOUT;
+    for change in &mut planned.plan.changes {
+        if let ("blocks", ConfigurationAction::Create, Ok(digest)) =
+            (change.section.as_str(), &change.action, change.name.parse())
+        {
+            change.warnings = blocks::warnings(
+                api.walk(move |view| blocks::preview(view, &digest, deadline))
+                    .await?,
+            );
+        }
+    }
     for ((section, name), effects) in all {
         let mut changes = planned.plan.changes.iter_mut();
         if let Some(change) =

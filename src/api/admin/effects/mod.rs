@@ -1,6 +1,7 @@
 //! Computes what a change of the configuration does to images, by comparing the states before and
 //! after it. The policy, upstream and scanner routes and `apply` all report these effects.
 
+pub(crate) mod blocks;
 mod deletions;
 mod exposure;
 mod networks;

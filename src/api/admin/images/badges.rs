@@ -140,6 +140,15 @@ impl PullChecker<'_> {
 
     /// Returns the strictest decision for any of `manifests`, or the reason why it is unknown.
     async fn decide(&self, manifests: Option<&[Digest]>) -> Result<Admission, String> {
+        for digest in manifests.unwrap_or_default() {
+            if let Some(reason) = self
+                .view
+                .manifest_block(digest)
+                .map_err(|error| error.to_string())?
+            {
+                return Ok(Admission::Deny(reason));
+            }
+        }
         if !self.checks_pulls {
             return Ok(Admission::Allow);
         }

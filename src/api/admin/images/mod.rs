@@ -2,6 +2,7 @@
 //! appears not to exist.
 
 mod badges;
+pub mod blocks;
 mod complete;
 pub mod contents;
 pub mod copy;

@@ -190,7 +190,13 @@ fn check(
             }
         }
     };
-    let checks_pulls = view.checks_pulls(repository)?;
+    let checks_pulls = view.checks_pulls(repository)?
+        || digest
+            .as_ref()
+            .map(|it| view.image_block(it))
+            .transpose()?
+            .flatten()
+            .is_some();
     Ok(Checked {
         to_admit: digest.filter(|_| checks_pulls),
         image,

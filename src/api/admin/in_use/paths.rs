@@ -30,6 +30,9 @@ pub fn plan(view: &View, images: &HashSet<ImageName>) -> io::Result<Option<Probe
         .filter_map(|image| Some((image, view.resolve_image(image).transpose()?)));
     for (ImageName { repository, .. }, manifest) in stored.take(MAX_CANDIDATES) {
         let (manifest, mut remaining) = (manifest?, MAX_CANDIDATES);
+        if view.manifest_block(&manifest)?.is_some() {
+            continue;
+        }
         let policy = view.policy(&repository.into())?;
         let parts = view.image(repository, &manifest, &mut remaining)?;
         for (blob, size) in parts.unwrap_or_default().blobs {

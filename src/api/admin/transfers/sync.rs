@@ -13,7 +13,7 @@ use crate::api::admin::call::{
 };
 use crate::api::types::SyncedDigest;
 use crate::model::access::Rights;
-use crate::model::oci::ImageName;
+use crate::model::oci::{ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::sync::{Origin, SyncState};
@@ -62,6 +62,8 @@ struct WithChildren {
     state: SyncState,
     /// The manifests that the image lists, if it exists here.
     children: Option<Vec<String>>,
+    /// Whether a block covers the image or one of its platforms.
+    is_blocked: bool,
 }
 
 /// Reads the state of the image that the request names.
@@ -100,16 +102,23 @@ async fn show(
     path: PathParam,
     query: QueryParams<PeerQuery>,
 ) -> ApiResult<WithChildren> {
-    let (_, _, mut state) = read(&api, &caller, path, query).await?;
+    let (image, _, mut state) = read(&api, &caller, path, query).await?;
     // An export has to work without a quorum.
     state.can_record &= api.metadata.read(|_| Ok(())).await?.staleness.is_none();
     let digest = state.digest.as_ref().and_then(|digest| digest.parse().ok());
+    let is_blocked = match (&image.reference, &digest) {
+        (Reference::Digest(digest), _) | (_, Some(digest)) => {
+            api.metadata.view().image_block(digest)?.is_some()
+        }
+        _ => false,
+    };
     let record = digest
         .map(|digest| api.metadata.view().manifest_record(&digest))
         .transpose()?
         .flatten();
     Ok(Json(WithChildren {
         state,
+        is_blocked,
         children: record.map(|record| record.children),
     }))
 }

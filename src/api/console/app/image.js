@@ -4,6 +4,7 @@ import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { AttachedTo, Attachments, attachmentOf } from './attachments.js';
 import { ImageFacts } from './badges.js';
+import { BlockImage } from './blocks.js';
 import { platform, readConfig } from './config.js';
 import { Delete, useDeletion } from './deletion.js';
 import { Findings } from './findings.js';
@@ -118,6 +119,7 @@ function Actions({ image, tag, attachment, me, onDeleted, reload }) {
     ${mayPromote(me) && !attachment && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
     ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" kind=${attachment?.kind} done=${done} />`}
     ${canDelete && html`<${Delete} label="Delete ${attachment?.kind ?? 'image'} …" name="${repository}@${digest}" kind=${attachment?.kind} done=${done} />`}
+    ${!attachment && me.administers.includes('*') && html`<${BlockImage} digest=${digest} done=${reload} />`}
     ${!attachment && html`<${Hold} repository=${repository} digest=${digest} me=${me} done=${reload} />`}</div>`;
 }
 

@@ -2,6 +2,7 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
+import { Blocks } from './blocks.js';
 import KEYS from './policy-keys.js';
 import { hasControl, readValue, valueFields } from './policy-value.js';
 import { RETENTION_KEYS, Retention, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
@@ -69,5 +70,6 @@ export default function PoliciesPage({ isAdmin, me, rest }) {
       ${told.policies.length ? html`<${Table} stacked of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
         : html`<p class="quiet">${isAdmin ? 'No policies yet.' : 'No policies are set on prefixes that you administer.'}</p>`}`}<//>
     <${Retention} prefix=${rest} me=${me} done=${live.again} />
+    ${isAdmin && html`<${Blocks} />`}
     <${Holds} /><${Command} text="roadstead policy show">CLI equivalent:<//>`;
 }

@@ -206,6 +206,9 @@ impl Apply<'_> {
             return Ok(pb::outcome::Result::NeedReceipts(need));
         }
         let created = self.store_manifest(put, &push)?;
+        if created && !push.children.is_empty() {
+            self.extend_blocks(&push.digest)?;
+        }
         let mut record = pb::RepositoryManifestRecord {
             pushed_at_ms: put.pushed_at_ms,
             actor: put.actor.clone(),

@@ -1,5 +1,6 @@
 //! Commands that store manifests and tags, and the records that are derived from them.
 
+pub(crate) mod blocks;
 pub(super) mod indexes;
 pub(super) mod links;
 pub(super) mod manifests;

@@ -1,5 +1,6 @@
 //! Queries for manifests, tags and the records that are derived from them.
 
+mod blocks;
 pub(super) mod completeness;
 pub(super) mod contents;
 pub(crate) mod copies;

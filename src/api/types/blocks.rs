@@ -1,0 +1,50 @@
+//! Bodies of the routes for blocked digests.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewBlock {
+    /// The text that clients get with the refusal.
+    pub reason: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Block {
+    pub digest: String,
+    pub reason: String,
+    pub by: String,
+    pub at_ms: u64,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Blocks {
+    /// Newest first.
+    pub blocks: Vec<Block>,
+    /// The regions that did not confirm that they have every block.
+    pub pending_regions: BTreeSet<String>,
+}
+
+/// The images and Kubernetes clusters that a block affects.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BlockPreview {
+    pub digest: String,
+    /// The tags of the image and its platforms. An image without a tag is listed by digest.
+    pub images: BTreeSet<String>,
+    /// The other indexes that list a blocked manifest.
+    pub sharing: BTreeSet<String>,
+    /// The clusters that report any of these images as in use.
+    pub clusters: BTreeSet<String>,
+    pub notes: Vec<String>,
+}
+
+/// A block that was placed or lifted.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BlockChange {
+    pub digest: String,
+    /// The regions that did not confirm the change. They apply it when they reconnect.
+    pub pending_regions: BTreeSet<String>,
+}

@@ -1,0 +1,168 @@
+//! `roadstead image block`, `unblock` and `blocks`: manages the digests that no client may pull.
+
+use std::collections::BTreeSet;
+
+use reqwest::Method;
+
+use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
+use crate::cli::connection::Client;
+use crate::cli::output::{self, Columns, Failure, Format};
+use crate::model::oci::{Digest, ImageName};
+
+const BLOCKS_PATH: &str = "/api/v1/blocks";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Block an image in every repository and region
+    ///
+    /// No client can pull the image or its platforms, even if it is pushed or cached later. Nothing is
+    /// deleted. Exits with code 1 if a region has not confirmed the block.
+    #[command(
+        after_help = "Examples:\n  roadstead image block team/app:v1 --reason 'Compromised, see INC-42'"
+    )]
+    Block {
+        /// Manifest digest, or REPO:TAG for the digest that the tag has now
+        #[arg(value_parser = parse_image)]
+        image: String,
+        /// Send this text to the clients whose pulls are refused
+        #[arg(long, value_name = "TEXT", required_unless_present = "dry_run")]
+        reason: Option<String>,
+        /// List the affected tags and clusters without blocking the image
+        #[arg(long)]
+        dry_run: bool,
+        /// Skip the confirmation prompt
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Lift the block of an image
+    Unblock {
+        /// Manifest digest, or REPO:TAG for the digest that the tag has now
+        #[arg(value_parser = parse_image)]
+        image: String,
+    },
+    /// List blocked digests
+    ///
+    /// Exits with code 1 if a region has not confirmed them.
+    Blocks,
+}
+
+/// Accepts a tag, or a digest after any name, as advisories and Pods show it.
+fn parse_image(text: &str) -> Result<String, String> {
+    match text.split_once('@') {
+        Some((_, digest)) => digest
+            .parse::<Digest>()
+            .map(|it| it.to_string())
+            .map_err(|error| error.to_string()),
+        None if !text.contains(':') => Err("specify sha256:HEX or REPO:TAG".to_owned()),
+        None => text
+            .parse::<ImageName>()
+            .map(|_| text.to_owned())
+            .map_err(|error| error.to_string()),
+    }
+}
+
+pub async fn run(command: Command, client: &Client, format: Format) -> Result<(), Failure> {
+    let path = |image: &str| format!("{BLOCKS_PATH}/{image}");
+    let pending = match command {
+        Command::Block {
+            image,
+            reason,
+            dry_run,
+            yes,
+        } => {
+            let preview: BlockPreview = client.get(&path(&image)).await?;
+            let Some(reason) = reason.filter(|_| !dry_run) else {
+                return format.show(&preview, |it| {
+                    render_preview(it) + "dry run: nothing was changed\n"
+                });
+            };
+            match format {
+                Format::Table => output::print(&render_preview(&preview))?,
+                Format::Json => preview
+                    .notes
+                    .iter()
+                    .for_each(|note| output::eprint(&format!("warning: {note}\n"))),
+            }
+            if !output::confirm("Block this image?", yes)? {
+                return Ok(());
+            }
+            let change = place(client, &path(&preview.digest), &NewBlock { reason }).await?;
+            format.show(&change, |BlockChange { digest, .. }| format!(
+                "blocked {digest}\nthe block does not reach running containers, node caches, peer mirrors, edge sites, or clients \
+                 that fall back to an upstream\nundo: roadstead image unblock {digest}\n"
+            ))?;
+            change.pending_regions
+        }
+        Command::Unblock { image } => {
+            let change: BlockChange = client.call(Method::DELETE, &path(&image)).await?;
+            format.show(&change, |it| format!("lifted the block of {}\n", it.digest))?;
+            change.pending_regions
+        }
+        Command::Blocks => {
+            let list: Blocks = client.get(BLOCKS_PATH).await?;
+            format.show(&list, |list| {
+                Columns::of(&list.blocks)
+                    .column("DIGEST", |it| &it.digest)
+                    .column("SINCE", |it| output::time(it.at_ms))
+                    .column("BY", |it| &it.by)
+                    .column("REASON", |it| &it.reason)
+                    .render()
+            })?;
+            list.pending_regions
+        }
+    };
+    require_none(pending)
+}
+
+/// Tries each server in turn. Unlike most changes, a block can safely be repeated.
+async fn place(client: &Client, path: &str, block: &NewBlock) -> Result<BlockChange, Failure> {
+    let mut remaining = client.filter_servers(|_| true);
+    loop {
+        match (
+            remaining.send(Method::PUT, path, block).await,
+            remaining.servers(),
+        ) {
+            (Err(failure), [first, _, ..]) if !failure.is_refused() => {
+                remaining = remaining.filter_servers(|server| server != first)
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+/// Fails unless every region confirms that it has the current blocks.
+pub async fn confirm_regions(client: &Client) -> Result<(), Failure> {
+    require_none(client.get::<Blocks>(BLOCKS_PATH).await?.pending_regions)
+}
+
+fn require_none(pending_regions: BTreeSet<String>) -> Result<(), Failure> {
+    if pending_regions.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::other(
+        format!(
+            "{} did not confirm the current blocks, and may serve a blocked image until reconnected",
+            Vec::from_iter(pending_regions).join(", ")
+        ),
+        "reconnect or stop these regions, because clients try the next one after a refusal; check again with `roadstead image blocks`",
+    ))
+}
+
+fn render_preview(preview: &BlockPreview) -> String {
+    let mut text = format!("digest: {}\n", preview.digest);
+    for (label, names) in [
+        ("affected images", &preview.images),
+        ("other indexes that share a platform", &preview.sharing),
+        ("clusters that report them as in use", &preview.clusters),
+    ] {
+        text += &format!("{label}:{}\n", if names.is_empty() { " none" } else { "" });
+        text.extend(names.iter().map(|name| format!("  {name}\n")));
+    }
+    text.extend(
+        preview
+            .notes
+            .iter()
+            .map(|note| format!("warning: {note}\n")),
+    );
+    text
+}

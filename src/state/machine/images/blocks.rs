@@ -1,0 +1,96 @@
+//! Blocks, which keep every client from reading a manifest in any repository.
+//!
+//! Invariant: a block covers its digest and the manifests below it, from when their index is first
+//! stored until the block is lifted. Deleting the index does not uncover them.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+use crate::db::decode::invalid;
+use crate::model::oci::Digest;
+use crate::state::keys;
+use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::refusal;
+
+/// Bounds the work of one log entry. It exceeds the number of manifests that one index can list.
+const MAX_PARTS: usize = 5000;
+
+/// Stored as JSON.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BlockRecord {
+    pub reason: String,
+    pub by: String,
+    pub at_ms: u64,
+    /// The covered digests. Ignored in a command.
+    pub parts: Vec<String>,
+}
+
+impl Apply<'_> {
+    pub(crate) fn block(&self, digest: &Digest) -> io::Result<Option<BlockRecord>> {
+        Ok(self
+            .tx
+            .get(&keys::block(digest))?
+            .map(|json| serde_json::from_slice(&json))
+            .transpose()?)
+    }
+
+    /// Returns `image` and the manifests below it, which a block of it covers or would cover.
+    pub(crate) fn block_parts(&self, image: &Digest) -> io::Result<BTreeSet<Digest>> {
+        let known = self.block(image)?.unwrap_or_default().parts;
+        let mut parts = BTreeSet::from_iter(
+            known
+                .iter()
+                .flat_map(|part| part.parse())
+                .chain([image.clone()]),
+        );
+        let mut pending = VecDeque::from_iter(parts.clone());
+        while let Some(index) = pending.pop_front().filter(|_| parts.len() < MAX_PARTS) {
+            for child in self.manifest_record(&index)?.child_digests()? {
+                if parts.len() < MAX_PARTS && parts.insert(child.clone()) {
+                    pending.push_back(child);
+                }
+            }
+        }
+        Ok(parts)
+    }
+
+    pub(crate) fn set_block(&mut self, digest: &str, block: Option<BlockRecord>) -> Decision {
+        let digest: Digest = digest.parse().map_err(|_| refusal::not_a("digest"))?;
+        if let Some(block) = block {
+            self.store_block(&digest, block)?;
+        } else {
+            for part in self.block_parts(&digest)? {
+                self.tx.delete(keys::blocked_part(&part, &digest));
+            }
+            self.tx.delete(keys::block(&digest));
+            self.tx.put(
+                keys::LAST_UNBLOCK.to_vec(),
+                self.index.to_be_bytes().to_vec(),
+            );
+        }
+        Ok(DONE)
+    }
+
+    /// Extends the blocks that cover `index`, which was just stored, to its children.
+    pub(super) fn extend_blocks(&mut self, index: &Digest) -> io::Result<()> {
+        for digest in self.digests_under(&keys::blocks_covering(index), MAX_PARTS)? {
+            self.store_block(&digest, self.block(&digest)?.unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
+    fn store_block(&mut self, digest: &Digest, mut block: BlockRecord) -> io::Result<()> {
+        let parts = self.block_parts(digest)?;
+        for part in &parts {
+            self.tx.put(keys::blocked_part(part, digest), Vec::new());
+        }
+        block.parts = parts.iter().map(Digest::to_string).collect();
+        self.tx.put(
+            keys::block(digest),
+            serde_json::to_vec(&block).map_err(invalid)?,
+        );
+        Ok(())
+    }
+}
