@@ -73,6 +73,11 @@ pub(super) struct Components {
 
 /// Reads.
 impl Metadata {
+    /// Fails if the metadata volume is down to its reserve.
+    pub(crate) fn check_free_space(&self) -> std::io::Result<()> {
+        self.inner.node.check_free_space()
+    }
+
     /// Returns a view of the locally applied state, which may be stale.
     pub fn view(&self) -> View {
         self.inner.node.view()

@@ -12,6 +12,7 @@ pub mod oci;
 pub(crate) mod origin;
 pub mod policy;
 pub mod proto;
+pub(crate) mod pulls;
 pub mod scanner;
 pub(crate) mod secret;
 pub mod spelling;

@@ -21,6 +21,7 @@ use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::repair::Repairer;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::pull::prefetch::Prefetcher;
+use crate::registry::pull::records::PullRecords;
 use crate::registry::pull::tracker::PullTracker;
 use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
@@ -50,6 +51,7 @@ pub(super) struct Inner {
     pub fetcher: Arc<BlobFetcher>,
     pub prefetcher: Arc<Prefetcher>,
     pub pull_tracker: Arc<PullTracker>,
+    pub pull_records: Arc<PullRecords>,
     pub inventory: Arc<Inventory>,
     pub replicator: Arc<Replicator>,
     pub manifest_writer: Arc<ManifestWriter>,
@@ -98,6 +100,7 @@ impl Registry {
         drain: Drain,
         storage: StorageBackend,
         pull_tracker: PullTracker,
+        pull_records: PullRecords,
     }
 
     /// Returns the region of this node.

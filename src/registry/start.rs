@@ -26,6 +26,7 @@ use crate::registry::placement::queue::RepairQueue;
 use crate::registry::placement::repair::Repairer;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::pull::prefetch::Prefetcher;
+use crate::registry::pull::records::PullRecords;
 use crate::registry::pull::tracker::PullTracker;
 use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
@@ -164,6 +165,7 @@ impl Registry {
             StorageBackend::new(&node, &local, &inventory, &scrub_state, parts.bucket_access);
         let inner = share(Inner {
             pull_tracker: PullTracker::new(&node),
+            pull_records: PullRecords::new(&node),
             node,
             local_blobs: local,
             links,
@@ -216,6 +218,7 @@ impl Registry {
         node.spawn_after_boot(scrubber.clone().resolve_findings());
         node.spawn_after_boot(scrubber.clone().clean_quarantine());
         node.spawn_after_boot(scrubber.clone().recover_objects());
+        tasks.spawn(inner.pull_records.clone().run());
         tasks.spawn_until_stop(inner.pull_tracker.clone().report_pulls());
         tasks.spawn_until_stop(inner.upstream_cache.clone().refresh_pins());
         tasks.spawn_until_stop(inner.upstream_cache.clone().complete_cached_images());

@@ -76,6 +76,7 @@ fn all_routes() -> Vec<Route> {
         images::history::routes(),
         images::holds::routes(),
         images::pins::routes(),
+        images::pulls::routes(),
         images::repositories::routes(),
         images::search::routes(),
         images::tags::routes(),

@@ -228,7 +228,15 @@ pub(super) async fn get_manifest(
         return Err(crate::registry::Error::ManifestUnknown.into());
     }
     let warning = repository.admit(&manifest, details).await?;
-    let mut response = if headers::is_not_modified(&request.headers, &manifest.digest) {
+    let is_not_modified = headers::is_not_modified(&request.headers, &manifest.digest);
+    if !repository.is_probe {
+        repository.record_pull(
+            &manifest.digest,
+            !details.is_head && !is_not_modified,
+            details.address,
+        );
+    }
+    let mut response = if is_not_modified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         if request.method == Method::GET {

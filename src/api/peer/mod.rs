@@ -6,6 +6,7 @@
 mod blobs;
 mod connection;
 mod gate;
+mod pulls;
 mod revocation;
 mod router;
 mod services;

@@ -18,7 +18,7 @@ use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::tags::{
     REQUEST_TIMEOUT, all_tags, format_size, repository_tags, short_digest,
 };
-use crate::cli::images::{blocks, copy, delete, find, scan_results};
+use crate::cli::images::{blocks, copy, delete, find, pulls, scan_results};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
 use crate::model::oci::{ImageName, RepositoryName};
@@ -106,6 +106,11 @@ pub enum Command {
     },
     #[command(flatten)]
     Blocks(blocks::Command),
+    /// Show who pulled an image
+    ///
+    /// Includes the image's platforms. Warnings name the nodes that did not respond or lack records.
+    #[command(after_help = "Examples:\n  roadstead image pulls team/app:v1 --since 7d")]
+    Pulls(pulls::PullsArgs),
     /// Replicate an image to regions ahead of time
     ///
     /// The replicas remain until the image is deleted. To protect an image from pull-through cache eviction,
@@ -150,6 +155,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&response, render_list)
         }
         Command::Blocks(command) => blocks::run(command, &client, format).await,
+        Command::Pulls(args) => pulls::run(&client, &args, format).await,
         Command::Find(args) => find::run(&client, &args, format).await,
         Command::Where { image } => {
             let found: WithUsers<Where> = client.get(&format!("/api/v1/images/{image}")).await?;

@@ -5,6 +5,7 @@ mod copy;
 pub mod delete;
 pub mod find;
 pub mod image;
+mod pulls;
 pub mod repo;
 pub mod risk;
 mod scan_results;

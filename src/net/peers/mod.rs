@@ -24,6 +24,7 @@ pub(crate) mod link;
 mod link_faults;
 mod notices;
 mod ping;
+mod pulls;
 mod relay;
 mod reroute;
 mod rivals;

@@ -14,5 +14,7 @@ mod partial;
 mod pass_through;
 pub(super) mod prefetch;
 mod read;
+mod record_table;
+pub(super) mod records;
 mod replica;
 pub(super) mod tracker;

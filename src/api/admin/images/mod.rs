@@ -10,6 +10,7 @@ pub mod deletions;
 pub mod history;
 pub mod holds;
 pub mod pins;
+pub mod pulls;
 pub mod recycle_bin;
 pub mod repositories;
 pub mod scan_results;

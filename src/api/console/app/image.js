@@ -13,6 +13,7 @@ import { History } from './history.js';
 import { Hold } from './holds.js';
 import { clusterNames } from './in-use.js';
 import { Promote, mayPromote } from './promote.js';
+import { Pulls } from './pulls.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, short } from './words.js';
 
@@ -144,5 +145,6 @@ export default function ImagePage({ rest: name, me }) {
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
       <${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} isAttachment=${Boolean(attachment)} />
       <${Attachments} key="attachments ${contents.at}" image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
+      ${!attachment && html`<${Pulls} repository=${repository} digest=${told.digest} me=${me} />`}
       ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }

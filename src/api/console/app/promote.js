@@ -6,7 +6,7 @@ import { Action } from './ui.js';
 import { counted, shellWord, short } from './words.js';
 
 /**
- * @typedef {{kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
+ * @typedef {{administers: string[], kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
  * @typedef {{repository: string, tag: string | null, digest: string, previous: string | null, attachments: number,
  *   changed: boolean}} Copied
  */

@@ -7,6 +7,7 @@ import { Badges, LastPull } from './badges.js';
 import { Delete, RecycleBin, useDeletion } from './deletion.js';
 import { Pager, usePage } from './pager.js';
 import { Promote, mayPromote } from './promote.js';
+import { usePullCounts } from './pulls.js';
 import { Answer, Command, Table, Time } from './ui.js';
 import { bytes, counted, shellWord, short } from './words.js';
 
@@ -40,6 +41,7 @@ export function useDebounced(text) {
  *   onDeleted: ReturnType<typeof useDeletion>['onDeleted']}} props
  */
 function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
+  const pulls = usePullCounts(name, me);
   const entries = tags.map(row => ({ ...row, attachment: parseAttachedTag(row.tag) }));
   // An attachment keeps its own row if its image is untagged, deleted or on another page.
   const rows = entries.filter(({ attachment }) => !attachment || !entries.some(row => !row.attachment && row.digest === attachment.subject));
@@ -53,7 +55,7 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
     ['Status', row => row.attachment ? AttachedTo({ repository: name, attachment: row.attachment }) : html`<${Badges} of=${row.badges} />`],
     ['Pushed', row => html`${row.pushed_at_ms ? html`<${Time} at=${row.pushed_at_ms} />` : 'unknown'}
       <div class="quiet">by\u00a0${row.pushed_by || 'unknown'}</div>`],
-    ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
+    ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />${pulls.countOf(row.digest)}`],
     ['Size', row => bytes(row.bytes), 'number'],
     ['Platforms', row => row.platforms.join(', ') || '–'],
     ['Stored in', row => row.complete_in.length
@@ -67,7 +69,7 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
       ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
         <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}</div>`]);
   }
-  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />`;
+  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />${pulls.note}`;
 }
 
 /** @param {{name: string, me: import('./promote.js').Me}} props */
