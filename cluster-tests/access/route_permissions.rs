@@ -246,6 +246,14 @@ delete POST   /deletions
 delete POST   /restore
 login  GET    /bin
 delete DELETE /bin/{*name}                           /bin/acme/app
+all    GET    /blocks
+all    GET    /blocks/{*image}                       /blocks/acme/app:v1
+all    PUT    /blocks/{*image}                       /blocks/acme/app:v1
+all    DELETE /blocks/{*image}                       /blocks/acme/app:v1
+prefix GET    /pulls/{*image}                        /pulls/acme/app:v1
+login  GET    /signers
+all    PUT    /signers/{name}                        /signers/release
+all    DELETE /signers/{name}                        /signers/release
 login  GET    /holds
 prefix PUT    /holds/{*image}                        /holds/acme/app:v1
 all    DELETE /holds/{*image}                        /holds/acme/app:v1
@@ -422,6 +430,8 @@ fn body(method: &str, path: &str) -> Value {
         }
         ("PUT", "/api/v1/accounts/person/provider") => json!({"provider": "corp"}),
         ("POST", "/api/v1/sign-in/corp/token") => json!({"device_code": "x"}),
+        ("PUT", "/api/v1/blocks/acme/app:v1") => json!({"reason": "test"}),
+        ("PUT", "/api/v1/signers/release") => crate::harness::keyless::signer(),
         ("PUT", "/api/v1/scanners/trivy") => json!({"url": "http://127.0.0.1:9"}),
         ("PUT", "/api/v1/webhooks/ci") => json!({"url": "http://127.0.0.1:9"}),
         ("POST", "/api/v1/webhooks/ci/replay") => json!({"from": 1}),

@@ -1,6 +1,8 @@
 //! Pull admission: signatures, vulnerability scans and the policies that use them.
 
 mod badges;
+mod blocks;
+mod keyless;
 mod pull_policies;
 pub mod scan_queue;
 mod scanning;

@@ -52,13 +52,14 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 40] = [
+const BENCHMARKS: [(&str, Bench); 41] = [
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
     ("protocols", blobs::protocols),
     ("read", manifests::read),
     ("policies", policies::tag_reads),
+    ("blocks", policies::tag_reads_with_blocks),
     ("networks", policies::protected_tag_reads),
     ("small", manifests::small_blob),
     ("write", manifests::write),

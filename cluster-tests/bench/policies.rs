@@ -7,8 +7,9 @@ use crate::connection::Endpoint;
 use crate::harness::admin::{
     call, expect_ok, fetch_bearer_token, push_small_image, put_policy, token,
 };
-use crate::harness::client::Image;
+use crate::harness::client::{Image, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::keyless;
 use crate::harness::scanner::{Adapter, SCAN_TIMEOUT, pull};
 use crate::harness::signer::{SIGNATURE, Signer};
 use crate::harness::wait::eventually;
@@ -133,4 +134,49 @@ pub fn protected_tag_reads(bed: &Testbed) {
         row.baseline("neither", without)
             .target_ratio(0.95, "neither"),
     );
+}
+
+/// Compares with the previous release if one is given, because no setting turns the pull records off.
+pub fn tag_reads_with_blocks(bed: &Testbed) {
+    let (label, baseline) = std::env::var_os("ROADSTEAD_BASELINE_BINARY")
+        .map_or(("no blocks or signer", bed.binary.clone()), |path| {
+            ("previous release", path.into())
+        });
+    let targets = [(true, bed.binary.clone()), (false, baseline)].map(|(has_blocks, binary)| bed.run(async {
+let cluster = Cluster::start_with_accounts_and_binary(binary, 1, &[]).await;
+let admin = cluster.client(0);
+for repository in REPOSITORIES { keyless::push_signed(&admin, repository, &keyless::artifact("image"), &keyless::artifact("bundle")).await; }
+for batch in (0..10_u32).filter(|_| has_blocks) {
+let block = |n: u32| (sha256(&(batch * 1000 + n).to_be_bytes()).to_string(), json!({"reason": "benchmark"}));
+let blocks = serde_json::Map::from_iter((0..1000).map(block));
+let file = json!({"blocks": blocks, "signers": {"ci": keyless::signer()}, "policies": {"team": {"unsigned": "refuse"}}});
+expect_ok(call(&admin, Method::POST, "/api/v1/configuration", &json!({"configuration": file})).await);
+}
+(admin.logged_in("deploy", &token(&admin, "deploy", &["*:pull"]).await), cluster)
+}));
+    for (repository, title) in REPOSITORIES.into_iter().zip([
+        "Manifest reads by tag, with 10,000 blocks and a signer",
+        "Manifest reads by tag, with 10,000 blocks",
+    ]) {
+        let [with, without]: [f64; 2] = measure_interleaved(31, |_, variant| {
+            let (client, cluster) = &targets[variant];
+            let token = Some(bed.run(fetch_bearer_token(
+                client,
+                &format!("repository:{repository}:pull"),
+            )));
+            wrk(
+                &Endpoint {
+                    token,
+                    ..Endpoint::from(registry(cluster, 0))
+                },
+                &format!("/v2/{repository}/manifests/v1"),
+                &["-d", "1s"],
+            )
+        });
+        bed.report(
+            Row::new(title, with, "/s")
+                .baseline(label, without)
+                .target_ratio(0.95, label),
+        );
+    }
 }

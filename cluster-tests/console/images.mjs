@@ -250,6 +250,29 @@ export function imageTests({ current, go, row, button, act }) {
     await page.getByRole('region', { name: 'History of gallery/guarded:dev' }).waitFor();
   });
 
+  testAs('admin', 'a pulled image is blocked and unblocked', async (page, cluster) => {
+    await cluster.image('incident/app', { tag: 'v1', size: 100 });
+    const pull = () => cluster.ask('GET', '/v2/incident/app/manifests/v1');
+    await pull();
+    await open('images/incident/app');
+    await page.getByText('1 pull in 30 days').waitFor();
+    await open('image/incident/app:v1');
+    await page.getByRole('region', { name: 'Pulls', exact: true }).getByText('admin').waitFor();
+    await button('Block image …').click();
+    const dialog = page.getByRole('dialog');
+    await dialog.getByText('incident/app:v1').waitFor();
+    await dialog.getByLabel('Reason').fill('<b>INC-1</b>');
+    await accessible(page);
+    await dialog.locator('button.main').click();
+    await page.getByText('administrator: <b>INC-1</b>').first().waitFor();
+    await assert.rejects(pull);
+    await go('policies');
+    await button('Unblock …').click();
+    await dialog.locator('button.main').click();
+    await page.getByText('No image is blocked.').waitFor();
+    await pull();
+  });
+
   testAs('admin', 'replication is not offered for a region that a policy excludes', async (page, cluster) => {
     const { regions } = await cluster.api('GET', '/status');
     await cluster.api('PUT', '/policies/gallery/resident', { regions: regions.slice(0, 2).map(({ name }) => name).join(','), copies: '2' });

@@ -24,6 +24,7 @@ mod buckets;
 mod chaos;
 mod chart;
 mod clients;
+mod compromised;
 mod concurrent_pushes;
 mod conformance;
 mod credentials;

@@ -25,6 +25,7 @@ pub mod harbor;
 pub mod hosted;
 pub mod images;
 pub mod issuer;
+pub mod keyless;
 pub mod layouts;
 pub mod ldap;
 pub mod load;

@@ -7,6 +7,7 @@ mod account_properties;
 pub mod accounts;
 mod authority;
 mod backups;
+mod blocks;
 mod buckets;
 mod ci;
 mod configuration;
