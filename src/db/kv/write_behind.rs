@@ -53,8 +53,9 @@ struct Buffer {
     writes: MergedWrites,
     /// The approximate memory use of `writes`.
     bytes: usize,
-    /// Every pair of the tree whose key begins with one of the cached prefixes.
-    cache: BTreeMap<Vec<u8>, Bytes>,
+    /// Every pair of the tree whose key begins with one of the cached prefixes. Each prefix has its
+    /// own map, so that a large one does not slow the others.
+    cache: Vec<BTreeMap<Vec<u8>, Bytes>>,
     gaps: Arc<Mutex<Gaps>>,
 }
 
@@ -302,7 +303,7 @@ impl Tree {
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         if self.is_cached(key) {
-            return Ok(self.buffer().cache.get(key).cloned());
+            return Ok(self.buffer().cache[usize::from(key[0])].get(key).cloned());
         }
         if let Some(write) = self.buffer().writes.get(key) {
             return Ok(write.value.clone());
@@ -328,9 +329,13 @@ impl Tree {
         if is_inverted_range(&from, &to) || limit == 0 {
             return Ok(Vec::new());
         }
-        if self.is_range_cached(&from, &to) {
+        if self.is_range_cached(&from, &to)
+            && let Bound::Included([prefix, ..]) | Bound::Excluded([prefix, ..]) = from
+        {
             let buffer = self.buffer();
-            let pairs = buffer.cache.range::<[u8], _>((from, to)).take(limit);
+            let pairs = buffer.cache[usize::from(*prefix)]
+                .range::<[u8], _>((from, to))
+                .take(limit);
             return Ok(pairs
                 .map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()))
                 .collect());
@@ -400,9 +405,10 @@ impl Tree {
             let mut buffer = self.buffer_mut();
             for ((key, write), is_revert) in batch.writes.into_iter().zip(reverts) {
                 if self.is_cached(&key) {
+                    let cache = &mut buffer.cache[usize::from(key[0])];
                     match &write.value {
-                        Some(value) => buffer.cache.insert(key.clone(), value.clone()),
-                        None => buffer.cache.remove(&key),
+                        Some(value) => cache.insert(key.clone(), value.clone()),
+                        None => cache.remove(&key),
                     };
                 }
                 // A needless tombstone would slow down scans until the next merge.
@@ -475,14 +481,15 @@ fn footprint(key_len: usize, value_len: usize) -> usize {
 
 impl Buffer {
     fn new(backing: Backing, cached_prefixes: &[u8]) -> io::Result<Buffer> {
-        let mut cache = BTreeMap::new();
+        let mut cache = vec![BTreeMap::new(); 256];
         for prefix in cached_prefixes {
             let (start, end) = (vec![*prefix], prefix_end(&[*prefix]));
             let range = KeyRange { start, end };
             for change in backing.scan(&range) {
                 if let (key, Some(value)) = change? {
                     // A copy does not keep the value's block in memory.
-                    cache.insert(key.to_vec(), Bytes::copy_from_slice(&value));
+                    cache[usize::from(*prefix)]
+                        .insert(key.to_vec(), Bytes::copy_from_slice(&value));
                 }
             }
         }
