@@ -130,8 +130,8 @@ impl Repository {
         let view = self.registry.view();
 
         // An approval lasts until the next log entry, or until exceptions expire at midnight.
-        let now_ms = self.registry.metadata().wall_ms();
-        let validity = || Ok::<_, io::Error>((view.applied_index()?, now_ms / DAY_MS));
+        let clock = || self.registry.metadata().wall_ms();
+        let validity = || Ok::<_, io::Error>((view.applied_index()?, clock() / DAY_MS));
         let key = (self.name.clone(), manifest.digest.clone());
         let allowed_pulls = &self.registry.inner.admission.allowed_pulls;
         if let Some(approved) = allowed_pulls.get(&key)
@@ -147,6 +147,7 @@ impl Repository {
         let Some(validity) = validity else {
             return Ok(Admission::Allow);
         };
+        let now_ms = clock();
         // Read the policy again, so that it is at least as new as the log index in `validity`.
         let policy = view.policy(&(&self.name).into())?;
         let facts = Box::pin(self.gather_image_facts(&view, &policy, manifest, now_ms)).await?;

@@ -3,6 +3,7 @@
 //! A key is `pulled/DAY 0 REPOSITORY 0 DIGEST 0 ACCOUNT 0 SUBJECT`, so the oldest rows come first.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt::Write;
 use std::io;
 
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ pub(super) fn key(at_ms: u64, fields: &[&str]) -> String {
     let mut key = String::with_capacity(160);
     key.push_str(PREFIX);
     // The day has five digits from 1997 to 2243.
-    key.push_str(&(at_ms / DAY_MS).to_string());
+    let _ = write!(key, "{}", at_ms / DAY_MS);
     key.extend(fields.iter().flat_map(|field| ["\0", field]));
     key
 }

@@ -45,7 +45,7 @@ impl Repository {
             last_at_ms,
             &[
                 self.name.as_str(),
-                &digest.to_string(),
+                &[digest.algorithm().as_str(), digest.hex()].join(":"),
                 self.actor(),
                 &subject,
             ],

@@ -33,12 +33,6 @@ use crate::util::budget::Budget;
 type WithWarning<T> = (Read<T>, Option<String>);
 
 impl Repository {
-    /// Returns whether the policy requires every tag read to be confirmed by the leader.
-    fn reads_are_linearizable(&self) -> io::Result<bool> {
-        let policy = self.registry.view().policy(&(&self.name).into())?;
-        Ok(policy.linearizable.value)
-    }
-
     /// Reads a stored manifest and records the pull. A hit needs no leader, unless tag reads are
     /// linearizable. A miss always does.
     pub async fn manifest(
@@ -52,7 +46,7 @@ impl Repository {
         };
         let metadata = self.registry.metadata();
         let is_tag = matches!(reference, Reference::Tag(_));
-        let read = if is_tag && self.reads_are_linearizable()? {
+        let read = if is_tag && self.registry.view().reads_are_linearizable(&self.name)? {
             metadata.confirmed_read(budget, query).await?
         } else {
             metadata.read(query).await?
@@ -196,7 +190,7 @@ impl Repository {
         budget: Budget,
     ) -> Result<WithWarning<(Vec<String>, bool)>, Error> {
         let metadata = self.registry.metadata();
-        let is_linearizable = self.reads_are_linearizable()?;
+        let is_linearizable = self.registry.view().reads_are_linearizable(&self.name)?;
         let cache = self.registry.upstream_cache();
         let (upstream_tags, warning) = match self.origin_to_list()? {
             Some(origin) => cache.list_tags(origin, after.is_none()).await?,

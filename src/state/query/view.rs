@@ -12,7 +12,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
-use crate::state::machine::applied::{last_applied, state_hash};
+use crate::state::machine::applied::state_hash;
 use crate::state::machine::version;
 use crate::util::keyring::Keyring;
 
@@ -43,6 +43,13 @@ pub(crate) struct LastBackups {
     pub full_ms: Option<u64>,
     /// The last backup with or without blobs.
     pub metadata_ms: Option<u64>,
+}
+
+/// A partial `Applied`, so that a request does not have to decode the membership.
+#[derive(Message)]
+struct LastApplied {
+    #[prost(message, optional, tag = "1")]
+    last: Option<pb::LogId>,
 }
 
 impl View {
@@ -110,7 +117,8 @@ impl View {
     }
 
     pub fn applied_index(&self) -> io::Result<u64> {
-        Ok(last_applied(&self.tree)?.last.unwrap_or_default().index)
+        let applied: Option<LastApplied> = self.message(keys::APPLIED)?;
+        Ok(applied.and_then(|it| it.last).unwrap_or_default().index)
     }
 
     /// Returns the applied index and the state hash at that index.

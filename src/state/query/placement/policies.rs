@@ -49,8 +49,36 @@ impl View {
         ))
     }
 
+    /// Returns the first result of `field` for the repository's policies, from the longest prefix on.
+    /// Every pull does this, and resolving all keys would cost several times as much.
+    fn policy_field<T>(
+        &self,
+        repository: &RepositoryName,
+        field: fn(pb::PolicyRecord) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        for prefix in policy::ancestors(repository.as_str()) {
+            if let Some(value) = self.message(&keys::policy(prefix))?.and_then(field) {
+                return Ok(Some(value));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the policy requires every tag read to be confirmed by the leader.
+    pub(crate) fn reads_are_linearizable(&self, repository: &RepositoryName) -> io::Result<bool> {
+        Ok(self
+            .policy_field(repository, |it| it.linearizable)?
+            .unwrap_or(false))
+    }
+
     /// Returns whether a policy can object to a pull. `unsigned` has no effect without a key or signer.
     pub(crate) fn checks_pulls(&self, repository: &RepositoryName) -> io::Result<bool> {
+        if self
+            .policy_field(repository, |it| it.findings.or(it.unsigned))?
+            .is_none()
+        {
+            return Ok(false);
+        }
         let prefix = Prefix::from(repository);
         let policy = self.policy(&prefix)?;
         Ok(policy.findings.value.from.is_some()
