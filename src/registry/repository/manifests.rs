@@ -6,7 +6,6 @@
 //! it caches. Such a cache also accepts pushes if its upstream is configured as open.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::ops::Bound;
 use std::time::Duration;
 
