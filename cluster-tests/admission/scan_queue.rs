@@ -323,3 +323,24 @@ async fn json_logs_escape_control_characters_from_a_scanner() {
     let entry: Value = serde_json::from_str(&line).unwrap();
     assert!(entry.to_string().contains('\u{202e}'), "{line:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_image_is_scanned_once_its_block_is_lifted() {
+    let (cluster, adapter) = (Cluster::start(1).await, Adapter::start().await);
+    let (client, [blocked, other]) = (cluster.client(0), ["blocked", "other"].map(Image::small));
+    let path = format!("/api/v1/blocks/{}", blocked.digest);
+    expect_ok(call(&client, Method::PUT, &path, &json!({"reason": "test"})).await);
+    add_scanner(&client, "mock", &adapter, "team").await;
+    for image in [&blocked, &other] {
+        push(&client, "team/app", image).await;
+    }
+    wait_for_reports(&client, "team/app", &other, 1, &[]).await;
+    assert!(
+        !adapter
+            .state()
+            .scanned
+            .contains(&blocked.digest.to_string())
+    );
+    expect_ok(call(&client, Method::DELETE, &path, &Value::Null).await);
+    wait_for_reports(&client, "team/app", &blocked, 1, &[]).await;
+}

@@ -39,3 +39,40 @@ proptest! {
         check_invariants(&replica);
     }
 }
+
+#[test]
+fn a_block_survives_the_loss_of_either_kind_of_record() {
+    for lost in [keys::BLOCKS, keys::BLOCKED_PARTS] {
+        let (mut replica, found) = (Replica::new(), Kv::memory().tree("found").unwrap());
+        let block = serde_json::json!({"reason": "bad", "by": "ann", "at_ms": 1, "parts": []});
+        replica.propose_ok(put(index("a", 100, &[], &[101])));
+        replica.propose_ok(extension(
+            serde_json::json!({"SetBlock": {"digest": digest(100).to_string(), "block": block}}),
+        ));
+        for (key, value) in replica
+            .dump()
+            .into_iter()
+            .filter(|(key, _)| !key.starts_with(lost))
+        {
+            found.put(&key, value.to_vec()).unwrap();
+        }
+        replica.tree = Kv::memory().tree("rebuilt").unwrap();
+        rebuild(
+            &found,
+            &replica.tree,
+            &Survivor {
+                member: pb::Node::default(),
+                cluster: None,
+            },
+        )
+        .unwrap();
+        assert!(
+            replica
+                .view()
+                .manifest_block(&digest(101))
+                .unwrap()
+                .is_some()
+        );
+        assert_eq!(replica.view().blocks().unwrap().len(), 1);
+    }
+}
