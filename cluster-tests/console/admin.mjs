@@ -109,7 +109,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
         await submit(dialog);
         await grant.getByText(`${pattern}:pull,delete`).waitFor();
         assert.ok(Math.abs((await stored()).expires_at_ms - before.expires_at_ms) < 3_600_000, 'editing changed the expiry');
-        await button('Revoke …', grant).click();
+        await button('Ungrant …', grant).click();
         await submit(dialog);
         await grant.waitFor({ state: 'detached' });
         assert.equal(await stored(), undefined);
@@ -304,12 +304,12 @@ export function adminTests({ current, go, row, button, act, remember }) {
         await expectGuard(false);
         await cancel();
       }
-      await button('Revoke …', row('Groups', group)).click();
+      await button('Ungrant …', row('Groups', group)).click();
       await expectGuard(true);
       await accessible(page);
       await cancel();
 
-      await button('Revoke …', row('Accounts', user)).click();
+      await button('Ungrant …', row('Accounts', user)).click();
       await confirm();
       await button('Remove member …', row('Groups', group)).click();
       await dialog.getByRole('combobox').selectOption('lena');
@@ -331,7 +331,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
       };
       await go('access');
       await row('Accounts', user).waitFor();
-      assert.equal(await button(/^(Edit|Revoke|Grant permissions) …$/).count() > 0, user === 'root');
+      assert.equal(await button(/^(Edit|Ungrant|Grant permissions) …$/).count() > 0, user === 'root');
       await button('Change password …').click();
       await remember();
       await change(PASSWORD, 'a typo');

@@ -78,11 +78,21 @@ fn add_command(path: &[String], commands: &mut Commands) {
     let headings = help
         .lines()
         .filter(|line| *line == "Commands:" || line.ends_with(" commands:"));
-    for help_line in headings.flat_map(|heading| section(&help, heading)) {
+    // A description can wrap onto further lines.
+    let listed = Vec::from_iter(headings.flat_map(|heading| section(&help, heading)))
+        .join("\n")
+        .replace("\n   ", " ");
+    let aliases = Regex::new(r"\[alias(?:es)?:([^\]]*)\]").unwrap();
+    for help_line in listed.lines() {
         if let Some(captures) = subcommand.captures(help_line)
             && &captures[1] != "help"
         {
-            add_command(&[path, &[captures[1].to_owned()]].concat(), commands);
+            let others = aliases
+                .captures(help_line)
+                .map_or("", |found| found.extract::<1>().1[0]);
+            for name in others.split_terminator(',').chain([&captures[1]]) {
+                add_command(&[path, &[name.trim().to_owned()]].concat(), commands);
+            }
         }
     }
 }

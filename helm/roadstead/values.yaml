@@ -220,7 +220,7 @@ metrics:
     labels: {grafana_dashboard: "1"}
 
 jobs:
-  # -- Secret that holds a robot account's secret (from `roadstead token create`) under the key `token`. Required for `backup`,
+  # -- Secret that holds a robot account's secret (from `roadstead robot create`) under the key `token`. Required for `backup`,
   # `apply`, `upstreams`, `transfers` and `helm test`. The first three need the permission `*:admin`. `helm test` needs
   # `roadstead-selftest:pull,push,delete`. Defaults to `cluster.adminTokenSecret`.
   tokenSecret: ""

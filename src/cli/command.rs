@@ -85,10 +85,10 @@ enum Command {
     /// List or empty the recycle bin
     ///
     /// Use `roadstead undelete` to restore an item from the recycle bin.
-    #[command(subcommand, visible_alias = "recycle-bin")]
+    #[command(subcommand, name = "recycle-bin", visible_alias = "bin")]
     #[command(after_help = "Examples:
-  roadstead bin list team/app
-  roadstead bin empty team/app")]
+  roadstead recycle-bin list team/app
+  roadstead recycle-bin empty team/app")]
     Bin(recycle_bin::Command),
     /// Preview and apply tag retention rules
     ///
@@ -222,21 +222,21 @@ enum Command {
     #[command(after_help = "Examples:
   roadstead user add ann --grant 'acme/*:pull,push'
   roadstead user list
-  roadstead user revoke ann 'acme/*'")]
+  roadstead user ungrant ann 'acme/*'")]
     User(user::Command),
     /// Manage robot accounts and their secrets
-    #[command(subcommand, visible_alias = "robot")]
+    #[command(subcommand, name = "robot", visible_alias = "token")]
     #[command(after_help = "Examples:
-  roadstead token create ci --grant 'acme/*:pull,push' --expires 90d
-  roadstead token rotate ci --keep-old 24h
-  roadstead token revoke ci")]
+  roadstead robot create ci --grant 'acme/*:pull,push' --expires 90d
+  roadstead robot rotate ci --keep-old 24h
+  roadstead robot remove ci")]
     Token(token::Command),
     /// Manage personal access keys for users
-    #[command(subcommand, visible_alias = "access-key")]
+    #[command(subcommand, name = "access-key", visible_alias = "key")]
     #[command(after_help = "Examples:
-  roadstead key create laptop --expires 30d
-  roadstead key list
-  roadstead key revoke laptop")]
+  roadstead access-key create laptop --expires 30d
+  roadstead access-key list
+  roadstead access-key remove laptop")]
     Key(key::Command),
     /// Manage CI identities, which let CI jobs log in with OIDC tokens
     #[command(subcommand)]
@@ -253,11 +253,11 @@ enum Command {
   roadstead group list")]
     Group(group::Command),
     /// Manage identity providers for single sign-on (OIDC, LDAP)
-    #[command(subcommand, visible_alias = "sso")]
+    #[command(subcommand, name = "sso", visible_alias = "provider")]
     #[command(after_help = "Examples:
-  roadstead provider add corp --issuer https://login.example.com --client-id roadstead \\
+  roadstead sso add corp --issuer https://login.example.com --client-id roadstead \\
     --client-secret-stdin < secret.txt
-  roadstead provider test corp
+  roadstead sso test corp
   roadstead login --provider corp")]
     Provider(provider::Command),
     /// Manage webhooks for push, delete and replication events

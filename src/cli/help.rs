@@ -7,7 +7,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Server commands", &["dev", "serve", "config"]),
     (
         "Image commands",
-        &["image", "repo", "tag", "undelete", "bin"],
+        &["image", "repo", "tag", "undelete", "recycle-bin"],
     ),
     (
         "Policy commands",
@@ -21,10 +21,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "whoami",
             "user",
             "group",
-            "token",
-            "key",
+            "robot",
+            "access-key",
             "ci",
-            "provider",
+            "sso",
             "signing-key",
             "secrets",
             "audit",

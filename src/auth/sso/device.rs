@@ -91,7 +91,7 @@ impl Login {
         };
         if !response.status.is_success() {
             return Err(failed(&format!(
-                "{}; the client must allow the device flow (see `--cli-client-id` in `roadstead provider add --help`)",
+                "{}; the client must allow the device flow (see `--cli-client-id` in `roadstead sso add --help`)",
                 OAuthError::describe(&response, &client)
             )));
         }

@@ -62,9 +62,9 @@ pub enum Command {
     /// Remove a grant from a group
     ///
     /// To delete the group, use `roadstead group remove`.
-    #[command(visible_alias = "ungrant")]
-    #[command(after_help = "Examples:\n  roadstead group revoke devs 'shared/*'")]
-    Revoke {
+    #[command(visible_alias = "revoke")]
+    #[command(after_help = "Examples:\n  roadstead group ungrant devs 'shared/*'")]
+    Ungrant {
         /// Group name
         name: String,
         /// Pattern of the grant to remove, for example 'acme/*'
@@ -106,7 +106,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             session.change(Method::DELETE, &path, &message).await
         }
         Command::Grant(grant) => session.grant(&group_path(&grant.name)?, &grant).await,
-        Command::Revoke { name, pattern } => {
+        Command::Ungrant { name, pattern } => {
             session.revoke(&group_path(&name)?, &name, &pattern).await
         }
     }

@@ -1,4 +1,4 @@
-//! `roadstead key`: manages access keys, which authenticate as a user in place of the password.
+//! `roadstead access-key`: manages access keys, which authenticate as a user in place of the password.
 
 use reqwest::Method;
 
@@ -15,8 +15,8 @@ pub enum Command {
     /// An access key authenticates as its user, in place of the password. The key has all of the user's
     /// permissions unless you limit them with `--grant`. The secret is shown only once.
     #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  \
-        roadstead key create\n  \
-        roadstead key create ann-cluster --grant 'acme/*:pull' --docker-config > pull.json"))]
+        roadstead access-key create\n  \
+        roadstead access-key create ann-cluster --grant 'acme/*:pull' --docker-config > pull.json"))]
     #[command(visible_alias = "add")]
     Create {
         /// Access key name [default: a random name]
@@ -32,11 +32,11 @@ pub enum Command {
         docker_config: bool,
     },
     /// Replace the secret of an access key
-    #[command(after_help = "Examples:\n  roadstead key rotate ann-cluster --keep-old 24h")]
+    #[command(after_help = "Examples:\n  roadstead access-key rotate ann-cluster --keep-old 24h")]
     Rotate(RotateArgs),
     /// Limit an access key to networks
     #[command(
-        after_help = "Examples:\n  roadstead key limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead key limit NAME --from any"
+        after_help = "Examples:\n  roadstead access-key limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead access-key limit NAME --from any"
     )]
     Limit(LimitArgs),
     /// List access keys and their owners
@@ -44,8 +44,8 @@ pub enum Command {
     /// Delete an access key
     ///
     /// The key stops working immediately in all regions. The user that owns it is not affected.
-    #[command(visible_aliases = ["delete", "remove"])]
-    Revoke {
+    #[command(visible_aliases = ["delete", "revoke"])]
+    Remove {
         /// Access key name
         name: String,
     },
@@ -74,7 +74,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Rotate(rotate) => session.rotate(&rotate).await,
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("key").await,
-        Command::Revoke { name } => {
+        Command::Remove { name } => {
             session
                 .remove_non_user(&name, "was deleted and can no longer be used")
                 .await

@@ -1,5 +1,5 @@
 //! Commands that manage accounts, groups, grants and identity providers: `roadstead user`,
-//! `token`, `key`, `ci`, `group` and `provider`.
+//! `robot`, `access-key`, `ci`, `group` and `sso`.
 //!
 //! Accounts are part of the replicated state, so every change applies to all regions.
 

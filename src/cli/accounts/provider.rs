@@ -1,4 +1,4 @@
-//! `roadstead provider`: manages the OIDC and LDAP identity providers used for single sign-on.
+//! `roadstead sso`: manages the OIDC and LDAP identity providers used for single sign-on.
 //!
 //! `stay` is how long an account remains valid without a login. In a test result, `why` is the
 //! error, or `None` if the test passed.
@@ -25,9 +25,9 @@ redirect URI, which the command also prints:
   https://REGISTRY/console/sign-in/NAME/callback
 
 Examples:
-  roadstead provider add corp --issuer https://login.example.com/realms/acme --client-id registry \\
+  roadstead sso add corp --issuer https://login.example.com/realms/acme --client-id registry \\
     --client-secret-stdin --group 'IT-Developers=devs' < secret.txt
-  roadstead provider add corp --ldap ldaps://ldap.example.com --base ou=people,dc=example,dc=com \\
+  roadstead sso add corp --ldap ldaps://ldap.example.com --base ou=people,dc=example,dc=com \\
     --bind-dn cn=registry,dc=example,dc=com --bind-password-stdin < password.txt";
 
 #[derive(Debug, clap::Subcommand)]
@@ -43,7 +43,7 @@ pub enum Command {
         settings: Box<ProviderArgs>,
     },
     /// Limit all users of an identity provider to networks
-    #[command(after_help = "Examples:\n  roadstead provider limit corp --from 10.0.0.0/8")]
+    #[command(after_help = "Examples:\n  roadstead sso limit corp --from 10.0.0.0/8")]
     Limit {
         /// Provider name
         name: String,
@@ -266,7 +266,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::List => {
             let list: LimitedProviders = session.get("/api/v1/providers").await?;
             session.show_with(&list, |list| match list.providers.as_slice() {
-                [] => "no identity providers, so users log in with passwords only; to add one, see `roadstead provider add --help`\n".to_owned(),
+                [] => "no identity providers, so users log in with passwords only; to add one, see `roadstead sso add --help`\n".to_owned(),
                 _ => render(list),
             })
         }
@@ -305,7 +305,7 @@ fn render_added(added: &Provider, test_result: &ProviderTest) -> String {
 /// Returns the undo command for a new provider, or a warning if an update expired its accounts.
 fn render_effect(before: Option<&Provider>, after: &Provider) -> String {
     match before {
-        None => format!("undo: roadstead provider remove {}\n", after.name),
+        None => format!("undo: roadstead sso remove {}\n", after.name),
         Some(before) if before.issuer != after.issuer => format!(
             "warning: the issuer changed from {} to {}, so its users' accounts without a local password have expired\n",
             before.issuer, after.issuer

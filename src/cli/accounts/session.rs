@@ -155,7 +155,7 @@ impl Session {
         match self.get::<LimitedAccount>(&account_path(name)?).await {
             Ok(found) if found.account.kind == "user" => Err(Failure::refused(
                 format!("{name} is a user, and was not deleted"),
-                "to find the user's access keys: roadstead key list; to delete the user: roadstead user remove NAME",
+                "to find the user's access keys: roadstead access-key list; to delete the user: roadstead user remove NAME",
             )),
             Err(failure) if failure.is_transient() => Err(failure),
             _ => self.remove(name, message).await,
@@ -167,7 +167,7 @@ impl Session {
         match self.get::<LimitedAccount>(&account_path(name)?).await {
             Ok(found) if found.account.kind != "user" => Err(Failure::refused(
                 format!("{name} is not a user, and was not deleted"),
-                "to delete a robot account: roadstead token revoke NAME",
+                "to delete a robot account: roadstead robot remove NAME",
             )),
             Err(failure) if failure.is_transient() => Err(failure),
             _ => self.remove(name, message).await,

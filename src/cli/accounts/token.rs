@@ -1,4 +1,4 @@
-//! `roadstead token`: manages robot accounts, which authenticate with a generated secret.
+//! `roadstead robot`: manages robot accounts, which authenticate with a generated secret.
 
 use reqwest::Method;
 
@@ -15,8 +15,8 @@ pub enum Command {
     ///
     /// The account gets a random secret, which is shown only once.
     #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  \
-        roadstead token create ci --grant 'acme/*:pull,push' --expires 90d\n  \
-        roadstead token create cluster-7 --grant 'acme/*:pull' --docker-config > pull.json"))]
+        roadstead robot create ci --grant 'acme/*:pull,push' --expires 90d\n  \
+        roadstead robot create cluster-7 --grant 'acme/*:pull' --docker-config > pull.json"))]
     #[command(visible_alias = "add")]
     Create {
         /// Robot account name (a-z, A-Z, 0-9 and . _ @ + -)
@@ -29,11 +29,11 @@ pub enum Command {
         docker_config: bool,
     },
     /// Replace the secret of a robot account
-    #[command(after_help = "Examples:\n  roadstead token rotate ci --keep-old 24h --expires 90d")]
+    #[command(after_help = "Examples:\n  roadstead robot rotate ci --keep-old 24h --expires 90d")]
     Rotate(RotateArgs),
     /// Limit a robot account to networks
     #[command(
-        after_help = "Examples:\n  roadstead token limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead token limit NAME --from any"
+        after_help = "Examples:\n  roadstead robot limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead robot limit NAME --from any"
     )]
     Limit(LimitArgs),
     /// List robot accounts with their grants and last use
@@ -41,22 +41,22 @@ pub enum Command {
     /// Delete a robot account
     ///
     /// The account's secret stops working immediately in all regions. To remove only a grant, use `roadstead
-    /// token ungrant`.
-    #[command(visible_aliases = ["delete", "remove"])]
-    #[command(after_help = "Examples:\n  roadstead token revoke ci")]
-    Revoke {
+    /// robot ungrant`.
+    #[command(visible_aliases = ["delete", "revoke"])]
+    #[command(after_help = "Examples:\n  roadstead robot remove ci")]
+    Remove {
         /// Name of the robot account to delete
         name: String,
     },
     /// Grant permissions to a robot account or CI identity
     ///
     /// Replaces any existing grant for the same pattern.
-    #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  roadstead token grant ci 'shared/*:pull'"))]
+    #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  roadstead robot grant ci 'shared/*:pull'"))]
     Grant(GrantArgs),
     /// Remove a grant from a robot account
     ///
-    /// To delete the account, use `roadstead token revoke`.
-    #[command(after_help = "Examples:\n  roadstead token ungrant ci 'shared/*'")]
+    /// To delete the account, use `roadstead robot remove`.
+    #[command(after_help = "Examples:\n  roadstead robot ungrant ci 'shared/*'")]
     Ungrant {
         /// Robot account name
         name: String,
@@ -81,7 +81,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Rotate(rotate) => session.rotate(&rotate).await,
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("token").await,
-        Command::Revoke { name } => {
+        Command::Remove { name } => {
             let message = match name.as_str() {
                 "installer" => {
                     "was deleted and can no longer be used. If cluster.admin_token_file is set, remove that setting or replace the secret in the file"

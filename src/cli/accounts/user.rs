@@ -83,9 +83,9 @@ pub enum Command {
     /// Remove a grant from a user
     ///
     /// To delete the user, use `roadstead user remove`.
-    #[command(visible_alias = "ungrant")]
-    #[command(after_help = "Examples:\n  roadstead user revoke ann 'acme/*'")]
-    Revoke {
+    #[command(visible_alias = "revoke")]
+    #[command(after_help = "Examples:\n  roadstead user ungrant ann 'acme/*'")]
+    Ungrant {
         /// User name
         name: String,
         /// Pattern of the grant to remove, for example 'acme/*'
@@ -155,7 +155,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             session.put::<Made>(&path, &body, &message).await
         }
         Command::Grant(grant) => session.grant(&account_path(&grant.name)?, &grant).await,
-        Command::Revoke { name, pattern } => {
+        Command::Ungrant { name, pattern } => {
             session.revoke(&account_path(&name)?, &name, &pattern).await
         }
         Command::Link {

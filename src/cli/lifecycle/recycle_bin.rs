@@ -1,4 +1,4 @@
-//! `roadstead bin`: lists and empties the recycle bin, which holds deleted images until they
+//! `roadstead recycle-bin`: lists and empties the recycle bin, which holds deleted images until they
 //! expire.
 
 use std::time::Duration;
@@ -21,13 +21,15 @@ pub enum Command {
     /// List the images in the recycle bin
     ///
     /// Shows who deleted each image and how long it can still be restored.
-    #[command(after_help = "Examples:\n  roadstead bin list\n  roadstead bin list team/app")]
+    #[command(
+        after_help = "Examples:\n  roadstead recycle-bin list\n  roadstead recycle-bin list team/app"
+    )]
     List {
         /// Repository name [default: all repositories]
         repository: Option<RepositoryName>,
     },
     /// Permanently delete the images in a repository's recycle bin
-    #[command(after_help = "Examples:\n  roadstead bin empty team/app")]
+    #[command(after_help = "Examples:\n  roadstead recycle-bin empty team/app")]
     Empty {
         /// Repository name
         repository: RepositoryName,

@@ -309,7 +309,7 @@ pub fn steps(
             }
             None => steps.add_manual(
                 item,
-                "secret not found in `--secrets`; create a new one with `roadstead token create`",
+                "secret not found in `--secrets`; create a new one with `roadstead robot create`",
             ),
         }
     }
@@ -415,7 +415,7 @@ mod tests {
                 format!("user bob | {by_hand} bob --grant 'team/*:pull,push' | by hand"),
                 "group devs | team/*:pull | new".to_owned(),
                 "robot robot$team+ci | team/*:pull,push | new".to_owned(),
-                "robot robot$team+new | secret not found in `--secrets`; create a new one with `roadstead token create` | by hand"
+                "robot robot$team+new | secret not found in `--secrets`; create a new one with `roadstead robot create` | by hand"
                     .to_owned(),
                 "replication out | roadstead export https://partner.example.com | by hand"
                     .to_owned(),

@@ -24,7 +24,7 @@ use crate::state::{View, keys};
 const PROVIDER_PATH: &str = "/api/v1/providers/{name}";
 const NAME_DESCRIPTION: &str = "Identity provider name";
 const EXAMPLE_NAME: &str = "corp";
-const HINT: &str = "see `roadstead provider add --help` for the available settings";
+const HINT: &str = "see `roadstead sso add --help` for the available settings";
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -69,7 +69,7 @@ pub fn routes() -> Vec<Route> {
 
 fn find(view: &View, name: &str) -> Result<Provider, ApiError> {
     view.provider(name)?.ok_or_else(|| {
-        let hint = "list the identity providers with `roadstead provider list`";
+        let hint = "list the identity providers with `roadstead sso list`";
         ApiError::unknown(format!("identity provider {name:?} does not exist"), hint)
     })
 }

@@ -94,7 +94,7 @@ impl ApiError {
 
     /// 404: the account or group does not exist.
     pub fn unknown_account(message: impl ToString) -> ApiError {
-        let hint = "check the name with `roadstead user list`, `token list` or `group list`";
+        let hint = "check the name with `roadstead user list`, `robot list` or `group list`";
         ApiError::unknown(message, hint)
     }
 
@@ -137,7 +137,7 @@ impl ApiError {
                 ApiError::conflict(message, "resolve the cause, then run the command again")
             }
             pb::Reason::ManifestUnknown | pb::Reason::TagUnknown => {
-                ApiError::unknown(message, "`roadstead bin list` shows deleted images")
+                ApiError::unknown(message, "`roadstead recycle-bin list` shows deleted images")
             }
             pb::Reason::Invalid => ApiError::invalid(message, "see the command's `--help`"),
             _ => unavailable("the change was not confirmed and may or may not have been applied"),

@@ -339,7 +339,7 @@ impl Kind for DeclaredRobot {
             }
             None if old.is_none() => {
                 object.warnings.push(format!(
-                    "no secret is declared; get one with `roadstead token rotate {}`",
+                    "no secret is declared; get one with `roadstead robot rotate {}`",
                     object.name
                 ));
                 Some(secret_hash(new_secret().expose_secret()))

@@ -114,7 +114,7 @@ async fn delete(
         caller.audit(event(Outcome::Failed).with_detail(&refused.message));
         ApiError::conflict(
             refused.message,
-            "the deletion stopped; `roadstead bin list` shows the images deleted so far",
+            "the deletion stopped; `roadstead recycle-bin list` shows the images deleted so far",
         )
     })?;
     report.response.deleted = true;

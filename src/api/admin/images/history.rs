@@ -91,7 +91,7 @@ async fn show(State(api): State<Api>, path: PathParam) -> ApiResult<TagHistory> 
 }
 
 fn not_restorable(name: &str) -> ApiError {
-    let hint = "`roadstead bin list` shows deleted images, and `roadstead tag history` a tag's earlier images";
+    let hint = "`roadstead recycle-bin list` shows deleted images, and `roadstead tag history` a tag's earlier images";
     ApiError::unknown(
         format!("{name} was not deleted, or has been deleted permanently"),
         hint,

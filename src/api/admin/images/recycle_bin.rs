@@ -223,7 +223,7 @@ async fn purge(
             format!(
                 "purged {purged} manifests, but kept {kept} that belong to a held or pinned image or were just deleted again"
             ),
-            "`roadstead bin list` shows them; restore one with `roadstead undelete REPOSITORY@DIGEST`",
+            "`roadstead recycle-bin list` shows them; restore one with `roadstead undelete REPOSITORY@DIGEST`",
         ));
     }
     let emptied = Emptied {

@@ -6,7 +6,7 @@ import { LimitNetworks, NetworksField, fromFlag, fromField, warnings } from './n
 import { ChangePassword } from './password.js';
 import { AddGrant, Grants, LockoutWarning, MemberActions, covers, findOwnAccess } from './permissions.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { counted, duration, shellWord } from './words.js';
+import { commandOf, counted, duration, shellWord } from './words.js';
 
 const RIGHTS = { push: ['create', 'overwrite', 'push'], pull: ['pull'], delete: ['delete'], admin: [] };
 
@@ -47,7 +47,7 @@ const Secret = ({ name, secret, effects }) => html`${warnings({ effects })}<p>Co
   <${Command} text="docker login ${location.host} --username ${name}" />`;
 
 const AddToken = ({ done }) => html`<${Action} label="New robot account …" submitLabel="Create" title="Create robot account" done=${done}
-  command=${it => `roadstead token create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
+  command=${it => `roadstead robot create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'token', grants: [{ grant: it.grant }],
     expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required /></label><${Grant} />
@@ -55,7 +55,7 @@ const AddToken = ({ done }) => html`<${Action} label="New robot account …" sub
 
 const AddKey = ({ me, done }) => html`<${Action} label="New access key …" submitLabel="Create"
   title="Create access key for Docker, Podman or Kubernetes" done=${done}
-  command=${it => `roadstead key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
+  command=${it => `roadstead access-key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'key', grants: it.grant ? [{ grant: it.grant }] : [],
     expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required placeholder="${me.name}-laptop" autocomplete="off" /></label>
@@ -68,15 +68,14 @@ const AddUser = ({ done }) => html`<${Action} label="New user …" submitLabel="
   <label>Name<input name="name" required autocomplete="off" /></label><${Grant} />
   <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><${NetworksField} /><//>`;
 
-const END = { user: 'remove', ci: 'remove', token: 'revoke', key: 'revoke' };
 const mayManage = ({ kind, owner }, me) => me.administers.includes('*') || (kind === 'key' ? owner === me.name : kind === 'token' && me.administers.length > 0);
 const Change = ({ account: { name, kind, from }, me, done }) => html`<div class="buttons left">
   <${LimitNetworks} name=${name} kind=${kind} from=${from} done=${done} />
   ${(kind === 'token' || kind === 'key') && html`<${Action} label="Rotate secret …" title="Rotate the secret for ${name}" done=${done}
-    command="roadstead ${kind} rotate ${name}" run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
+    command="roadstead ${commandOf(kind)} rotate ${name}" run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
     <p>The old secret stops working immediately.</p><//>`}
   ${name !== me.name && html`<${Action} danger label="Remove …" title="Remove ${name}" typed=${name} done=${done}
-    command="roadstead ${kind} ${END[kind]} ${name}" run=${() => call('DELETE', `/accounts/${name}`).then(() => null)}>
+    command="roadstead ${commandOf(kind)} remove ${name}" run=${() => call('DELETE', `/accounts/${name}`).then(() => null)}>
     <p>The account loses access in all regions on its next request.</p>
     <${LockoutWarning} patterns=${me.names.includes(name) ? me.administers : []} /><//>`}</div>`;
 
@@ -87,13 +86,13 @@ function Providers({ ownProvider }) {
     ['Provider', row => row.title], ['Issuer', row => html`<code>${row.issuer}</code>`], ['Users', row => row.people],
     ['Groups', row => groups(row) || '–'], ['Access expires', row => `${duration(row.stay_seconds)} after last sign-in`],
     ['Actions', row => html`<${Action} danger label="Remove …" title="Remove identity provider ${row.title}" typed=${row.name} done=${live.again}
-      command="roadstead provider remove ${row.name}" run=${() => call('DELETE', `/providers/${row.name}`).then(() => null)}>
+      command="roadstead sso remove ${row.name}" run=${() => call('DELETE', `/providers/${row.name}`).then(() => null)}>
       <p>Users without a local password lose access immediately, and their access keys stop working.</p>
       <${LockoutWarning} patterns=${row.name === ownProvider ? ['*'] : []} /><//>`],
   ];
   return html`<h2>Identity providers</h2>${live.data?.providers.length
     ? html`<${Table} of="Identity providers" columns=${columns} rows=${live.data.providers} id=${row => row.name} />`
-    : html`<p class="quiet">No identity providers. To set up single sign-on, see <code>roadstead provider add --help</code>.</p>`}`;
+    : html`<p class="quiet">No identity providers. To set up single sign-on, see <code>roadstead sso add --help</code>.</p>`}`;
 }
 
 export default function AccessPage({ me: session, reloadMe, isAdmin }) {

@@ -175,5 +175,5 @@ export function RecycleBin({ repository, page, done }) {
     <${Answer} of=${page} what="recycle bin">${() => html`
       <${Table} of="Recycle bin" columns=${columns} rows=${rows} id=${(/** @type {typeof rows[number]} */ row) => row.name + row.digest} />`}<//>
     <${Pager} page=${page} of="the recycle bin" />
-    <${Command} text="roadstead bin list ${repository}">CLI equivalent:<//>`;
+    <${Command} text="roadstead recycle-bin list ${repository}">CLI equivalent:<//>`;
 }

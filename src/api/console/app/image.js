@@ -30,7 +30,7 @@ function Pull({ name, me }) {
       <label><input type="radio" name="tool" checked=${one === tool} onChange=${() => setTool(one)} /> ${one}</label>`)}</fieldset>
     <${Command} text=${PULLS[tool](`${location.host}/${name}`)} />
     ${tool === 'Kubernetes' && me.kind && html`<p class="quiet">If pulls require authentication, create a Secret and add it to the Pod's imagePullSecrets:</p>
-      <${Command} text="roadstead token create my-cluster --grant '${name.split(/[:@]/)[0]}:pull' --docker-config | kubectl create secret generic registry --type=kubernetes.io/dockerconfigjson --from-file=.dockerconfigjson=/dev/stdin" />`}
+      <${Command} text="roadstead robot create my-cluster --grant '${name.split(/[:@]/)[0]}:pull' --docker-config | kubectl create secret generic registry --type=kubernetes.io/dockerconfigjson --from-file=.dockerconfigjson=/dev/stdin" />`}
   </section>`;
 }
 

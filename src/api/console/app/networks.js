@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call, named } from './api.js';
 import { Action } from './ui.js';
-import { shellWord } from './words.js';
+import { commandOf, shellWord } from './words.js';
 
 /** @param {string} [text] */
 const split = (text = '') => text.split(/[\s,]+/).filter(Boolean);
@@ -30,7 +30,7 @@ export const NetworksField = ({ value }) => html`<label>Allowed networks (option
 /** @param {{name: string, kind: string, from?: string[], done: () => void}} props */
 export function LimitNetworks({ name, kind, from = [], done }) {
   /** @param {{from?: string}} fields */
-  const command = fields => `roadstead ${kind} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`;
+  const command = fields => `roadstead ${commandOf(kind)} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`;
   /** @param {{from?: string}} fields */
   const run = async fields => warnings(await call('PUT', `/accounts/${named(name)}/networks`, { from: split(fields.from) }));
   return html`<${Action} label="Networks …" submitLabel="Save" title="Limit ${name} to networks" done=${done} command=${command} run=${run}>

@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
 import { Action, Time } from './ui.js';
-import { list, shellWord } from './words.js';
+import { commandOf, list, shellWord } from './words.js';
 
 /**
  * @import { Fields } from './ui.js'
@@ -45,7 +45,7 @@ const checkedRights = fields => Object.keys(RIGHTS).filter(right => fields[right
 const hasRights = fields => checkedRights(fields).length > 0;
 
 /** @param {Grantee} grantee @param {string} pattern @param {Fields} fields */
-const grantCommand = (grantee, pattern, fields) => `roadstead ${noun(grantee)} grant ${shellWord(grantee.name)} `
+const grantCommand = (grantee, pattern, fields) => `roadstead ${commandOf(noun(grantee))} grant ${shellWord(grantee.name)} `
   + shellWord(`${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`) + (fields.days ? ` --expires ${fields.days}d` : '')
   + (fields.consent ? ' --consent' : '');
 
@@ -141,10 +141,10 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
     done,
     ...guardLockout(fields => fields.admin && (!fields.days || fields.days === days) ? [] : own, rightsFields(rights, days)),
   })} ${action({
-    label: 'Revoke …',
-    title: `Revoke the permissions of ${grantee.name} on ${pattern}`,
+    label: 'Ungrant …',
+    title: `Remove the permissions of ${grantee.name} on ${pattern}`,
     danger: true,
-    command: `roadstead ${noun(grantee)} ungrant ${shellWord(grantee.name)} ${shellWord(pattern)}`,
+    command: `roadstead ${commandOf(noun(grantee))} ungrant ${shellWord(grantee.name)} ${shellWord(pattern)}`,
     run: () => call('DELETE', `${grantsPath(grantee)}?${new URLSearchParams({ pattern })}`).then(() => null),
     done,
     ...guardLockout(() => own, html`<p>The change takes effect in all regions on the next request. Other grants still apply.</p>`),

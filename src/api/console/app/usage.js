@@ -64,7 +64,7 @@ function Bin() {
     ? html`<${Table} of="Recycle bin" columns=${columns} rows=${binRows(told.manifests)} id=${row => row.name + row.digest} />
       ${told.last && html`<p class="quiet">Some entries are not shown. Use the command below to list them all.</p>`}`
     : html`<p>The recycle bin is empty.</p>`}<//>
-    <${Command} text="roadstead bin list">CLI equivalent:<//>`;
+    <${Command} text="roadstead recycle-bin list">CLI equivalent:<//>`;
 }
 
 export default () => html`<h1>Usage</h1><${Prefixes} /><${Bin} />`;

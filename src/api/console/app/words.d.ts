@@ -8,3 +8,4 @@ export function ago(at: number, now?: number): string;
 export function list(names: string[]): string;
 export function shellWord(text: string): string;
 export function short(digest: string): string;
+export function commandOf(kind: string): string;
