@@ -203,7 +203,7 @@ fn rejects_invalid_values_with_advice() {
         ),
         (
             &[IMAGE, first[0], first[1], "backup.enabled=true"],
-            "roadstead token create",
+            "roadstead robot create",
         ),
         (
             &[

@@ -1,4 +1,4 @@
-//! Tests that other clients can use the credentials from `roadstead login` and `token create
+//! Tests that other clients can use the credentials from `roadstead login` and `robot create
 //! --docker-config`.
 
 use std::os::unix::fs::PermissionsExt;

@@ -111,7 +111,7 @@ refusals! {
         => "changing grants for {pattern} requires admin permission on every repository that it matches";
     may_not_grant_report(): NotAllowed "granting the report permission requires `*:admin`";
     last_grant_of_key(): Invalid "the last grant of an access key stays; revoke the key instead"
-        => "cannot remove the last grant of an access key; revoke the key instead";
+        => "cannot remove the last grant of an access key; remove the key instead";
     ambiguous_grantee(): Invalid "a grant is to an account or to a group, not both";
     may_not_make_groups(): NotAllowed "only an admin of the whole registry (*:admin) may make groups"
         => "managing groups requires `*:admin`";
