@@ -16,7 +16,7 @@ use crate::api::types::{
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
-use crate::model::policy::{Key, Prefix, Signers};
+use crate::model::policy::{Findings, Key, Prefix, Signers};
 use crate::util::input_file;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,7 +111,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             if dry_run {
                 let pairs = body
                     .iter()
-                    .map(|(key, value)| format!("{key}={}", text(value)));
+                    .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
                 let change = preview(&client, &path, "set", pairs.collect());
                 return format.show(&change.await?, render_preview);
             }
@@ -218,8 +218,9 @@ fn pairs(settings: &[String]) -> Result<serde_json::Map<String, Value>, Failure>
 }
 
 /// Formats a value as it is written on the command line, without JSON quotes.
-fn text(value: &Value) -> String {
+fn text(key: &str, value: &Value) -> String {
     match value {
+        Value::String(text) if key == Key::Findings.as_str() => Findings::label(text).to_owned(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
@@ -227,7 +228,7 @@ fn text(value: &Value) -> String {
 
 /// Formats policy values as space-separated `KEY=VALUE` pairs.
 fn settings(values: &PolicyValues) -> String {
-    let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
+    let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(key, value));
     values.iter().map(pair).collect::<Vec<_>>().join(" ")
 }
 
@@ -247,10 +248,13 @@ fn render_policies(response: &Policies) -> String {
 }
 
 fn render_effective(response: &PolicyAt) -> String {
-    let rows = response
-        .effective
-        .iter()
-        .map(|(key, value)| vec![key.clone(), text(&value.value), source(value).to_owned()]);
+    let rows = response.effective.iter().map(|(key, value)| {
+        vec![
+            key.clone(),
+            text(key, &value.value),
+            source(value).to_owned(),
+        ]
+    });
     output::table(&["KEY", "VALUE", "SOURCE"], rows.collect())
         + &output::staleness_warning(response.staleness_ms)
 }
@@ -309,12 +313,12 @@ fn render_change(change: &PolicyChange) -> String {
     let (mut set_args, mut unset_args) = (String::new(), String::new());
     for (key, value) in changed {
         let line = if after.contains_key(key) {
-            format!("{}: {key}={}", change.prefix, text(&value.value))
+            format!("{}: {key}={}", change.prefix, text(key, &value.value))
         } else {
             format!(
                 "{}: {key} is no longer set; the effective value is {key}={} (source: {})",
                 change.prefix,
-                text(&value.value),
+                text(key, &value.value),
                 source(value)
             )
         };
@@ -322,7 +326,7 @@ fn render_change(change: &PolicyChange) -> String {
         match before.get(key) {
             Some(value) => {
                 set_args.push(' ');
-                set_args.push_str(&output::quoted(&format!("{key}={}", text(value))));
+                set_args.push_str(&output::quoted(&format!("{key}={}", text(key, value))));
             }
             None => unset_args.push_str(&format!(" {key}")),
         }

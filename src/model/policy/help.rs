@@ -111,8 +111,8 @@ impl Key {
                 "Accounts exempt from pull policies, if a registry administrator created them. Retention ignores their pulls",
             ),
             Key::Findings => (
-                "any (no check), a severity such as high, or warn:SEVERITY",
-                "any",
+                "off, a severity such as high, or warn:SEVERITY",
+                "off",
                 "Lowest vulnerability severity that blocks a pull. With warn:, the pull only gets a warning",
             ),
             Key::Excepted => (
@@ -141,12 +141,14 @@ impl Key {
 
 #[cfg(test)]
 mod tests {
-    use crate::model::policy::{Defaults, Effective};
+    use crate::model::policy::{Defaults, Effective, Settings};
 
     #[test]
     fn documented_defaults_match_actual_defaults() {
         for (key, value, _) in Effective::from(Defaults { ack: 2, copies: 3 }).entries() {
-            assert_eq!(key.help().default, value, "{key}");
+            let mut settings = Settings::default();
+            settings.set(key, key.help().default).unwrap();
+            assert_eq!(settings.get(key), Some(value), "{key}");
         }
     }
 }

@@ -132,7 +132,7 @@ impl Settings {
             Key::Quota => self.quota_bytes = Some(quota::parse_bytes(value)?),
             Key::QuotaTags => self.quota_tags = Some(quota::parse_tags(value)?),
             Key::Scanners => self.scanners = Some(value.parse()?),
-            Key::Findings => self.findings = Some(value.parse()?),
+            Key::Findings => self.findings = Some(Findings::from_input(value)?),
             Key::Excepted => self.excepted = Some(value.parse()?),
             Key::Unsigned => self.unsigned = Some(value.parse()?),
             Key::Delegate => self.delegate = Some(value.parse()?),

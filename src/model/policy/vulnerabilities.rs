@@ -55,7 +55,9 @@ impl Severity {
     }
 }
 
+/// The stored and JSON form of [`OFF`].
 const ANY: &str = "any";
+const OFF: &str = "off";
 const WARN: &str = "warn:";
 
 /// The `findings` policy, such as `any`, `high` or `warn:high`.
@@ -65,6 +67,24 @@ pub struct Findings {
     pub from: Option<Severity>,
     /// Whether a violation adds a warning instead of blocking the pull.
     pub only_warns: bool,
+}
+
+impl Findings {
+    /// Parses a value that a user typed. `FromStr` stays strict, because the state machine uses it.
+    pub(crate) fn from_input(text: &str) -> Result<Findings, Invalid> {
+        match text {
+            // Helm reads an unquoted `off` as a boolean.
+            OFF | "false" => Ok(Findings::default()),
+            text => text
+                .parse()
+                .map_err(|Invalid(message)| Invalid(message.replacen(ANY, OFF, 1))),
+        }
+    }
+
+    /// Returns a stored value as it is shown to people.
+    pub(crate) fn label(stored: &str) -> &str {
+        if stored == ANY { OFF } else { stored }
+    }
 }
 
 impl fmt::Display for Findings {

@@ -4,13 +4,13 @@ import { html, useState } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { Blocks } from './blocks.js';
 import KEYS from './policy-keys.js';
-import { hasControl, readValue, valueFields } from './policy-value.js';
+import { hasControl, readValue, valueFields, valueLabel } from './policy-value.js';
 import { RETENTION_KEYS, Retention, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
 import { Action, Answer, Command, Table } from './ui.js';
 
 // Retention rules have their own editor, which previews their deletions.
 const plainKeys = values => Object.keys(values).filter(key => !RETENTION_KEYS.includes(key));
-const words = values => Object.entries(values).map(([key, value]) => `${key}=${value}`).join(' ');
+const words = values => Object.entries(values).map(([key, value]) => `${key}=${valueLabel(key, value)}`).join(' ');
 
 function Holds() {
   const [of, setOf] = useState('');
@@ -22,7 +22,7 @@ function Holds() {
   return html`<h2>Effective policy</h2>
     <form class="row" onSubmit=${ask}><label>Repository or prefix<input name="of" required placeholder="team/app" /></label><button>Show</button></form>
     ${of && html`<${Answer} of=${live} what=${of}>${told => html`<${Table} of="Effective policy for ${of}" rows=${Object.entries(told.effective)} columns=${[
-      ['Key', ([key]) => key], ['Value', ([, { value }]) => String(value)], ['Set by', ([, { from }]) => from ?? 'default'],
+      ['Key', ([key]) => key], ['Value', ([key, { value }]) => valueLabel(key, value)], ['Set by', ([, { from }]) => from ?? 'default'],
       ['Description', ([key]) => KEYS[key]?.[1]]]} />`}<//>`}`;
 }
 

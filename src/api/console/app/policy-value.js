@@ -22,7 +22,7 @@ const CONTROLS = {
   bin: { choices: { none: 'No recycle bin' }, custom: { option: 'Keep deleted images for a number of days', label: 'Days', units: ['d'] } },
   untagged: { choices: { keep: 'Never' }, custom: { option: 'After a number of days', label: 'Days', units: ['d'] } },
   unsigned: { choices: { allow: 'Allow pulls', warn: 'Allow pulls with a warning', refuse: 'Block pulls' } },
-  findings: { choices: Object.fromEntries([['any', 'No check'], ...SEVERITIES.map(severity => [severity, `Block pulls at ${severity} severity or above`]),
+  findings: { choices: Object.fromEntries([['off', 'No check'], ...SEVERITIES.map(severity => [severity, `Block pulls at ${severity} severity or above`]),
     ...SEVERITIES.map(severity => [`warn:${severity}`, `Warn at ${severity} severity or above`])]) },
 };
 
@@ -61,3 +61,6 @@ export function valueFields({ key, label, fields, stored = '', emptyOption }) {
 
 /** @param {string} key */
 export const hasControl = key => key in CONTROLS;
+
+/** Returns a stored value as it is shown to people. @param {string} key @param {unknown} value */
+export const valueLabel = (key, value) => key === 'findings' && value === 'any' ? 'off' : String(value);
