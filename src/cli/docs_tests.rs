@@ -10,7 +10,7 @@ use clap::{Arg, Command, CommandFactory};
 use regex::Regex;
 
 use crate::cli::command::Cli;
-use crate::cli::help::GROUPS;
+use crate::cli::help::{GROUPS, REGION_GROUPS};
 use crate::model::policy::Key;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -190,17 +190,22 @@ fn apply_schema_is_current() {
 #[test]
 fn every_command_is_in_one_group() {
     let root = root_command();
-    let visible = root
-        .get_subcommands()
-        .filter(|command| !command.is_hide_set());
-    let mut commands: Vec<&str> = visible.map(Command::get_name).collect();
-    let mut grouped: Vec<&str> = GROUPS
-        .iter()
-        .flat_map(|(_, names)| names.iter().copied())
-        .collect();
-    commands.sort_unstable();
-    grouped.sort_unstable();
-    assert_eq!(commands, grouped);
+    for (parent, groups) in [
+        (&root, GROUPS),
+        (root.find_subcommand("region").unwrap(), REGION_GROUPS),
+    ] {
+        let visible = parent
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set());
+        let mut commands: Vec<&str> = visible.map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = groups
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(commands, grouped);
+    }
 }
 
 #[test]

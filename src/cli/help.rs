@@ -1,4 +1,4 @@
-//! The top-level help screen, which lists the commands by topic.
+//! The help screens that list their commands by topic.
 
 use clap::Command;
 
@@ -58,14 +58,46 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Other commands", &["version", "completions"]),
 ];
 
-/// Replaces the flat list of subcommands in `root`'s help with [`GROUPS`].
+pub const REGION_GROUPS: &[(&str, &[&str])] = &[
+    (
+        "Membership commands",
+        &[
+            "list",
+            "show",
+            "add",
+            "cancel-add",
+            "drain",
+            "resume",
+            "remove",
+            "replace",
+            "add-node",
+            "remove-node",
+            "place",
+        ],
+    ),
+    ("Role commands", &["promote", "demote", "remote", "prefer"]),
+    ("Storage commands", &["move-blobs", "reclaim-blobs"]),
+];
+
+/// Replaces the longest lists of subcommands with groups.
 pub fn grouped(root: Command) -> Command {
+    with_groups(
+        root,
+        GROUPS,
+        "\n\nRun `roadstead COMMAND --help` for details and examples.\n",
+    )
+    .mut_subcommand("region", |region| {
+        with_groups(region, REGION_GROUPS, "{after-help}")
+    })
+}
+
+fn with_groups(root: Command, groups: &[(&str, &[&str])], footer: &str) -> Command {
     let (header, literal) = (
         root.get_styles().get_header(),
         root.get_styles().get_literal(),
     );
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         template += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
             let (name, about) = (
@@ -80,8 +112,6 @@ pub fn grouped(root: Command) -> Command {
             template.push('\n');
         }
     }
-    template += &format!(
-        "\n{header}Options:{header:#}\n{{options}}\n\nRun `roadstead COMMAND --help` for details and examples.\n"
-    );
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{footer}");
     root.help_template(template)
 }
