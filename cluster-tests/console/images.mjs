@@ -250,6 +250,16 @@ export function imageTests({ current, go, row, button, act }) {
     await page.getByRole('region', { name: 'History of gallery/guarded:dev' }).waitFor();
   });
 
+  testAs('rita', 'a repository shows its visibility and a pull command', async (page, cluster) => {
+    await cluster.api('PUT', '/policies/gallery/open', { visibility: 'public' });
+    for (const [name, label] of [['gallery/open', 'Public'], ['gallery/closed', 'Private']]) {
+      await cluster.image(name, { tag: 'v1', size: 100 });
+      await open(`images/${name}`);
+      await page.getByText(label, { exact: true }).waitFor();
+      await page.getByText(`docker pull ${new URL(page.url()).host}/${name}:v1`).waitFor();
+    }
+  });
+
   testAs('admin', 'a pulled image is blocked and unblocked', async (page, cluster) => {
     await cluster.image('incident/app', { tag: 'v1', size: 100 });
     const pull = () => cluster.ask('GET', '/v2/incident/app/manifests/v1');

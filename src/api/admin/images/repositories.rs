@@ -35,7 +35,7 @@ pub fn routes() -> Vec<Route> {
             Access::Pull("repo-show"),
         )
         .summary("Get a repository and its tags")
-        .response::<RepositoryShown>()
+        .response::<WithVisibility>()
         .path_param("name", REPOSITORY_PARAM, "team/app")
         .query_param(
             "search",
@@ -122,6 +122,18 @@ struct TagQuery {
     limit: Option<usize>,
 }
 
+/// A repository, and a page of its tags.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "RepositoryShown")]
+struct WithVisibility {
+    #[serde(flatten)]
+    shown: RepositoryShown,
+    /// Whether anyone may pull without logging in.
+    is_public: bool,
+    /// Whether `anonymous-from` allows that to some networks.
+    has_anonymous_networks: bool,
+}
+
 fn too_many_to_sort(name: &RepositoryName) -> ApiError {
     let message = format!("{name} has more than {MAX_TAGS_READ} tags, too many to sort by time");
     let hint = "sort by name instead";
@@ -133,7 +145,7 @@ async fn show(
     caller: Caller,
     path: PathParam,
     query: QueryParams<TagQuery>,
-) -> ApiResult<RepositoryShown> {
+) -> ApiResult<WithVisibility> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let hint = "the parameters are `search`, `sort`, `badges`, `last` and `limit`";
     let query = parse_query(query, hint)?;
@@ -178,11 +190,17 @@ async fn show(
             row.badges = Some(badges);
         }
     }
-    Ok(Json(RepositoryShown {
+    let view = api.metadata.view();
+    let shown = RepositoryShown {
         repository: row(&name, record),
-        allowed: allowed_actions(&api.metadata.view(), &name, rights)?,
+        allowed: allowed_actions(&view, &name, rights)?,
         last,
         tags,
         staleness_ms,
+    };
+    Ok(Json(WithVisibility {
+        shown,
+        is_public: !api.login.has_accounts() || view.policy(&(&name).into())?.public.value,
+        has_anonymous_networks: !view.anonymous_from(name.as_str())?.0.is_empty(),
     }))
 }

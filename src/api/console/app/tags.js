@@ -15,7 +15,7 @@ import { bytes, counted, shellWord, short } from './words.js';
  * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
  *   complete_in: string[], pulled_at_ms: number | null, badges?: import('./badges.js').BadgeFacts}} TagRow
  * @typedef {{description: string, manifests: number, pushed_at_ms: number | null, pulled_at_ms: number | null, tags: TagRow[],
- *   allowed?: import('./deletion.js').Allowed, last: string | null}} TagPage
+ *   allowed?: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean, last: string | null}} TagPage
  * @typedef {Event & {currentTarget: {value: string}}} FieldEvent
  */
 
@@ -72,6 +72,15 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />${pulls.note}`;
 }
 
+/** @param {{name: string, page: TagPage}} props */
+function PullAccess({ name, page }) {
+  const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag ?? 'TAG';
+  const rule = page.is_public ? 'Anyone can pull without logging in.'
+    : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
+  return html`${page.is_public !== undefined && html`<p><span class="badge">${page.is_public ? 'Public' : 'Private'}</span> ${rule}</p>`}
+    <${Command} text="docker pull ${location.host}/${name}:${tag}" />`;
+}
+
 /** @param {{name: string, me: import('./promote.js').Me}} props */
 export function Repository({ name, me }) {
   const [typed, setTyped] = useState('');
@@ -99,6 +108,7 @@ export function Repository({ name, me }) {
     ${isEmptied ? html`<p>This repository has no images.</p>` : html`
       <${Answer} of=${isMissing ? { problem: tags.problem } : tags} what=${name}>${(/** @type {TagPage} */ page) => html`
         ${page.description && html`<p>${page.description}</p>`}
+        <${PullAccess} name=${name} page=${page} />
         <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
           ${' '}The last pull of each image is accurate to a day.</p>
         ${page.tags.length ? html`<${Tags} name=${name} page=${page} me=${me} reload=${tags.again} onDeleted=${onDeleted} />`
