@@ -66,10 +66,12 @@ export default function PoliciesPage({ isAdmin, me, rest }) {
       ${own.length > 0 && html`<${Change} keys=${editableKeys(KEYS)} prefix=${isAdmin ? '' : rest || own[0]} done=${live.again} />`}</div>
     <p>If several matching prefixes set the same key, the longest prefix takes precedence.</p>
     <${Answer} of=${live} what="policies">${told => html`
-      <p>Defaults: <code>${words(told.defaults)}</code></p>
       ${told.policies.length ? html`<${Table} stacked of="Policies" columns=${columns(live.again)} rows=${told.policies} id=${row => row.prefix} />`
         : html`<p class="quiet">${isAdmin ? 'No policies yet.' : 'No policies are set on prefixes that you administer.'}</p>`}`}<//>
     <${Retention} prefix=${rest} me=${me} done=${live.again} />
     ${isAdmin && html`<${Blocks} />`}
-    <${Holds} /><${Command} text="roadstead policy show">CLI equivalent:<//>`;
+    <${Holds} />
+    ${live.data && html`<h2>Keys and defaults</h2><${Table} stacked of="Keys and defaults" rows=${Object.entries(live.data.defaults)} columns=${[
+      ['Key', ([key]) => key], ['Default', entry => html`<code>${valueLabel(...entry)}</code>`], ['Description', ([key]) => KEYS[key]?.[1], 'wrap']]} />`}
+    <${Command} text="roadstead policy show">CLI equivalent:<//>`;
 }
