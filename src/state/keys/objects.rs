@@ -1,0 +1,158 @@
+//! The keys of cluster-wide objects: accounts, credentials, external systems and webhook events.
+
+use crate::state::keys::with_name;
+
+pub const ACCOUNTS: &[u8] = b"a";
+pub const SECRETS: &[u8] = b"S";
+pub const GROUPS: &[u8] = b"G";
+pub const SIGNING_KEYS: &[u8] = b"K";
+pub const USED: &[u8] = b"U";
+pub const JOIN_TOKENS: &[u8] = b"J";
+pub const PROVIDERS: &[u8] = b"P";
+pub const UPSTREAMS: &[u8] = b"O";
+pub const TRANSFERS: &[u8] = b"T";
+pub const REPLICATION_RULES: &[u8] = b"6";
+pub const WEBHOOKS: &[u8] = b"V";
+pub const SCANNERS: &[u8] = b"R";
+pub(crate) const SIGNERS: &[u8] = b"(";
+pub const EVENTS: &[u8] = b"E";
+pub const EVENT_RANGE: &[u8] = b"M";
+pub const REJECTED_EVENTS: &[u8] = b"8";
+pub(crate) const UNREDACTED: &[u8] = b")";
+pub const PENDING_TAGS: &[u8] = b"9";
+
+pub(crate) const MANAGED: &[u8] = b"5";
+
+/// Returns the key that marks the object at `key` as created by `roadstead apply`.
+pub(crate) fn managed(key: &[u8]) -> Vec<u8> {
+    with_name(MANAGED, key)
+}
+
+/// Returns the key that says who issued the membership of `account` in `group`, or its secret if
+/// `group` is empty.
+pub(crate) fn issuer(account: &str, group: &str) -> Vec<u8> {
+    [b"3", account.as_bytes(), &[0], group.as_bytes()].concat()
+}
+
+pub(crate) fn combining_identity(account: &str) -> Vec<u8> {
+    with_name(b"+", account.as_bytes())
+}
+
+pub(crate) const ACCOUNT_NETWORKS: &[u8] = b"&";
+pub(crate) const ANONYMOUS_NETWORKS: &[u8] = b"~";
+
+pub(crate) fn account_networks(account: &str) -> Vec<u8> {
+    with_name(ACCOUNT_NETWORKS, account.as_bytes())
+}
+
+pub(crate) fn anonymous_networks(prefix: &str) -> Vec<u8> {
+    with_name(ANONYMOUS_NETWORKS, prefix.as_bytes())
+}
+
+pub(crate) fn issuer_keys(issuer: &str) -> Vec<u8> {
+    with_name(b"=", issuer.as_bytes())
+}
+
+pub fn account(name: &str) -> Vec<u8> {
+    with_name(ACCOUNTS, name.as_bytes())
+}
+
+pub fn secret(hash: &[u8]) -> Vec<u8> {
+    with_name(SECRETS, hash)
+}
+
+pub(crate) fn revoked_secret(hash: &[u8]) -> Vec<u8> {
+    with_name(b"^", hash)
+}
+
+pub fn group(name: &str) -> Vec<u8> {
+    with_name(GROUPS, name.as_bytes())
+}
+
+pub fn signing_key(kid: &str) -> Vec<u8> {
+    with_name(SIGNING_KEYS, kid.as_bytes())
+}
+
+pub fn used(account: &str) -> Vec<u8> {
+    with_name(USED, account.as_bytes())
+}
+
+pub fn join_token(id: &str) -> Vec<u8> {
+    with_name(JOIN_TOKENS, id.as_bytes())
+}
+
+pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
+    with_name(b"2", region.as_bytes())
+}
+
+pub(crate) fn expected_region(region: &str) -> Vec<u8> {
+    with_name(b">", region.as_bytes())
+}
+
+pub fn provider(name: &str) -> Vec<u8> {
+    with_name(PROVIDERS, name.as_bytes())
+}
+
+/// Returns the key of an external identity. Neither argument may contain a zero byte.
+pub fn identity(issuer: &str, subject: &str) -> Vec<u8> {
+    [b"I", issuer.as_bytes(), &[0], subject.as_bytes()].concat()
+}
+
+pub fn upstream(name: &str) -> Vec<u8> {
+    with_name(UPSTREAMS, name.as_bytes())
+}
+
+pub fn transfer(name: &str) -> Vec<u8> {
+    with_name(TRANSFERS, name.as_bytes())
+}
+
+pub fn replication_rule(name: &str) -> Vec<u8> {
+    with_name(REPLICATION_RULES, name.as_bytes())
+}
+
+pub fn webhook(name: &str) -> Vec<u8> {
+    with_name(WEBHOOKS, name.as_bytes())
+}
+
+pub fn scanner(name: &str) -> Vec<u8> {
+    with_name(SCANNERS, name.as_bytes())
+}
+
+pub(crate) fn signer(name: &str) -> Vec<u8> {
+    with_name(SIGNERS, name.as_bytes())
+}
+
+pub fn event(number: u64) -> Vec<u8> {
+    with_name(EVENTS, &number.to_be_bytes())
+}
+
+/// Returns the number in a key that was built with [`event`].
+pub fn take_event(key: &[u8]) -> Option<u64> {
+    let number = key.strip_prefix(EVENTS)?.try_into().ok()?;
+    Some(u64::from_be_bytes(number))
+}
+
+/// Returns the prefix of a webhook's rejected events.
+pub fn rejected_events(webhook: &str) -> Vec<u8> {
+    [REJECTED_EVENTS, webhook.as_bytes(), &[0]].concat()
+}
+
+pub fn rejected_event(webhook: &str, number: u64) -> Vec<u8> {
+    with_name(&rejected_events(webhook), &number.to_be_bytes())
+}
+
+pub fn pending_tag(repository: &str, tag: &str) -> Vec<u8> {
+    [PENDING_TAGS, repository.as_bytes(), &[0], tag.as_bytes()].concat()
+}
+
+/// Starts the name under which a provider's network rule is stored among those of the accounts.
+pub(crate) const PROVIDER_RULE: &str = "provider:";
+
+pub(crate) fn provider_rule_name(provider: &str) -> String {
+    format!("{PROVIDER_RULE}{provider}")
+}
+
+/// With an empty `account`, returns the prefix of all CI identities of the issuer.
+pub(crate) fn ci_identity(issuer: &str, account: &str) -> Vec<u8> {
+    [b"<", issuer.as_bytes(), &[0], account.as_bytes()].concat()
+}
