@@ -16,6 +16,7 @@
 //! The volume can stall, so no async thread writes to it. Writes that a client waits for fail when
 //! it stalls, and reads skip their writes.
 
+mod corruption;
 mod disk;
 mod disk_cache;
 mod error;
