@@ -19,6 +19,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::util::expiring::make_room;
 use crate::util::tasks::Tasks;
 
 /// Each check uses 19 MiB and about 20 ms of CPU, with OWASP's recommended Argon2id parameters.
@@ -173,10 +174,9 @@ impl Passwords {
         if is_correct {
             let cache_key = self.cache_key(&expected_hash, password);
             let mut cache = self.cache.lock().expect("no panic while held");
-            if cache.len() >= MAX_CACHE_ENTRIES {
-                cache.retain(|_, verified_at| verified_at.elapsed() < CACHE_TTL);
-            }
-            if cache.len() < MAX_CACHE_ENTRIES {
+            if make_room(&mut cache, MAX_CACHE_ENTRIES, |verified_at| {
+                verified_at.elapsed() < CACHE_TTL
+            }) {
                 cache.insert(cache_key, Instant::now());
             }
         }

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use crate::model::access::Principal;
+use crate::util::expiring::make_room;
 
 const MAX_ENTRIES: usize = 2000;
 
@@ -35,10 +36,7 @@ impl TokenCache {
     /// Caches a token, unless the cache is full of unexpired tokens.
     pub fn put(&self, hash: Vec<u8>, token: CachedToken, now_s: u64) {
         let mut cached = self.0.lock().expect("no panic while held");
-        if cached.len() >= MAX_ENTRIES {
-            cached.retain(|_, cached| cached.expires_s > now_s);
-        }
-        if cached.len() < MAX_ENTRIES {
+        if make_room(&mut cached, MAX_ENTRIES, |cached| cached.expires_s > now_s) {
             cached.insert(hash, token);
         }
     }

@@ -42,6 +42,28 @@ pub trait Pass: Clone + DeserializeOwned {
     fn stage(&mut self, initial: &Self) -> Stage;
 }
 
+/// Implements the accessors of [`Pass`] for a report with the fields `name`, `node` and `error`.
+macro_rules! node_fields {
+    () => {
+        fn name(&self) -> &str {
+            &self.name
+        }
+
+        fn node(&self) -> &str {
+            &self.node
+        }
+
+        fn is_unresponsive(&self) -> bool {
+            self.error.is_some()
+        }
+
+        fn set_error(&mut self, reason: String) {
+            self.error = Some(reason);
+        }
+    };
+}
+pub(super) use node_fields;
+
 /// The progress of one node's pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {

@@ -53,11 +53,6 @@ impl Cluster {
         Frozen::new(&[&self.volumes(i).blobs])
     }
 
-    /// Blocks all writes to the metadata volume of region `i`.
-    pub fn freeze_metadata(&self, i: usize) -> Frozen {
-        Frozen::new(&[&self.volumes(i).metadata])
-    }
-
     /// Blocks all writes to both volumes of region `i`.
     pub fn freeze_all(&self, i: usize) -> Frozen {
         let volumes = self.volumes(i);

@@ -29,21 +29,7 @@ impl Pass for GarbageRun {
     const TIMEOUT_HINT: &str = "garbage collection continues in the background; run `roadstead gc plan` to see what remains";
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn node(&self) -> &str {
-        &self.node
-    }
-
-    fn is_unresponsive(&self) -> bool {
-        self.error.is_some()
-    }
-
-    fn set_error(&mut self, reason: String) {
-        self.error = Some(reason);
-    }
+    passes::node_fields!();
 
     fn stage(&mut self, initial: &GarbageRun) -> Stage {
         if self.boot != initial.boot {

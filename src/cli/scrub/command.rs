@@ -159,21 +159,7 @@ impl Pass for RegionScrub {
     /// Long enough for a node to restart, after which its scrub resumes.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn node(&self) -> &str {
-        &self.node
-    }
-
-    fn is_unresponsive(&self) -> bool {
-        self.error.is_some()
-    }
-
-    fn set_error(&mut self, reason: String) {
-        self.error = Some(reason);
-    }
+    passes::node_fields!();
 
     fn stage(&mut self, initial: &RegionScrub) -> Stage {
         let last_completed = self.last.as_ref().map_or(0, |last| last.number);

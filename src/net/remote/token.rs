@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::net::remote::challenge::{Challenge, merge_scopes};
 use crate::net::remote::error::{RemoteError, error_chain};
 use crate::net::remote::redirects;
+use crate::util::expiring::make_room;
 
 /// Token lifetime to assume if the token server does not state one.
 const DEFAULT_LIFETIME_SECS: u64 = 60;
@@ -212,10 +213,9 @@ impl TokenCache {
     ) -> SecretString {
         let mut tokens = self.0.lock().expect("no panic while held");
         let now = Instant::now();
-        if tokens.len() >= MAX_CACHED_TOKENS {
-            tokens.retain(|_, token| token.expires_at > now);
-        }
-        if tokens.len() < MAX_CACHED_TOKENS {
+        if make_room(&mut tokens, MAX_CACHED_TOKENS, |token| {
+            token.expires_at > now
+        }) {
             let token = Token {
                 header: header.clone(),
                 expires_at: now + lifetime.saturating_sub(EXPIRY_MARGIN),

@@ -290,7 +290,7 @@ impl Repository {
             && seen.len() < MAX_ANCESTORS
         {
             let below = child.indexes.clone();
-            for digest in view.containing_indexes(&self.name, &child.digest, MAX_ANCESTORS)? {
+            for digest in view.indexes_listing(&self.name, &child.digest, MAX_ANCESTORS)? {
                 if seen.len() < MAX_ANCESTORS && seen.insert(digest.clone()) {
                     let mut indexes = below.clone();
                     indexes.push(digest.clone());

@@ -55,16 +55,6 @@ impl View {
         self.digest_page(&prefix, after.as_deref(), limit)
     }
 
-    /// Returns at most `limit` indexes of the repository that list `manifest`.
-    pub(crate) fn containing_indexes(
-        &self,
-        repository: &RepositoryName,
-        manifest: &Digest,
-        limit: usize,
-    ) -> io::Result<Vec<Digest>> {
-        self.digest_page(&keys::indexes(repository.as_str(), manifest), None, limit)
-    }
-
     /// Returns a page of the referrers of `subject` after `after`, and the cursor of the next page
     /// if there is one. Filters by `artifact_types` unless it is empty.
     pub fn referrers(
