@@ -52,3 +52,4 @@ mod several_nodes;
 mod store_faults;
 mod transfer;
 mod trivy;
+mod tutorial;
