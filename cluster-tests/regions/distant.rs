@@ -128,7 +128,7 @@ async fn an_edge_site_serves_its_images_without_the_center() {
     let lines = guide
         .lines()
         .filter_map(|line| line.strip_prefix("roadstead "));
-    for line in lines.filter(|line| !line.starts_with("token create")) {
+    for line in lines.filter(|line| !line.starts_with("robot create")) {
         let line = line
             .replace("https://registry.example.com", &url)
             .replace('\'', "");
