@@ -123,7 +123,7 @@ impl Key {
             Key::Unsigned => (
                 "allow, warn or refuse",
                 "allow",
-                "Action when a pulled image has no signature from a signed-by key. Has no effect without a key",
+                "Action when a pulled image has no signature from a signed-by key or a signer. Has no effect without either",
             ),
             Key::Delegate => (
                 "none, retention, audit or retention,audit",

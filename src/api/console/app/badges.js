@@ -25,8 +25,8 @@ function describe({ signed, severity, decision, objection, immutable, held }) {
     [decision === 'unavailable', 'policy unchecked', 'ill', `The pull policies could not be checked: ${objection}`],
     [severity != null, `vulnerable: ${severity}`, severity === 'critical' || severity === 'high' ? 'bad' : 'ill',
       `The highest severity that a scan found is ${severity}.`],
-    [signed === true, 'signed', 'well', 'A key of the signed-by policy signed this image.'],
-    [signed === false, 'unsigned', '', 'No key of the signed-by policy signed this image.'],
+    [signed === true, 'signed', 'well', 'A trusted key or signer signed this image.'],
+    [signed === false, 'unsigned', '', 'No trusted key or signer signed this image.'],
     [immutable, 'immutable', '', 'A policy forbids moving or deleting the tag, and deleting its image.'],
     [held, 'held', '', 'A legal hold protects this image from deletion.'],
   ];
