@@ -9,7 +9,7 @@
 //! | `links` | `Links` | Which repository may read which blob |
 //! | `engine` | `Pacers` | Pacing and scheduling of range transfers between regions |
 //! | `delta` | `Deltas` | Transfers of a blob as its difference from a similar blob |
-//! | `pull` | `BlobFetcher`, `Prefetcher`, `PullTracker` | Blob reads from any region; last-pull times |
+//! | `pull` | `BlobFetcher`, `Prefetcher`, `PullTracker`, `PullRecords` | Blob reads from any region; last-pull times; who pulled |
 //! | `push` | `Replicator`, `ManifestWriter` | Replication of pushed blobs; manifest commits |
 //! | `uploads` | `Uploads` | Upload sessions |
 //! | `upstream` | `UpstreamCache`, `Claims` | The pull-through cache |

@@ -200,6 +200,10 @@ fn sets_immutable_exclusion(set: &pb::SetPolicy) -> bool {
         .is_some_and(|set| set.immutable().contains(['!', '|']))
 }
 
+fn has_immutable_exclusion(step: &pb::ConfigurationStep) -> bool {
+    matches!(&step.body, Some(Step::ReplacePolicy(set)) if sets_immutable_exclusion(set))
+}
+
 fn sets_admission_keys(set: &pb::PolicyRecord) -> bool {
     set.findings.is_some() || set.excepted.is_some() || set.unsigned.is_some()
 }
@@ -301,19 +305,17 @@ pub fn of_command(body: &Body) -> u32 {
     let is_visibility_key = |key: &String| key == Key::Visibility.as_str();
     match body {
         Body::RaiseVersion(raise) => raise.to,
-_ if limits_provider(body) => VERSION_WITH_PROVIDER_NETWORKS,
+        _ if limits_provider(body) => VERSION_WITH_PROVIDER_NETWORKS,
         _ if grants_separate_rights(body) => VERSION_WITH_SEPARATE_RIGHTS,
         Body::BlockRegion(_) => VERSION_WITH_BLOCKED_REGIONS,
         body if sets_networks(body) => VERSION_WITH_NETWORK_RULES,
         Body::EncryptSecrets(_) => VERSION_WITH_ENCRYPTION,
         Body::UpdateInUse(_) => VERSION_WITH_IN_USE_REPORTS,
-Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
+        Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_LEARNERS,
         Body::PutIssuerKeys(_) => VERSION_WITH_ISSUER_KEYS,
         Body::NoteInspection(_) => VERSION_WITH_INSPECTIONS,
         Body::SetPolicy(set) if sets_immutable_exclusion(set) => VERSION_WITH_IMMUTABLE_EXCLUSIONS,
-        Body::ApplyConfiguration(apply)
-            if apply.steps.iter().any(|step| matches!(&step.body, Some(Step::ReplacePolicy(set)) if sets_immutable_exclusion(set))) =>
-        {
+        Body::ApplyConfiguration(apply) if apply.steps.iter().any(has_immutable_exclusion) => {
             VERSION_WITH_IMMUTABLE_EXCLUSIONS
         }
         Body::DeleteImages(_) => VERSION_WITH_BATCHED_DELETIONS,
@@ -327,7 +329,9 @@ Body::Drain(drain) if drain.grace_ms == REMOTE_GRACE_MS => VERSION_WITH_REMOTE_L
         Body::NoteVerdict(pb::NoteVerdict {
             findings: Some(found),
             ..
-        }) if found.worst.iter().any(|finding| finding.duplicates > 0) => VERSION_WITH_SCANS_PER_SCANNER,
+        }) if found.worst.iter().any(|finding| finding.duplicates > 0) => {
+            VERSION_WITH_SCANS_PER_SCANNER
+        }
         Body::PutScanner(put) if put.scanner.as_ref().is_some_and(|new| new.registry_fixed) => {
             VERSION_WITH_SCANS_PER_SCANNER
         }
