@@ -80,12 +80,17 @@ export function adminTests({ current, go, row, button, act, remember }) {
       assert.ok(await log.evaluate(it => it.scrollWidth <= it.clientWidth), 'the audit log is wider than the page');
     });
 
-    testAs(user, 'a robot account is limited to networks, and the limit is removed', async () => {
+    testAs(user, 'a robot account is limited to networks, and the limit is removed', async page => {
       await go('access');
-      for (const [from, shown] of [['10.0.0.0/8, 2001:db8::/32', '10.0.0.0/8, 2001:db8::/32'], ['', 'any']]) {
-        await act('Networks …', { 'Allowed networks': from }, row('Accounts', 'lab-ci'));
-        await row('Accounts', 'lab-ci').getByRole('cell', { name: shown, exact: true }).waitFor();
-      }
+      const account = row('Accounts', 'lab-ci'), dialog = page.getByRole('dialog'), from = '10.0.0.0/8, 2001:db8::/32';
+      await act('Networks …', { 'Allowed networks': from }, account);
+      await account.getByRole('cell', { name: from, exact: true }).waitFor();
+      await button('Networks …', account).click();
+      await dialog.getByLabel('Allowed networks').fill('');
+      await button('Save', dialog).click();
+      await dialog.getByText('the change widens access').waitFor();
+      await button('Close', dialog).click();
+      await account.getByRole('cell', { name: 'any', exact: true }).waitFor();
     });
 
     testAs(user, 'permissions are granted, edited and revoked', async (page, cluster) => {

@@ -29,10 +29,11 @@ export const NetworksField = ({ value }) => html`<label>Allowed networks (option
 
 /** @param {{name: string, kind: string, from?: string[], done: () => void}} props */
 export function LimitNetworks({ name, kind, from = [], done }) {
-  /** @param {{from?: string}} fields */
-  const command = fields => `roadstead ${commandOf(kind)} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`;
-  /** @param {{from?: string}} fields */
-  const run = async fields => warnings(await call('PUT', `/accounts/${named(name)}/networks`, { from: split(fields.from) }));
+  /** @param {{from?: string, consent?: string}} fields */
+  const command = fields => `roadstead ${commandOf(kind)} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`
+    + (fields.consent ? ' --consent' : '');
+  /** @param {{from?: string, consent?: string}} fields */
+  const run = async fields => warnings(await call('PUT', `/accounts/${named(name)}/networks?consent=${Boolean(fields.consent)}`, { from: split(fields.from) }));
   return html`<${Action} label="Networks …" submitLabel="Save" title="Limit ${name} to networks" done=${done} command=${command} run=${run}>
     <p>The limit applies to the next request in every region. Leave the field empty to remove it.</p>
     <${NetworksField} value=${from.join(', ')} /><//>`;
