@@ -70,6 +70,11 @@ before(async () => {
   await cluster.begin();
   await cluster.grow();
   await cluster.fill();
+  if (PICTURES) {
+    // The screenshots show the default replication, without the single replicas that other tests need.
+    await cluster.api('PUT', '/policies/data', { ack: '2', copies: '3' });
+    await promisify(execFile)(PROGRAM, ['status', '--wait-healthy', '--server', cluster.url(), '--user', `admin:${cluster.password}`]);
+  }
   browser = await open();
 });
 after(async () => {
