@@ -260,6 +260,11 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await dialog.getByText('--consent').waitFor();
     }
     await submit(dialog);
+    await page.route('**/api/v1/accounts/lab-ci/networks*', route => route.fulfill(route.request().url().endsWith('?consent=true') ? { json: {} } : refusal));
+    await button('Networks …', row('Accounts', 'lab-ci')).click();
+    await send.click();
+    await consent.check();
+    await submit(dialog);
   });
 
   for (const [user, pattern] of [['ada', '*'], ['pia', 'lab/*']]) {
