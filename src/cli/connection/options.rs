@@ -64,8 +64,13 @@ impl Connection {
         if let Some(dir) = &self.data_dir {
             return open_socket(dir);
         }
+        self.open_as(self.credential()?)
+    }
+
+    /// Builds the client with a credential that was already read.
+    pub fn open_as(&self, credential: Credential) -> Result<Client, Failure> {
         let servers = self.servers()?;
-        let credentials = match self.credential()? {
+        let credentials = match credential {
             Credential::None => servers
                 .iter()
                 .map(|server| docker_config::load(server))

@@ -48,10 +48,10 @@ pub async fn login(args: Args, connection: Connection, format: Format) -> Result
             (name, secret)
         }
     };
-    let client = connection.open()?.with_credential(Credential::User {
+    let client = connection.open_as(Credential::User {
         name: name.clone(),
         password: secret.clone(),
-    });
+    })?;
     let identity = who_am_i(client).await?;
     store_credentials(&servers, &name, &secret, &identity, format)
 }
