@@ -88,12 +88,21 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     let is_ready = |status: &Status| {
         status.healthy && is_replicated(status) && Some(regions_up(status)) >= args.regions
     };
-    let mut previous = None;
+    let (mut previous, mut may_warn) = (None, format == Format::Table);
     let report = loop {
         let result = fetch_status(&client, deadline).await;
         match result {
             Ok(report) if is_ready(&report.status) => break report,
             _ if Instant::now() + POLL_INTERVAL < deadline => {
+                if let Err(failure) = &result
+                    && failure.is_refused()
+                    && std::mem::take(&mut may_warn)
+                {
+                    output::eprint(&format!(
+                        "warning: still waiting, but the request was refused: {}\n",
+                        failure.message()
+                    ));
+                }
                 previous = result.ok();
                 tokio::time::sleep(POLL_INTERVAL).await
             }
