@@ -166,7 +166,7 @@ fn render(report: &Report, data_dir: &str) -> String {
         }
         text += "the blobs are on local disk; to use a bucket, set `blobs.store` to a new, empty prefix, and the node uploads them after it starts\n";
     }
-    text += "warning: the backup knows of no later revocation, so secrets, passwords and grants that were revoked since are valid again, including the one in cluster.admin_token_file; revoke them again\n";
+    text += "warning: the backup knows of no later revocation, so secrets, passwords and grants that were revoked since are valid again, including the one in cluster.admin_token_file; revoke them again, and repeat any later `roadstead image block`\n";
     if let Some(key) = &report.secrets_key {
         text += &format!("set secrets.key_file on every node to a file with key {key}\n");
     }
