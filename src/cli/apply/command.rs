@@ -16,6 +16,7 @@ use crate::cli::connection::Client;
 use crate::cli::images::blocks::confirm_regions;
 use crate::cli::input;
 use crate::cli::output::{Failure, Format, confirm, print, time};
+use crate::model::policy::Findings;
 use crate::util::terminal::escape_line;
 
 const CONFIGURATION_PATH: &str = "/api/v1/configuration";
@@ -154,6 +155,10 @@ fn render_change(change: &ConfigurationChange) -> Vec<String> {
     for field in &change.fields {
         for (sign, value) in [('-', &field.before), ('+', &field.after)] {
             if let Some(value) = value {
+                let value = match field.field.as_str() {
+                    "findings" => &format!("{:?}", Findings::label(value.trim_matches('"'))),
+                    _ => value,
+                };
                 lines.push(format!("  {sign} {}: {value}", field.field));
             }
         }

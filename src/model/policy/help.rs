@@ -111,7 +111,7 @@ impl Key {
                 "Accounts exempt from pull policies, if a registry administrator created them. Retention ignores their pulls",
             ),
             Key::Findings => (
-                "off, a severity such as high, or warn:SEVERITY",
+                "off (any in JSON and dumps), a severity such as high, or warn:SEVERITY",
                 "off",
                 "Lowest vulnerability severity that blocks a pull. With warn:, the pull only gets a warning",
             ),

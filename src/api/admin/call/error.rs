@@ -94,7 +94,7 @@ impl ApiError {
 
     /// 404: the account or group does not exist.
     pub fn unknown_account(message: impl ToString) -> ApiError {
-        let hint = "check the name with `roadstead user list`, `robot list` or `group list`";
+        let hint = "check the name with `roadstead user list`, `robot list`, `access-key list` or `group list`";
         ApiError::unknown(message, hint)
     }
 
