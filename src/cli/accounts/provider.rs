@@ -369,7 +369,7 @@ mod tests {
             serde_json::from_value(provider).unwrap()
         };
         let (oidc, ldap) = (provider("https://login.example.com"), provider("ldap:corp"));
-        assert!(render_effect(None, &oidc).contains("provider remove corp"));
+        assert!(render_effect(None, &oidc).contains("sso remove corp"));
         assert_eq!(render_effect(Some(&oidc), &oidc), "");
         assert!(render_effect(Some(&oidc), &ldap).starts_with("warning: the issuer changed"));
     }
