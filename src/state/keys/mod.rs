@@ -180,10 +180,6 @@ pub fn take_node(bytes: &[u8]) -> Option<(NodeId, &[u8])> {
     Some((NodeId(u64::from_be_bytes(*raw)), rest))
 }
 
-fn with_name(kind: &[u8], name: &[u8]) -> Vec<u8> {
-    [kind, name].concat()
-}
-
 fn with_digest(kind: u8, digest: &Digest) -> Vec<u8> {
     let mut key = Vec::with_capacity(80);
     key.push(kind);
