@@ -1,7 +1,5 @@
 //! The keys of cluster-wide objects: accounts, credentials, external systems and webhook events.
 
-use crate::state::keys::with_name;
-
 pub const ACCOUNTS: &[u8] = b"a";
 pub const SECRETS: &[u8] = b"S";
 pub const GROUPS: &[u8] = b"G";
@@ -20,6 +18,10 @@ pub const EVENT_RANGE: &[u8] = b"M";
 pub const REJECTED_EVENTS: &[u8] = b"8";
 pub(crate) const UNREDACTED: &[u8] = b")";
 pub const PENDING_TAGS: &[u8] = b"9";
+
+pub(super) fn with_name(kind: &[u8], name: &[u8]) -> Vec<u8> {
+    [kind, name].concat()
+}
 
 pub(crate) const MANAGED: &[u8] = b"5";
 
