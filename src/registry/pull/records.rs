@@ -4,64 +4,22 @@
 //! dropped, and queries report that.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use crate::model::oci::Digest;
 use crate::model::pulls::{NodePulls, PullQuery, Tally};
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::record_table::{Buffer, RecordTable, key};
-use crate::registry::repository::handle::Repository;
 use crate::util::tasks::blocking;
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_BUFFERED_ROWS: usize = 10_000;
-const MAX_SUBJECT_CHARS: usize = 400;
 
 pub(crate) struct PullRecords {
     node: Arc<LocalNode>,
     buffer: Mutex<Buffer>,
     /// Pulls never take this lock.
     table: Arc<tokio::sync::Mutex<RecordTable>>,
-}
-
-impl Repository {
-    /// Records that the caller has read a manifest, or only its digest.
-    pub(crate) fn record_pull(
-        &self,
-        digest: &Digest,
-        is_download: bool,
-        last_address: Option<IpAddr>,
-    ) {
-        let last_at_ms = self.registry.metadata().wall_ms();
-        let subject = self
-            .principal
-            .ci_login()
-            .subject
-            .map(|it| format!("{it:.MAX_SUBJECT_CHARS$}"))
-            .unwrap_or_default();
-        let key = key(
-            last_at_ms,
-            &[
-                self.name.as_str(),
-                &[digest.algorithm().as_str(), digest.hex()].join(":"),
-                self.actor(),
-                &subject,
-            ],
-        );
-        let mut buffer = self.registry.pull_records().buffer();
-        if buffer.rows.len() < MAX_BUFFERED_ROWS || buffer.rows.contains_key(&key) {
-            buffer.rows.entry(key).or_default().add(Tally {
-                count: is_download.into(),
-                checks: (!is_download).into(),
-                last_at_ms,
-                last_address,
-            });
-        } else {
-            buffer.dropped_ms = last_at_ms;
-        }
-    }
 }
 
 impl PullRecords {
@@ -78,6 +36,17 @@ impl PullRecords {
 
     fn buffer(&self) -> MutexGuard<'_, Buffer> {
         self.buffer.lock().expect("no panic while held")
+    }
+
+    /// Adds to the row of a repository, digest, account and subject.
+    pub fn record(&self, row: [&str; 4], tally: Tally) {
+        let key = key(tally.last_at_ms, &row);
+        let mut buffer = self.buffer();
+        if buffer.rows.len() < MAX_BUFFERED_ROWS || buffer.rows.contains_key(&key) {
+            buffer.rows.entry(key).or_default().add(tally);
+        } else {
+            buffer.dropped_ms = tally.last_at_ms;
+        }
     }
 
     /// Moves the buffer to the table, and returns whether the table has changed.

@@ -6,6 +6,7 @@
 //! it caches. Such a cache also accepts pushes if its upstream is configured as open.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::model::access::{Effect, Rights};
 use crate::model::oci::{Digest, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::pulls::Tally;
 use crate::registry::error::Error;
 use crate::registry::push::manifest::Actor;
 use crate::registry::push::receipts::Ack;
@@ -27,6 +29,9 @@ use crate::state::machine::{MAX_DELETE_STEPS, is_precondition_met};
 use crate::state::query::{Referrer, StoredManifest};
 use crate::state::{Provenance, Scope, View};
 use crate::util::budget::Budget;
+
+/// Bounds the size of a pull record.
+const MAX_SUBJECT_CHARS: usize = 400;
 
 /// The result of a read, and an optional warning for the client.
 type WithWarning<T> = (Read<T>, Option<String>);
@@ -74,6 +79,32 @@ impl Repository {
             staleness,
             applied_index: read.applied_index,
         })
+    }
+
+    /// Records that the caller has read a manifest, or only its digest.
+    pub(crate) fn record_pull(
+        &self,
+        digest: &Digest,
+        is_download: bool,
+        last_address: Option<IpAddr>,
+    ) {
+        let last_at_ms = self.registry.metadata().wall_ms();
+        let subject = self
+            .principal
+            .ci_login()
+            .subject
+            .map(|it| format!("{it:.MAX_SUBJECT_CHARS$}"))
+            .unwrap_or_default();
+        let digest = [digest.algorithm().as_str(), digest.hex()].join(":");
+        let tally = Tally {
+            count: is_download.into(),
+            checks: (!is_download).into(),
+            last_at_ms,
+            last_address,
+        };
+        self.registry
+            .pull_records()
+            .record([self.name.as_str(), &digest, self.actor(), &subject], tally);
     }
 
     /// Pushes a manifest. Once its commit starts, it continues even if the client disconnects.
