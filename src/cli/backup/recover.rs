@@ -181,10 +181,18 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             let data_dir = existing_data_dir(connection.data_dir)?;
             let node = Box::pin(recover::reinstate(&data_dir, &lineage, i_accept_loss));
             format.show(&with_data_dir(&data_dir, node).await?, |node| {
-                let unchosen = node.unchosen.iter().map(|id| format!("warning: the node was already in this lineage, so nothing was undone; to switch to the saved one: roadstead recover reinstate {id}\n"));
-let kept = node.kept.iter().map(|path| format!("saved {path}\n"));
+                let unchosen = node.unchosen.iter().map(|id| {
+                    format!(
+                        "warning: the node was already in this lineage, so nothing was undone; \
+                         to switch to the saved one: roadstead recover reinstate {id}\n"
+                    )
+                });
+                let kept = node.kept.iter().map(|path| format!("saved {path}\n"));
                 format!(
-                    "{} can start in lineage {}, unless its members have removed it\n{}warning: repeat the revocations of secrets and grants that were made in the other lineage\nnext: reinstate the other nodes, then start all of them\n",
+                    "{} can start in lineage {}, unless its members have removed it\n{}\
+                     warning: repeat the revocations of secrets and grants that were made in the \
+                     other lineage\n\
+                     next: reinstate the other nodes, then start all of them\n",
                     node.region,
                     node.lineage,
                     String::from_iter(kept.chain(unchosen))

@@ -134,16 +134,32 @@ fn render(risk: &RiskReport) -> String {
             text += &format!("  {repository}@{digest}, {blobs_short} blob(s)\n");
         }
     }
+    let stops_pulls = losses.iter().any(|loss| {
+        let mut consumers = loss.blocked.consumers.values();
+        !loss.blocked.blocked_tag_reads.is_empty() || consumers.any(|reach| *reach == Reach::None)
+    });
     let hint = match (risk, regions.iter().find(is_at_risk)) {
-        _ if now.is_some_and(|now| !now.unpullable_tags.is_empty()) => "to make the tags below pullable, restore a region that stores them, or push them again".to_owned(),
-        (_, None) if matches!(risk, RiskReport::One(loss) if !loss.unavailable.is_empty()) => "losing this region makes no further tag unpullable".to_owned(),
-        (_, None) if losses.iter().any(|loss| !loss.blocked.blocked_tag_reads.is_empty() || loss.blocked.consumers.values().any(|reach| *reach == Reach::None)) => "every tag is stored in another region, but some pulls would fail".to_owned(),
+        _ if now.is_some_and(|now| !now.unpullable_tags.is_empty()) => {
+            "to make the tags below pullable, restore a region that stores them, or push them again"
+                .to_owned()
+        }
+        (_, None) if matches!(risk, RiskReport::One(loss) if !loss.unavailable.is_empty()) => {
+            "losing this region makes no further tag unpullable".to_owned()
+        }
+        (_, None) if stops_pulls => {
+            "every tag is stored in another region, but some pulls would fail".to_owned()
+        }
         (_, None) => "all tags remain pullable if any one listed region is lost".to_owned(),
         (RiskReport::All { .. }, Some(region)) => {
-            format!("to list the affected tags: roadstead risk --lose {}", region.lose)
+            format!(
+                "to list the affected tags: roadstead risk --lose {}",
+                region.lose
+            )
         }
         (RiskReport::One(_), Some(_)) => {
-            "to replicate one image to another region: roadstead image pin IMAGE --regions REGION; for all images: roadstead policy set '*' copies=2".to_owned()
+            "to replicate one image to another region: roadstead image pin IMAGE --regions REGION; \
+             for all images: roadstead policy set '*' copies=2"
+                .to_owned()
         }
     };
     let staleness_ms = regions

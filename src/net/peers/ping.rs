@@ -35,6 +35,8 @@ use crate::util::tasks::Tasks;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval on the channels whose pings only keep a connection open.
 const WARM_INTERVAL: Duration = Duration::from_secs(30);
+/// rustls reports a certificate that is not valid yet to its owner as `CertificateExpired`.
+const DATE_ERRORS: [&str; 3] = ["not valid yet", "certificate expired", "CertificateExpired"];
 
 impl Peers {
     /// Creates the client and starts pinging peers. `connector` opens every connection and chooses
@@ -87,20 +89,22 @@ impl Peers {
         let mut link_added = self.inner.link_added.subscribe();
         loop {
             tokio::select! {
-                            // Pushes and prefetches avoid a peer until it has responded.
-                            Ok(()) = link_added.changed() => tick.reset_immediately(),
-                            _ = tick.tick() => {
-                                if channel == Channel::Calls {
-                                    self.log_reachability_changes(&mut was_reachable);
-            self.report_date_errors();
-                                }
-                                let idle = self.by_distance().into_iter().filter(|node| !self.is_warm(*node, channel) && in_flight.insert(*node));
-                                pings.extend(idle.map(|node| self.measure(node, channel)));
-                            }
-                            Some(node) = pings.next() => {
-                                in_flight.remove(&node);
-                            }
-                        }
+                // Pushes and prefetches avoid a peer until it has responded.
+                Ok(()) = link_added.changed() => tick.reset_immediately(),
+                _ = tick.tick() => {
+                    if channel == Channel::Calls {
+                        self.log_reachability_changes(&mut was_reachable);
+                        self.report_date_errors();
+                    }
+                    let peers = self.by_distance().into_iter();
+                    let cold = peers.filter(|node| !self.is_warm(*node, channel));
+                    let idle = cold.filter(|node| in_flight.insert(*node));
+                    pings.extend(idle.map(|node| self.measure(node, channel)));
+                }
+                Some(node) = pings.next() => {
+                    in_flight.remove(&node);
+                }
+            }
         }
     }
 
@@ -137,8 +141,8 @@ impl Peers {
             .await;
         if channel == Channel::Calls {
             let is_rejecting = matches!(response, Err(PeerError::Refused(..)));
-            // rustls reports a certificate that is not valid yet to its owner as `CertificateExpired`.
-            let has_date_error = matches!(&response, Err(PeerError::Refused(_, reason)) if ["not valid yet", "certificate expired", "CertificateExpired"].iter().any(|text| reason.contains(text)));
+            let has_date_error = matches!(&response, Err(PeerError::Refused(_, reason))
+                if DATE_ERRORS.iter().any(|text| reason.contains(text)));
             let boot = response.as_ref().map_or(0, |hello| hello.boot);
             self.update_link(node, |link| {
                 link.is_rejecting = is_rejecting;

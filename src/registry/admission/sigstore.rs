@@ -8,6 +8,9 @@ use sigstore_verify::{
     CertificateError, Error, TimestampError, TransparencyLogError, VerificationPolicy, Verifier,
 };
 
+const MALFORMED_TIMESTAMP: &str =
+    "its timestamp is malformed, or has fractional seconds, which are not supported";
+
 /// The content that a bundle must sign.
 #[derive(Clone, Copy)]
 pub(super) enum Content<'a> {
@@ -40,9 +43,15 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
         match error {
             Error::ArtifactMismatch { .. } => Fault::OtherContent,
-// Such a bundle needs a root without logs.
-Error::Bundle(BundleError::MissingInclusionProof(_)) => Fault::UnknownAuthority("it has no transparency log entry".to_owned()),
-Error::Timestamp(TimestampError::Invalid(cause)) if cause.contains("GeneralizedTime") => Fault::Invalid("its timestamp is malformed, or has fractional seconds, which are not supported".to_owned()),
+            // Such a bundle needs a root without logs.
+            Error::Bundle(BundleError::MissingInclusionProof(_)) => {
+                Fault::UnknownAuthority("it has no transparency log entry".to_owned())
+            }
+            Error::Timestamp(TimestampError::Invalid(cause))
+                if cause.contains("GeneralizedTime") =>
+            {
+                Fault::Invalid(MALFORMED_TIMESTAMP.to_owned())
+            }
             Error::TransparencyLog(TransparencyLogError::IntegratedTimeInFuture { .. }) => {
                 Fault::TooNew
             }

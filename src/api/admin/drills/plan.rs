@@ -287,10 +287,14 @@ fn ack_check(inputs: &StatusInputs, status: &Status, outage: Outage, force: bool
         return check(description, true, "");
     };
     let example = inputs.policies.iter().find_map(|policy| {
-        let (prefix, required, remaining) = (&policy.prefix, policy.required, shortfall(policy, &storing)?);
+        let (prefix, required) = (&policy.prefix, policy.required);
+        let remaining = shortfall(policy, &storing)?;
         let regions = inputs.placement_rules.data_regions.iter();
         let total = regions.filter(|name| policy.regions.has(name)).count();
-        Some(format!(" (prefix {prefix}: {remaining} of {total} allowed regions could store blobs, but the `ack` policy requires {required})"))
+        Some(format!(
+            " (prefix {prefix}: {remaining} of {total} allowed regions could store blobs, \
+             but the `ack` policy requires {required})"
+        ))
     });
     let detail = format!(
         "pushes to {prefixes} would fail{}",

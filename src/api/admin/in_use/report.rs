@@ -43,15 +43,16 @@ pub fn routes() -> Vec<Route> {
     let access = Access::Custom(
         "Requires the report permission, or `*:admin`. Protects only images that the caller may pull.",
     );
+    let owner_access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
     vec![
         Route::put(PATH, replace, access)
             .summary("Report the images that a Kubernetes cluster uses, which protects them from automatic deletion")
             .response::<ReportChange>()
             .path_param("name", NAME_DESCRIPTION, "prod")
             .query_param("partial", "`true` if the listing lacks some kinds: the report then only adds images, and becomes overdue")
-        .body::<NewReport>()
+            .body::<NewReport>()
             .errors(&[409]),
-        Route::put("/api/v1/in-use/{name}/paths", replace_paths, Access::Custom("Requires the account that owns the report, or `*:admin`."))
+        Route::put("/api/v1/in-use/{name}/paths", replace_paths, owner_access)
             .summary("Report through which addresses a Kubernetes cluster can pull")
             .response::<PathReport>()
             .path_param("name", NAME_DESCRIPTION, "prod")

@@ -47,7 +47,12 @@ impl StatusInputs {
 
     /// Returns the warning for a region that stops storing replicas, if a report needs them there.
     pub fn warm_warning(&self, region: &str) -> Option<String> {
-        self.warm_regions.contains(region).then(|| format!("without replicas in {region}, the images in use lose a warm region; name another one in the reports that `roadstead in-use list` shows"))
+        self.warm_regions.contains(region).then(|| {
+            format!(
+                "without replicas in {region}, the images in use lose a warm region; \
+                 name another one in the reports that `roadstead in-use list` shows"
+            )
+        })
     }
 
     pub(super) fn check_guarantees(&self) -> Findings {
@@ -89,7 +94,11 @@ impl StatusInputs {
             ));
         }
         if self.denied_reports > 0 {
-            findings.warnings.push(format!("{} report(s) list images that their reporter may not protect; see `roadstead in-use list`", self.denied_reports));
+            findings.warnings.push(format!(
+                "{} report(s) list images that their reporter may not protect; \
+                 see `roadstead in-use list`",
+                self.denied_reports
+            ));
         }
         if self.failing_rules > 0 {
             findings.warnings.push(format!(
