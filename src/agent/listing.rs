@@ -145,10 +145,8 @@ impl Listing {
     /// Adds the images of a list. The items of a `PodList` have the kind `Pod` without saying so.
     pub(super) fn add(&mut self, page: &Page) -> serde_json::Result<()> {
         for item in page.items.iter().flatten() {
-            let (object, mut own) = (
-                serde_json::from_str::<Value>(item.get())?,
-                Listing::default(),
-            );
+            let object = serde_json::from_str::<Value>(item.get())?;
+            let mut own = Listing::default();
             let kind = object["kind"]
                 .as_str()
                 .unwrap_or(page.kind.trim_end_matches("List"));

@@ -48,10 +48,8 @@ pub async fn prefix_writer(bucket: &Bucket, store: Option<NodeId>) -> io::Result
         return Ok(None);
     }
     let has_blobs = bucket.has_blobs().await?;
-    let (location, is_fenced) = (
-        bucket.name().to_owned(),
-        matches!(marker, Some(Marker::Fenced(_))),
-    );
+    let location = bucket.name().to_owned();
+    let is_fenced = matches!(marker, Some(Marker::Fenced(_)));
     Ok((marker.is_some() || has_blobs).then_some(Writer {
         id,
         location,

@@ -12,13 +12,11 @@ const FILE: &str = "meta/remedy";
 
 pub(super) fn save(metadata: &Metadata, data_dir: &Path) {
     let identity = metadata.identity();
-    let (region, lineage) = (
-        identity.region(),
-        identity
-            .cluster()
-            .map(|own| own.lineage)
-            .unwrap_or_default(),
-    );
+    let region = identity.region();
+    let lineage = identity
+        .cluster()
+        .map(|own| own.lineage)
+        .unwrap_or_default();
     let own = metadata.view().node(identity.node()).ok().flatten();
     let reset = "move `meta` and `peer` out of the data directory (on Kubernetes, delete the Pod's PersistentVolumeClaims)";
     let text = if metadata.peers().is_excluded() {

@@ -135,10 +135,8 @@ pub(super) async fn watch_list(extended: Extended, metadata: Metadata) {
             .filter(|member| is_first && listed.iter().all(|node| node.region != member.region))
             .map(|member| member.region.to_string())
             .collect();
-        let (region, missing) = (
-            metadata.identity().region(),
-            Vec::from_iter(missing).join(", "),
-        );
+        let region = metadata.identity().region();
+        let missing = Vec::from_iter(missing).join(", ");
         let warning = format!(
             "in {region}, cluster.regions lacks regions of the cluster ({missing}); add them, or that node may create a second cluster if it loses its data while they are down"
         );

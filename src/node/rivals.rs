@@ -29,10 +29,8 @@ pub(super) async fn claim_addresses(metadata: Metadata) {
 }
 
 async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()> {
-    let (own, decisions) = (
-        metadata.standing()?,
-        metadata.identity().decisions().clone(),
-    );
+    let own = metadata.standing()?;
+    let decisions = metadata.identity().decisions().clone();
     if decisions != *saved {
         metadata.save_decisions(&decisions).await?;
         let warning = decisions.yielded_to.as_ref().map(|newer| format!(
@@ -79,10 +77,8 @@ async fn ask(
     node: &ListedNode,
 ) {
     let Ok(own) = metadata.standing() else { return };
-    let (target, question) = (
-        (&node.region, node.address.as_str()),
-        Question::Compare(own),
-    );
+    let target = (&node.region, node.address.as_str());
+    let question = Question::Compare(own);
     if let Ok(Answer::Member(other)) = introducer
         .ask(connector, target, &question, COMPARE_TIMEOUT)
         .await

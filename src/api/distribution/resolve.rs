@@ -80,10 +80,8 @@ pub fn name_in_challenge(response: &mut HeaderMap, upstream: &str) {
 /// Returns each scope of a token request as it was written, and with its local name. A client may
 /// reuse one realm for every repository of this host, so both can be meant.
 pub fn resolve_scopes(registry: &Registry, request: &Parts, scopes: Vec<Scope>) -> Vec<[Scope; 2]> {
-    let (upstreams, name) = (
-        registry.upstream_cache().list(),
-        Query::new(request.uri.query()).first("upstream"),
-    );
+    let upstreams = registry.upstream_cache().list();
+    let name = Query::new(request.uri.query()).first("upstream");
     let selected = upstreams
         .iter()
         .find(|upstream| name.as_deref() == Some(&upstream.name));

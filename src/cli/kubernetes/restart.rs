@@ -265,15 +265,13 @@ pub async fn run(turn: String, connection: Connection) -> Result<(), Failure> {
             "resolve that and sync again, or set the chart value restarts.takeTurns=false to skip the wait",
         )
     };
-    let (mut job, deadline, mut last) = (
-        Job {
-            turn,
-            connection,
-            without_quorum: 0,
-        },
-        Instant::now() + limit,
-        String::new(),
-    );
+    let mut job = Job {
+        turn,
+        connection,
+        without_quorum: 0,
+    };
+    let deadline = Instant::now() + limit;
+    let mut last = String::new();
     while Instant::now() < deadline {
         let obstacle = match job.attempt().await {
             Ok(result) => return output::print(&format!("done: {result}\n")),

@@ -35,10 +35,8 @@ struct Report<'a> {
 }
 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let (region, path) = (
-        &args.region,
-        format!("/api/v1/regions/{}/replacement", args.region),
-    );
+    let region = &args.region;
+    let path = format!("/api/v1/regions/{}/replacement", args.region);
     let plan: Replacement = client.get(&path).await?;
     let mut report = Report {
         region: region.as_str(),

@@ -241,10 +241,8 @@ mod tests {
 
     #[test]
     fn maps_hosts_mirrors_and_short_names() {
-        let (pinned, by_digest) = (
-            format!("team/app:v1@{}", digest(100)),
-            format!("team/app@{}", digest(100)),
-        );
+        let pinned = format!("team/app:v1@{}", digest(100));
+        let by_digest = format!("team/app@{}", digest(100));
         for (reference, expected) in [
             ("registry.example/team/app:v1", "team/app:v1"),
             ("REGISTRY.example/never/pushed", "never/pushed:latest"),
@@ -281,10 +279,8 @@ mod tests {
 
     #[test]
     fn a_manifest_or_config_digest_counts_under_any_name() {
-        let (expected, mirrored) = (
-            [format!("team/app@{}", digest(100))],
-            format!("quay.io/rewritten@{}", digest(100)),
-        );
+        let expected = [format!("team/app@{}", digest(100))];
+        let mirrored = format!("quay.io/rewritten@{}", digest(100));
         let (images, resolved) = resolve(&[&mirrored], &["user:password", "secret/none:v1"]);
         assert_eq!(images, expected);
         assert_eq!(

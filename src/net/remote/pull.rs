@@ -137,10 +137,8 @@ impl Remote {
         digest: &Digest,
         range: &std::ops::Range<u64>,
     ) -> Option<Bytes> {
-        let (path, spec) = (
-            format!("{repository}/blobs/{digest}"),
-            format!("{}-{}", range.start, range.end - 1),
-        );
+        let path = format!("{repository}/blobs/{digest}");
+        let spec = format!("{}-{}", range.start, range.end - 1);
         let request =
             RemoteRequest::get(repository, &path).header(header::RANGE, format!("bytes={spec}"));
         let response = self.send(request).await.ok()?;

@@ -70,11 +70,9 @@ impl Draft {
     }
 
     fn port_conflicts(&self) -> Vec<String> {
-        let (registry, peer, ops) = (
-            ("registry", self.registry_listen),
-            ("peer", self.peer_listen),
-            ("ops", self.ops_listen),
-        );
+        let registry = ("registry", self.registry_listen);
+        let peer = ("peer", self.peer_listen);
+        let ops = ("ops", self.ops_listen);
         [(registry, peer), (registry, ops), (peer, ops)]
             .into_iter()
             .filter_map(|((first, a), (second, b))| {

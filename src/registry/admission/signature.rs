@@ -274,10 +274,8 @@ mod tests {
                 let blob = (digest == own).then(|| Bytes::from(self.blob.clone()));
                 ready(blob.ok_or_else(error))
             };
-            let (image, key) = (
-                self.image.parse().unwrap(),
-                self.key.parse::<Signers>().unwrap().into(),
-            );
+            let image = self.image.parse().unwrap();
+            let key = self.key.parse::<Signers>().unwrap().into();
             let blob = verify(self.manifest.to_string().as_bytes(), &image, &key, read).await?;
             Ok(blob.is_ok())
         }

@@ -111,10 +111,9 @@ impl LocalBlobs {
             .saturating_sub(2 * self.node.metadata.tuning().gc_grace_ms);
         loop {
             after = may_block(|| {
-                let (mut page, mut batch) = (
-                    local.prefix_page(STORED_PREFIX.as_bytes(), after.as_deref(), PAGE_SIZE)?,
-                    Batch::default(),
-                );
+                let mut page =
+                    local.prefix_page(STORED_PREFIX.as_bytes(), after.as_deref(), PAGE_SIZE)?;
+                let mut batch = Batch::default();
                 for (key, at_ms) in &page {
                     if at_ms[..] < cutoff_ms.to_be_bytes()[..]
                         && let Ok(digest) =

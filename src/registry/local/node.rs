@@ -52,10 +52,8 @@ impl LocalNode {
     }
 
     pub fn foreign_blobs_warning(&self) -> io::Result<Option<String>> {
-        let (region, store) = (
-            self.region(),
-            self.record()?.map_or(self.id(), |own| own.store),
-        );
+        let region = self.region();
+        let store = self.record()?.map_or(self.id(), |own| own.store);
         // In this order, because the mark moves from the file to the state.
         let is_foreign = may_block(|| foreign::is_marked(self.blobs.root()))?
             || self.view().has_foreign_blobs(store)?;

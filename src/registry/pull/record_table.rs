@@ -99,10 +99,8 @@ impl RecordTable {
     /// Adds `buffer`, and drops the oldest rows beyond the limits. Returns whether anything changed.
     pub fn write(&mut self, buffer: &Buffer, now_ms: u64, is_last: bool) -> io::Result<bool> {
         let (mut summary, mut batch) = (self.summary(now_ms)?, Batch::default());
-        (summary.closed_by, summary.dropped_ms) = (
-            is_last.then_some(self.boot),
-            summary.dropped_ms.max(buffer.dropped_ms),
-        );
+        summary.closed_by = is_last.then_some(self.boot);
+        summary.dropped_ms = summary.dropped_ms.max(buffer.dropped_ms);
         for (key, tally) in &buffer.rows {
             let mut sum = Tally::default();
             match self.tree.get(key.as_bytes())? {
@@ -120,10 +118,8 @@ impl RecordTable {
             }
             if !buffer.rows.contains_key(&*String::from_utf8_lossy(&key)) {
                 batch.delete(key.to_vec());
-                (summary.rows, summary.dropped_ms) = (
-                    summary.rows.saturating_sub(1),
-                    summary.dropped_ms.max(at_ms),
-                );
+                summary.rows = summary.rows.saturating_sub(1);
+                summary.dropped_ms = summary.dropped_ms.max(at_ms);
             }
         }
         if batch.is_empty() && self.has_written && !is_last && buffer.dropped_ms == 0 {

@@ -66,11 +66,9 @@ impl PullRecords {
     pub async fn run(self: Arc<Self>) {
         let stop = self.node.tasks.stop_token();
         loop {
-            let (records, mut table, is_last) = (
-                self.clone(),
-                self.table.clone().lock_owned().await,
-                stop.is_cancelled(),
-            );
+            let records = self.clone();
+            let mut table = self.table.clone().lock_owned().await;
+            let is_last = stop.is_cancelled();
             if let Ok(true) = blocking(move || Ok(records.write(&mut table, is_last))).await
                 && let Err(error) = self.node.metadata.store().sync().await
             {

@@ -51,10 +51,8 @@ impl UpstreamCache {
     ) -> Result<(), Error> {
         let policy = self.policy_for(origin)?;
         let min_age_ms = u64::from(policy.min_age_hours.value) * HOUR_MS;
-        let (checks_age, trust) = (
-            is_new && min_age_ms > 0,
-            self.node.view().trust(&(&origin.repository).into())?,
-        );
+        let checks_age = is_new && min_age_ms > 0;
+        let trust = self.node.view().trust(&(&origin.repository).into())?;
         if !checks_age && trust.is_empty() {
             return Ok(());
         }

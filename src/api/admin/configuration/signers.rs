@@ -154,10 +154,8 @@ impl Kind for SignerSpec {
 
 #[test]
 fn a_signer_must_name_an_owner() {
-    let (github, other) = (
-        "https://token.actions.githubusercontent.com",
-        "https://accounts.example.com",
-    );
+    let github = "https://token.actions.githubusercontent.com";
+    let other = "https://accounts.example.com";
     for (issuer, identity, source, is_valid) in [
         (github, "*", "https://github.com/acme/*", true),
         (github, "https://github.com/acme/*", "", false),

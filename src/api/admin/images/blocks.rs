@@ -84,11 +84,9 @@ async fn digest_of(api: &Api, path: PathParam) -> Result<Digest, ApiError> {
 /// Returns the regions in which a node that serves pulls does not confirm this node's state in time.
 async fn pending_regions(api: &Api) -> io::Result<BTreeSet<String>> {
     let view = api.metadata.view();
-    let (index, mut nodes, deadline) = (
-        view.applied_index()?,
-        view.nodes()?,
-        Instant::now() + CONFIRM_TIMEOUT,
-    );
+    let index = view.applied_index()?;
+    let mut nodes = view.nodes()?;
+    let deadline = Instant::now() + CONFIRM_TIMEOUT;
     nodes.retain(|node| node.role != Role::Witness);
     loop {
         let statuses =
@@ -133,10 +131,8 @@ async fn show(State(api): State<Api>, path: PathParam) -> ApiResult<BlockPreview
     api.metadata
         .confirm(Budget::new(LEADER_TIMEOUT), |_| Ok(()))
         .await?;
-    let (digest, deadline) = (
-        digest_of(&api, path).await?,
-        Instant::now() + PREVIEW_TIMEOUT,
-    );
+    let digest = digest_of(&api, path).await?;
+    let deadline = Instant::now() + PREVIEW_TIMEOUT;
     api.walk(move |view| preview(view, &digest, deadline))
         .await
         .map(Json)

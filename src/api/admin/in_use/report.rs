@@ -383,10 +383,8 @@ async fn write(
         Some(_) => stored.images.difference(images).count(),
         None => stored.protected().count(),
     };
-    let (commands, marks) = (
-        stored.update(images, in_grace, record),
-        stored.start_grace(in_grace, grace_ms),
-    );
+    let commands = stored.update(images, in_grace, record);
+    let marks = stored.start_grace(in_grace, grace_ms);
     let (name, mut revision) = (stored.name.clone(), stored.record.revision);
     let change = ReportChange {
         name: name.clone(),

@@ -124,10 +124,8 @@ impl StatusInputs {
 
     /// Returns the requests that fail during `outage`, for a caller with `*:admin`.
     pub fn blocked(&self, regions: &[Region], outage: &Outage) -> Blocked {
-        let (up, has_quorum) = (
-            self.serving_regions(outage),
-            self.keeps_quorum(regions, outage),
-        );
+        let up = self.serving_regions(outage);
+        let has_quorum = self.keeps_quorum(regions, outage);
         let consumers = self
             .consumers
             .iter()

@@ -193,11 +193,9 @@ impl Apply<'_> {
             return Ok(());
         }
         // Most blobs of a push are held already.
-        let (record, held, flag) = (
-            pb::HolderRecord { counted },
-            keys::held(node, digest),
-            [u8::from(counted)],
-        );
+        let record = pb::HolderRecord { counted };
+        let held = keys::held(node, digest);
+        let flag = [u8::from(counted)];
         if self.tx.message(&key)? != Some(record) || self.tx.get(&held)?.as_deref() != Some(&flag) {
             self.tx.put_message(key, &record);
             self.tx.put(held, flag.to_vec());
