@@ -146,7 +146,7 @@ async fn the_admin_socket_is_not_offered_as_a_redirect_uri() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_user_remove_deletes_a_user() {
+async fn remove_deletes_only_its_own_kind_of_account() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let (admin, login) = (&cluster.client(0), format!("admin:{ADMIN_PASSWORD}"));
     let run = |noun, verb, name| roadstead(&cluster, &[noun, verb, name, "--user", &login]);
@@ -157,9 +157,20 @@ async fn only_user_remove_deletes_a_user() {
         assert!(!refused.status.success());
         assert!(output_text(&refused).contains("ann is a user"));
     }
+    let key = json!({"kind": "key", "owner": "ann"});
+    expect_ok(call(admin, Method::PUT, "/api/v1/accounts/laptop", &key).await);
+    for noun in ["user", "robot", "ci"] {
+        let refused = run(noun, "remove", "laptop");
+        assert!(!refused.status.success());
+        assert!(output_text(&refused).contains("`roadstead access-key remove`"));
+    }
+    assert!(run("access-key", "remove", "laptop").status.success());
     assert!(run("user", "remove", "ann").status.success());
     let robot = json!({"kind": "token", "grants": grants_json(&["acme/*:pull"])});
     expect_ok(call(admin, Method::PUT, "/api/v1/accounts/robot", &robot).await);
+    for noun in ["user", "access-key", "ci"] {
+        assert!(output_text(&run(noun, "remove", "robot")).contains("robot is a robot account"));
+    }
     assert!(run("token", "revoke", "robot").status.success());
     assert!(output_text(&run("token", "revoke", "robot")).contains("does not exist"));
 }

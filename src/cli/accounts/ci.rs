@@ -88,7 +88,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         }
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("ci").await,
-        Command::Remove { name } => session.remove_non_user(&name, "is no longer trusted").await,
+        Command::Remove { name } => session.remove("ci", &name, "is no longer trusted").await,
     }
 }
 

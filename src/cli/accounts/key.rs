@@ -76,7 +76,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::List => session.list("key").await,
         Command::Remove { name } => {
             session
-                .remove_non_user(&name, "was deleted and can no longer be used")
+                .remove("key", &name, "was deleted and can no longer be used")
                 .await
         }
     }

@@ -143,35 +143,27 @@ impl Session {
             .await
     }
 
-    /// Deletes an account, and prints its name followed by `message`.
-    pub async fn remove(&self, name: &str, message: &str) -> Result<(), Failure> {
+    /// Deletes an account of the given `kind`, and prints its name followed by `message`. Refuses an
+    /// account of another kind, because all kinds share one namespace.
+    pub async fn remove(&self, kind: &str, name: &str, message: &str) -> Result<(), Failure> {
         let path = account_path(name)?;
+        match self.get::<LimitedAccount>(&path).await {
+            Ok(found) if found.account.kind != kind => {
+                let (expected, own_command) = noun_and_command(kind);
+                let (actual, command) = noun_and_command(&found.account.kind);
+                return Err(Failure::refused(
+                    format!("{name} is not {expected}, and was not deleted: {name} is {actual}"),
+                    format!(
+                        "check the name with `roadstead {own_command} list`, \
+                         or delete {name} with `roadstead {command} remove`"
+                    ),
+                ));
+            }
+            Err(failure) if failure.is_transient() => return Err(failure),
+            _ => {}
+        }
         let response: Made = self.client.call(Method::DELETE, &path).await?;
         self.show(&response, &format!("{name} {message}."))
-    }
-
-    /// Like [`Self::remove`], but refuses a user, whose name is easily given for that of their key.
-    pub async fn remove_non_user(&self, name: &str, message: &str) -> Result<(), Failure> {
-        match self.get::<LimitedAccount>(&account_path(name)?).await {
-            Ok(found) if found.account.kind == "user" => Err(Failure::refused(
-                format!("{name} is a user, and was not deleted"),
-                "to find the user's access keys: roadstead access-key list; to delete the user: roadstead user remove NAME",
-            )),
-            Err(failure) if failure.is_transient() => Err(failure),
-            _ => self.remove(name, message).await,
-        }
-    }
-
-    /// Like [`Self::remove`], but refuses every account that is not a user.
-    pub async fn remove_user(&self, name: &str, message: &str) -> Result<(), Failure> {
-        match self.get::<LimitedAccount>(&account_path(name)?).await {
-            Ok(found) if found.account.kind != "user" => Err(Failure::refused(
-                format!("{name} is not a user, and was not deleted"),
-                "to delete a robot account: roadstead robot remove NAME",
-            )),
-            Err(failure) if failure.is_transient() => Err(failure),
-            _ => self.remove(name, message).await,
-        }
     }
 
     /// Adds a grant to the account or group at the API path `path`.
@@ -209,6 +201,16 @@ impl Session {
         let mut list: LimitedAccounts = self.get("/api/v1/accounts").await?;
         list.accounts.retain(|row| row.account.kind == kind);
         self.format.show(&list, |list| render(list, kind))
+    }
+}
+
+/// Returns the term for a kind of account, and the command that manages it.
+fn noun_and_command(kind: &str) -> (&'static str, &'static str) {
+    match kind {
+        "user" => ("a user", "user"),
+        "key" => ("an access key", "access-key"),
+        "ci" => ("a CI identity", "ci"),
+        _ => ("a robot account", "robot"),
     }
 }
 

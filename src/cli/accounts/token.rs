@@ -88,7 +88,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 }
                 _ => "was deleted and can no longer be used",
             };
-            session.remove_non_user(&name, message).await
+            session.remove("token", &name, message).await
         }
         Command::Grant(grant) => session.grant(&account_path(&grant.name)?, &grant).await,
         Command::Ungrant { name, pattern } => {

@@ -139,7 +139,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::List => session.list("user").await,
         Command::Remove { name } => {
             session
-                .remove_user(&name, "was deleted and logged out of all sessions")
+                .remove("user", &name, "was deleted and logged out of all sessions")
                 .await
         }
         Command::Password {
