@@ -85,6 +85,13 @@ async fn nothing_spreads_a_blocked_image_or_lifts_its_block_by_accident() {
         json!(["good"])
     );
 
+    for image in [&good, &platform] {
+        admin.push("team/app", "main", image).await.unwrap();
+    }
+    run("tag rollback team/app:main --to 1", true);
+    assert!(run("tag rollback team/app:main --to 1", false).contains("INC-1"));
+    assert_eq!(pull(&admin, "team/app", "main").await.0, 200);
+
     for (blocks, status, pulled) in [
         (json!({}), 200, 403),
         (

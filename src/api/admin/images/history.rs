@@ -143,7 +143,16 @@ fn effects(
 
 /// Refuses a rollback that would point a tag to an incomplete image.
 fn check_rollback(view: &View, repository: &RepositoryName, to: &Digest) -> Result<(), ApiError> {
-    if view.is_restorable(repository, to)? && !view.can_roll_back(repository, to)? {
+    if !view.is_restorable(repository, to)? {
+        return Ok(());
+    }
+    if let Some(reason) = view.image_block(to)? {
+        return Err(ApiError::conflict(
+            reason,
+            "the tag was not changed; choose another image from `roadstead tag history`",
+        ));
+    }
+    if !view.can_roll_back(repository, to)? {
         let message = format!("{repository}@{to} is only partly cached");
         return Err(ApiError::conflict(
             message,
