@@ -106,11 +106,17 @@ fn render_plan(report: &Report, plan: &Replacement) -> String {
     if report.lost_blobs == 0 && report.lost_tags.is_empty() {
         text += "no image is lost\n";
     } else {
-        text += &format!(
-            "{} blob(s) are lost, unless the new node starts on the old blob directory or bucket prefix; these tags need them:\n",
-            report.lost_blobs
-        );
-        text.extend(report.lost_tags.iter().map(|tag| format!("  {tag}\n")));
+        // A tag can be unpullable through an earlier loss, in which case no blob is lost now.
+        if report.lost_blobs > 0 {
+            text += &format!(
+                "{} blob(s) are lost, unless the new node starts on the old blob directory or bucket prefix\n",
+                report.lost_blobs
+            );
+        }
+        if !report.lost_tags.is_empty() {
+            text += "these tags need blobs that no other region stores; push them again if the new node lacks those too:\n";
+            text.extend(report.lost_tags.iter().map(|tag| format!("  {tag}\n")));
+        }
     }
     if !plan.keeps_settings {
         text += "warning: the upgrade is not finalized, so repeat any `region remote` or `region place` afterward\n";
