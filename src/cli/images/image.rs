@@ -288,6 +288,15 @@ fn render_status(status: &Where) -> String {
         .iter()
         .filter(|region| region.state != Extent::Complete && !region.excluded);
     let missing: Vec<&str> = missing.map(|region| region.name.as_str()).collect();
+    // A smaller shortfall can hide behind the blobs that several regions store.
+    let held: u64 = status.regions.iter().map(|region| region.blobs_held).sum();
+    if status
+        .regions
+        .iter()
+        .any(|region| held < region.blobs_total)
+    {
+        text += "\nwarning: some blobs are in no region; unless an upstream registry has them, push the image again\n";
+    }
     if !missing.is_empty() {
         text += &format!(
             "\nto replicate the image to the remaining regions: roadstead image pin {image} --regions {}\n",
@@ -500,6 +509,14 @@ mod tests {
             "{text}"
         );
         assert_eq!(short_digest(&sample_status().digest), "sha256:0123456789ab");
+    }
+
+    #[test]
+    fn where_warns_about_blobs_in_no_region() {
+        let mut status = sample_status();
+        assert!(!render_status(&status).contains("in no region"));
+        (status.regions[0].state, status.regions[0].blobs_held) = (Extent::Partial, 2);
+        assert!(render_status(&status).contains("in no region"));
     }
 
     #[test]
