@@ -258,6 +258,8 @@ export function imageTests({ current, go, row, button, act }) {
       await page.getByText(label, { exact: true }).waitFor();
       await page.getByText(`docker pull ${new URL(page.url()).host}/${name}:v1`).waitFor();
     }
+    await cluster.api('PUT', '/policies/gallery/closed', { visibility: 'public' });
+    await page.getByText('Public', { exact: true }).waitFor({ timeout: 30_000 });
   });
 
   testAs('admin', 'a pulled image is blocked and unblocked', async (page, cluster) => {

@@ -9,15 +9,16 @@ import { useLive } from './api.js';
  * Loads the current page of `path`, which must have a query string. Another path starts at its first page.
  * @template {{last: string | null}} T
  * @param {string} path
+ * @param {number} [intervalMs] reloads the page at this interval
  * @returns {import('./api.js').Live<T> & Steps}
  */
-export function usePage(path) {
+export function usePage(path, intervalMs) {
   const [visited, setVisited] = useState({ path, cursors: /** @type {string[]} */ ([]) });
   if (visited.path !== path) setVisited({ path, cursors: [] });
   const cursors = visited.path === path ? visited.cursors : [];
   const cursor = cursors.at(-1);
   /** @type {import('./api.js').Live<T>} */
-  const live = useLive(cursor ? `${path}&last=${encodeURIComponent(cursor)}` : path);
+  const live = useLive(cursor ? `${path}&last=${encodeURIComponent(cursor)}` : path, intervalMs);
   const last = live.data?.last;
   return {
     ...live,

@@ -20,6 +20,7 @@ import { bytes, counted, shellWord, short } from './words.js';
  */
 
 const PAGE_SIZE = 50;
+const REFRESH_INTERVAL_MS = 10_000;
 const SEARCH_DELAY_MS = 250;
 const ORDERS = { newest: 'Newest first', oldest: 'Oldest first', name: 'Name' };
 
@@ -87,7 +88,8 @@ export function Repository({ name, me }) {
   const [sort, setSort] = useState('newest');
   const search = useDebounced(typed.trim());
   /** @type {ReturnType<typeof usePage<TagPage>>} */
-  const tags = usePage(`/repositories/${named(name)}?limit=${PAGE_SIZE}&badges=true&sort=${sort}&search=${encodeURIComponent(search)}`);
+  const tags = usePage(`/repositories/${named(name)}?limit=${PAGE_SIZE}&badges=true&sort=${sort}&search=${encodeURIComponent(search)}`,
+    REFRESH_INTERVAL_MS);
   /** @type {ReturnType<typeof usePage<import('./deletion.js').BinPage>>} */
   const bin = usePage(`/bin?limit=${PAGE_SIZE}&repository=${encodeURIComponent(name)}`);
   const { notice, isDeleted, onDeleted, onRestored } = useDeletion(() => {
