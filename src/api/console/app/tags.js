@@ -75,11 +75,11 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
 
 /** @param {{name: string, page: TagPage}} props */
 function PullAccess({ name, page }) {
-  const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag ?? 'TAG';
+  const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag;
   const rule = page.is_public ? 'Anyone can pull without logging in.'
     : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
   return html`${page.is_public !== undefined && html`<p><span class="badge">${page.is_public ? 'Public' : 'Private'}</span> ${rule}</p>`}
-    <${Command} text="docker pull ${location.host}/${name}:${tag}" />`;
+    ${tag && html`<${Command} text="docker pull ${location.host}/${name}:${tag}" />`}`;
 }
 
 /** @param {{name: string, me: import('./promote.js').Me}} props */
