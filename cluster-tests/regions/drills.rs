@@ -7,8 +7,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::harness::client::Image;
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{command, expect_success, json, output_text, roadstead, run_async};
+use crate::harness::images::run;
 use crate::harness::proxy::Proxy;
 use crate::harness::wait::eventually;
 
@@ -49,6 +50,34 @@ async fn state_of(cluster: &Cluster, observer: usize, region: usize) -> String {
     found.map_or(String::new(), |entry| {
         entry["state"].as_str().unwrap().to_owned()
     })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drill_needs_a_login_at_every_server() {
+    let cluster = Cluster::start_with_accounts(3, &[]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let (config, all) = (tempfile::tempdir().unwrap(), cluster.servers());
+    let cli = |line: &str, servers: &str| {
+        let mut command = command(&Vec::from_iter(line.split(' ')));
+        command.env("DOCKER_CONFIG", config.path());
+        run(command.args(["--server", servers]).args(
+            line.starts_with("login")
+                .then(|| format!("--user=admin:{ADMIN_PASSWORD}")),
+        ))
+    };
+    let (first, _) = all.split_once(',').unwrap();
+    assert!(cli("login", first).status.success());
+    for line in ["drill plan leader-move", "drill run leader-move"] {
+        let refused = cli(line, &all);
+        assert_eq!(refused.status.code(), Some(2), "{}", output_text(&refused));
+        assert!(output_text(&refused).contains("no valid login"));
+    }
+    let drills = cluster.client(0).json("/api/v1/drills").await.unwrap();
+    assert_eq!(drills["reports"].as_array().unwrap().len(), 0);
+
+    assert!(cli("login", &all).status.success());
+    let plan = cli("drill plan leader-move", &all);
+    assert!(plan.status.success(), "{}", output_text(&plan));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -64,8 +64,11 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Plan(scenario) => {
             let client = connection.open()?;
             let mut plan = plan(&client, &scenario.request(), scenario.force).await?;
+            let (_, servers) = match execute::find_servers(&client).await {
+                Err(failure) if failure.is_refused() => return Err(failure),
+                found => found.unwrap_or_default(),
+            };
             if plan.scenario.is_partial() {
-                let (_, servers) = execute::find_servers(&client).await.unwrap_or_default();
                 let check = servers_check(&client, &servers, &plan).await?;
                 plan.checks.push(check);
             }

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -211,19 +211,28 @@ pub async fn find_servers(client: &Client) -> Result<(Vec<Server>, Vec<Server>),
     })
 }
 
-/// Returns the servers that respond, with the region of each.
+/// Returns the servers that respond, with the region of each. Refuses a server without a valid login,
+/// whose probes would look like an outage.
 ///
 /// Other servers are not probed. The preflight checks report whether their regions are up.
 async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
     let requests = client.servers().iter().map(|url| async move {
         let request = client.request(Method::GET, &format!("{url}/v2/"));
         let response = request.timeout(Duration::from_secs(10)).send().await.ok()?;
-        Some(Server {
+        let server = Server {
             url: url.clone(),
             region: probe::region_of(&response)?,
-        })
+        };
+        if response.status() == StatusCode::UNAUTHORIZED {
+            return Some(Err(Failure::refused(
+                format!("the drill cannot probe {url}, because you have no valid login there"),
+                "run `roadstead login` with the same `--server` addresses",
+            )));
+        }
+        Some(Ok(server))
     });
-    let servers: Vec<Server> = join_all(requests).await.into_iter().flatten().collect();
+    let responses = join_all(requests).await.into_iter().flatten();
+    let servers: Vec<Server> = responses.collect::<Result<_, _>>()?;
     if servers.is_empty() {
         Err(Failure::no_server(
             format!("no registry responded at {}", client.servers().join(", ")),
