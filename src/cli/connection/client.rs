@@ -429,6 +429,10 @@ fn status_failure(server: &str, status: StatusCode, body: &[u8]) -> Failure {
             format!("{server} returned {status}: {}", error.message),
             error.next,
         ),
+        Err(_) if TRANSIENT_STATUSES.contains(&status) => failure(
+            format!("{server} returned {status}"),
+            "the region behind this address may be down; try again, or pass another region's address with `--server`".to_owned(),
+        ),
         Err(_) => failure(
             format!("{server} returned {status}"),
             "check that `--server` points to the registry address of a Roadstead node".to_owned(),
