@@ -22,8 +22,7 @@ use crate::harness::commands::{expect_success, roadstead};
 use crate::harness::damage::{Damage, data_files, files_under};
 use crate::harness::load::Load;
 use crate::harness::replicas::blob_file;
-use crate::harness::wait::eventually;
-use crate::harness::{is_long_run, seed};
+use crate::harness::{is_long_run, seed, timing};
 
 /// Each kind of file, by the start and the end of its path.
 const KINDS: [(&str, &str); 19] = [
@@ -229,18 +228,17 @@ async fn serves(cluster: &mut Cluster, i: usize, images: std::ops::Range<usize>)
         assert!(Instant::now() < deadline, "the node accepts no push");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // A running node may restart itself meanwhile.
+    // A running node may find the damage only now, and then restart itself or exit.
     for n in images {
-        let is_served = || async {
-            let pulled = client.pull(REPOSITORY, &tag(n), &image(n)).await;
-            assert!(
-                !pulled
-                    .as_ref()
-                    .is_err_and(|error| error.contains("differs"))
-            );
-            pulled.ok()
-        };
-        eventually(&format!("image {n} is served"), TIMEOUT, is_served).await;
+        let deadline = Instant::now() + timing::deadline(TIMEOUT);
+        while let Err(error) = client.pull(REPOSITORY, &tag(n), &image(n)).await {
+            assert!(!error.contains("differs"), "{error}");
+            if cluster.try_wait(i).is_some() {
+                return false;
+            }
+            assert!(Instant::now() < deadline, "image {n}: {error}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
     true
 }
