@@ -15,7 +15,7 @@ use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use crate::consensus::self_repair::{
-    REPOSITORY, TIMEOUT, image, log, purged_cluster, push, salvage, tag,
+    LARGE_IMAGE, REPOSITORY, TIMEOUT, image, log, purged_cluster, push, salvage, tag,
 };
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, roadstead};
@@ -98,7 +98,7 @@ impl Case {
 
     /// Returns the file to damage. Fails on a kind of file that the matrix does not know.
     fn file(&self, cluster: &Cluster, victim: usize) -> Option<PathBuf> {
-        let layer = blob_file(cluster, victim, image(0).blobs[1].0.hex());
+        let layer = |n| blob_file(cluster, victim, image(n).blobs[1].0.hex());
         let dir = cluster.data_dir(victim);
         let is_of_kind = |file: &PathBuf| {
             let name = file.strip_prefix(&dir).unwrap().to_str().unwrap();
@@ -109,8 +109,12 @@ impl Case {
             kind == Some(self.kind)
         };
         match self.kind {
-            BLOB => Some(layer),
-            CHECKSUMS => Some(layer.with_extension("crc")),
+            BLOB => Some(layer(0)),
+            CHECKSUMS => {
+                let checksums = layer(LARGE_IMAGE).with_extension("crc");
+                assert!(checksums.exists(), "{checksums:?}");
+                Some(checksums)
+            }
             _ => files_under(&dir).into_iter().rfind(is_of_kind),
         }
     }

@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::Value;
 
 use crate::harness::admin::set_visibility;
-use crate::harness::client::Image;
+use crate::harness::client::{Image, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, json, output_text, roadstead};
 use crate::harness::damage::{Damage, data_files, files_under, flip_bit};
@@ -16,6 +17,8 @@ use crate::harness::wait::eventually;
 
 pub const REPOSITORY: &str = "repaired/app";
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The only image whose layer is large enough to have a checksum file.
+pub const LARGE_IMAGE: usize = 1;
 
 pub fn tag(n: usize) -> String {
     format!("v{n}")
@@ -23,7 +26,16 @@ pub fn tag(n: usize) -> String {
 
 /// Returns image `n`. Together, the manifests span several stripes of a snapshot.
 pub fn image(n: usize) -> Image {
-    Image::with_long_manifest(&tag(n), 20_000)
+    let image = match n {
+        LARGE_IMAGE => Image::new(&tag(n), vec![vec![7; 200_000].into()]),
+        _ => Image::small(&tag(n)),
+    };
+    let manifest = Bytes::from(image.annotated("long", &"x".repeat(20_000)));
+    Image {
+        digest: sha256(&manifest),
+        manifest,
+        ..image
+    }
 }
 
 pub async fn push(cluster: &Cluster, i: usize, n: usize) {
