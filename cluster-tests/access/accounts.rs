@@ -146,7 +146,7 @@ async fn the_admin_socket_is_not_offered_as_a_redirect_uri() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remove_deletes_only_its_own_kind_of_account() {
+async fn remove_and_rotate_change_only_their_own_kind_of_account() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let (admin, login) = (&cluster.client(0), format!("admin:{ADMIN_PASSWORD}"));
     let run = |noun, verb, name| roadstead(&cluster, &[noun, verb, name, "--user", &login]);
@@ -164,6 +164,8 @@ async fn remove_deletes_only_its_own_kind_of_account() {
         assert!(!refused.status.success());
         assert!(output_text(&refused).contains("`roadstead access-key remove`"));
     }
+    assert!(output_text(&run("robot", "rotate", "laptop")).contains("laptop is an access key"));
+    assert!(run("access-key", "rotate", "laptop").status.success());
     assert!(run("access-key", "remove", "laptop").status.success());
     assert!(run("user", "remove", "ann").status.success());
     let robot = json!({"kind": "token", "grants": grants_json(&["acme/*:pull"])});
@@ -171,6 +173,8 @@ async fn remove_deletes_only_its_own_kind_of_account() {
     for noun in ["user", "access-key", "ci"] {
         assert!(output_text(&run(noun, "remove", "robot")).contains("robot is a robot account"));
     }
+    assert!(!run("access-key", "rotate", "robot").status.success());
+    assert!(run("robot", "rotate", "robot").status.success());
     assert!(run("token", "revoke", "robot").status.success());
     assert!(output_text(&run("token", "revoke", "robot")).contains("does not exist"));
 }

@@ -71,7 +71,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
                 .await
         }
-        Command::Rotate(rotate) => session.rotate(&rotate).await,
+        Command::Rotate(rotate) => session.rotate("key", &rotate).await,
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("key").await,
         Command::Remove { name } => {

@@ -114,7 +114,8 @@ impl Session {
     }
 
     /// Replaces the secret of a robot account or access key, and prints the new one.
-    pub async fn rotate(&self, args: &RotateArgs) -> Result<(), Failure> {
+    pub async fn rotate(&self, kind: &str, args: &RotateArgs) -> Result<(), Failure> {
+        self.check_kind(kind, &args.name, "rotate").await?;
         let body = Rotation {
             keep_old_seconds: seconds(args.keep_old),
             expires_in_seconds: seconds(args.expires),
@@ -143,25 +144,32 @@ impl Session {
             .await
     }
 
-    /// Deletes an account of the given `kind`, and prints its name followed by `message`. Refuses an
-    /// account of another kind, because all kinds share one namespace.
-    pub async fn remove(&self, kind: &str, name: &str, message: &str) -> Result<(), Failure> {
-        let path = account_path(name)?;
-        match self.get::<LimitedAccount>(&path).await {
+    /// Refuses to run the subcommand `verb` on an account of another kind than `kind`. All kinds share
+    /// one namespace, and one set of routes.
+    async fn check_kind(&self, kind: &str, name: &str, verb: &str) -> Result<(), Failure> {
+        match self.get::<LimitedAccount>(&account_path(name)?).await {
             Ok(found) if found.account.kind != kind => {
                 let (expected, own_command) = noun_and_command(kind);
                 let (actual, command) = noun_and_command(&found.account.kind);
-                return Err(Failure::refused(
-                    format!("{name} is not {expected}, and was not deleted: {name} is {actual}"),
-                    format!(
-                        "check the name with `roadstead {own_command} list`, \
-                         or delete {name} with `roadstead {command} remove`"
-                    ),
-                ));
+                let mut next_step = format!("check the name with `roadstead {own_command} list`");
+                // Users and CI identities have no secret to rotate.
+                if verb == "remove" || matches!(command, "robot" | "access-key") {
+                    next_step += &format!(", or use `roadstead {command} {verb}`");
+                }
+                Err(Failure::refused(
+                    format!("{name} is not {expected}, and was not changed: {name} is {actual}"),
+                    next_step,
+                ))
             }
-            Err(failure) if failure.is_transient() => return Err(failure),
-            _ => {}
+            Err(failure) if failure.is_transient() => Err(failure),
+            _ => Ok(()),
         }
+    }
+
+    /// Deletes an account of the given `kind`, and prints its name followed by `message`.
+    pub async fn remove(&self, kind: &str, name: &str, message: &str) -> Result<(), Failure> {
+        self.check_kind(kind, name, "remove").await?;
+        let path = account_path(name)?;
         let response: Made = self.client.call(Method::DELETE, &path).await?;
         self.show(&response, &format!("{name} {message}."))
     }

@@ -78,7 +78,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
                 .await
         }
-        Command::Rotate(rotate) => session.rotate(&rotate).await,
+        Command::Rotate(rotate) => session.rotate("token", &rotate).await,
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("token").await,
         Command::Remove { name } => {
