@@ -294,6 +294,30 @@ async fn pause_stops_collection_in_all_regions() {
     assert_pulls_everywhere(&cluster, "two", &two).await;
 }
 
+/// A node forgets when an old blob arrived, so the blobs of an old image are like this file.
+#[tokio::test(flavor = "multi_thread")]
+async fn grace_period_of_file_without_arrival_time_passes_during_pause() {
+    let mut cluster = start(1, &FAST_GC_ENV).await;
+    let paused = roadstead(&cluster, &["gc", "pause"]);
+    assert!(paused.status.success(), "{}", output_text(&paused));
+    cluster.kill(0);
+    let bytes = random_bytes(6, 1000);
+    let digest = sha256(&bytes);
+    let file = blob_file(&cluster, 0, digest.hex());
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(&file, &bytes).unwrap();
+    cluster.run(0);
+    cluster.wait_ready(TIMEOUT).await;
+    eventually("the plan would delete the file", TIMEOUT, || async {
+        (plan(&cluster, &[])["regions"][0]["goes"]["blobs"] == 1).then_some(())
+    })
+    .await;
+    assert!(file.exists());
+    let resumed = roadstead(&cluster, &["gc", "resume"]);
+    assert!(resumed.status.success(), "{}", output_text(&resumed));
+    wait_collected(&cluster, &[0], &[&digest]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rejoining_region_neither_loses_nor_resurrects_blobs() {

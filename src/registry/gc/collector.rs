@@ -123,13 +123,14 @@ impl GarbageCollector {
     }
 
     /// Examines the files that may be garbage, or all if an operator `is_waiting`. Stops early if an
-    /// obstacle appears.
+    /// obstacle appears. A periodic pass continues during a pause, without deleting, because it
+    /// starts the grace period of files that have no arrival time.
     async fn run_pass(&self, is_waiting: bool) -> Result<(), Error> {
         let passes = &self.passes;
         let is_stopped = || {
             let obstacle = self.obstacle()?;
             passes.update(|pass| pass.obstacle.clone_from(&obstacle));
-            io::Result::Ok(obstacle.is_some())
+            io::Result::Ok(obstacle.is_some() && (is_waiting || self.node_obstacle()?.is_some()))
         };
         if is_stopped()? {
             return Ok(());
@@ -166,14 +167,19 @@ impl GarbageCollector {
 
     /// Returns the reason why this node may not delete garbage now, if any.
     fn obstacle(&self) -> io::Result<Option<String>> {
+        if let Some(pause) = self.node.view().collection_pause()? {
+            let reason = format!("garbage collection was paused by {}", pause.actor);
+            return Ok(Some(reason));
+        }
+        self.node_obstacle()
+    }
+
+    /// Returns any such reason other than a pause.
+    fn node_obstacle(&self) -> io::Result<Option<String>> {
         let view = self.node.view();
         if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? {
             let reason = "the upgrade is not finalized, and nodes on the previous release cannot pause garbage collection";
             return Ok(Some(reason.to_owned()));
-        }
-        if let Some(pause) = view.collection_pause()? {
-            let reason = format!("garbage collection was paused by {}", pause.actor);
-            return Ok(Some(reason));
         }
         if let Some(reason) = self.node.deletion_blocker()? {
             return Ok(Some(reason));
