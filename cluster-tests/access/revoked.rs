@@ -281,6 +281,53 @@ async fn isolated_region_authenticates_users() {
     assert_eq!(other.unwrap().status(), 403);
 }
 
+/// Returns the first response of a region that is starting.
+async fn first_response(client: &Client) -> reqwest::Response {
+    let get = || async { client.get(MANIFEST).await.ok() };
+    eventually("the region listens", Duration::from_secs(30), get).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_region_refuses_a_robot_that_was_removed_meanwhile() {
+    let mut cluster = Cluster::start_with_accounts(3, &[]).await;
+    push_small_image(&cluster, "acme/app").await;
+    let secret = token(&cluster.client(0), "bot", &["*:pull"]).await;
+    let leader = cluster.leader().await;
+    let bot = cluster.client(leader).logged_in("bot", &secret);
+    assert_eq!(first_response(&bot).await.status(), 200);
+    cluster.kill(leader);
+    let admin = cluster.client((leader + 1) % 3);
+    expect_ok(call(&admin, Method::DELETE, "/api/v1/accounts/bot", &Value::Null).await);
+    cluster.run(leader);
+    assert_eq!(first_response(&bot).await.status(), 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_does_not_reset_the_age_of_a_partitioned_region() {
+    let mut cluster = Cluster::start_with_accounts(3, &[]).await;
+    push_small_image(&cluster, "acme/app").await;
+    let secret = token(&cluster.client(0), "bot", &["*:pull"]).await;
+    let bot = cluster.client(2).logged_in("bot", &secret);
+    let age_ms = || async {
+        let response = first_response(&bot).await;
+        assert_eq!(response.status(), 200);
+        let age = response.headers().get("roadstead-staleness-ms")?;
+        age.to_str().unwrap().parse::<u64>().ok()
+    };
+    cluster.kill(0);
+    cluster.kill(1);
+    let is_old = || async { age_ms().await.filter(|age| *age > 8000) };
+    let before = eventually("the state is old", Duration::from_secs(30), is_old).await;
+    cluster.kill(2);
+    cluster.run(2);
+    let after = age_ms().await.unwrap();
+    assert!(after >= before, "{before} ms, then {after} ms");
+    cluster.kill(2);
+    cluster.set_env("ROADSTEAD_REGISTRY__AUTH_MAX_STALE", "8");
+    cluster.run(2);
+    assert_eq!(first_response(&bot).await.status(), 503);
+}
+
 /// `auth_max_stale` (off by default) makes a region fail instead of using outdated permissions.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_region_serves_only_public_images() {

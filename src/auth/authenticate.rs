@@ -35,6 +35,8 @@ impl Login {
             // Authentication is disabled, so every client has full access.
             return Ok(Principal::new(Who::Everyone));
         }
+        // The node may have missed revocations while it was down.
+        self.inner.metadata.catch_up_after_start().await;
         let principal = match credentials {
             Credentials::Nothing => Ok(Principal::new(Who::Anonymous)),
             Credentials::Bearer(secret) if secret.expose_secret().starts_with(SECRET_PREFIX) => {

@@ -24,8 +24,10 @@ use tokio::time::Instant;
 
 use crate::consensus::error::Error;
 use crate::consensus::leader::leadership::Leader;
+use crate::consensus::lease::downtime;
 use crate::consensus::lease::holder::HeldLease;
 use crate::consensus::node::RaftNode;
+use crate::db::kv::tree::Tree;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
 use crate::model::topology::NodeId;
@@ -48,6 +50,8 @@ const RENEW_TIMEOUT: Duration = Duration::from_millis(1500);
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time that a node needs to notice a broken link and to connect through a relay.
 const RELAY_SETUP_TIME: Duration = Duration::from_secs(5);
+
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a stopping node tries to tell the leader that it has released its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -120,6 +124,9 @@ pub(crate) struct ReadPath {
     confirmations: Mutex<Confirmations>,
     /// The longest time without a confirmation that a failover explains.
     failover_time: Duration,
+    started_at: Duration,
+    /// How old the state already was at `started_at`.
+    age_at_start: Duration,
     requests: mpsc::Sender<ReadIndexRequest>,
 }
 
@@ -128,14 +135,18 @@ impl ReadPath {
     pub fn new(
         node: Arc<RaftNode>,
         leader: Arc<Leader>,
+        age_at_start: Duration,
     ) -> (Arc<Self>, mpsc::Receiver<ReadIndexRequest>) {
+        let started_at = node.clock.now();
         let (requests, queue) = mpsc::channel(MAX_QUEUED_READS);
         let election_timeout = Duration::from_millis(node.raft.config().election_timeout_max);
         let reads = ReadPath {
             confirmations: Mutex::default(),
             // A voter trusts its leader for one timeout, and campaigns up to one timeout later.
             failover_time: RELAY_SETUP_TIME + 2 * election_timeout,
-            lease: Mutex::new(HeldLease::new(node.clock.now())),
+            lease: Mutex::new(HeldLease::new(started_at)),
+            started_at,
+            age_at_start,
             node,
             leader,
             requests,
@@ -163,6 +174,44 @@ impl ReadPath {
         !has_succeeded || self.has_outlasted_failover()
     }
 
+    /// Returns the time since this node was last known to have every acknowledged write.
+    pub fn age(&self) -> Duration {
+        let confirmed_at = self.lease().confirmed_at();
+        let age = self.node.clock.now().saturating_sub(confirmed_at);
+        if confirmed_at > self.started_at {
+            age
+        } else {
+            age + self.age_at_start
+        }
+    }
+
+    /// Saves the age of the state for the next start, whenever the leader has confirmed it anew.
+    pub async fn save_age(self: Arc<Self>, local: Tree) {
+        let mut saved = None;
+        loop {
+            let confirmed_at = Some(self.lease().confirmed_at());
+            if confirmed_at != saved {
+                match downtime::save_age(&local, self.age()) {
+                    Ok(()) => saved = confirmed_at,
+                    Err(error) => tracing::debug!(%error, "failed to save the age of the state"),
+                }
+            }
+            if self.node.sleep_or_stop(downtime::SAVE_INTERVAL).await {
+                return;
+            }
+        }
+    }
+
+    /// Waits until a node that has just started has the writes that it missed. Returns without them
+    /// if no quorum is reachable, or once a failover no longer explains the delay.
+    pub async fn catch_up_after_start(&self) {
+        while self.node.clock.now() < self.started_at + self.failover_time
+            && !self.confirmations().has_succeeded
+            && self.may_reach_majority()
+            && !self.node.sleep_or_stop(CATCH_UP_POLL_INTERVAL).await
+        {}
+    }
+
     /// Returns whether this node is a remote learner without replicas. It requests no lease, so no
     /// write waits for it.
     fn is_remote(&self) -> bool {
@@ -185,7 +234,8 @@ impl ReadPath {
         let (metrics, peers) = (self.node.raft_metrics(), &self.node.peers);
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         let can_vote = |id: &NodeId| {
-            (*id == self.node.id() || peers.is_reachable(*id)) && !peers.has_stalled_metadata(*id)
+            (*id == self.node.id() || peers.may_be_reachable(*id))
+                && !peers.has_stalled_metadata(*id)
         };
         // Other regions see the end of a partition before this node's pings do.
         voters().any(|id| peers.is_returning(id))
@@ -218,10 +268,9 @@ impl ReadPath {
         if self.confirm_for_read().await {
             return Ok(self.read_local(&f)?);
         }
-        let confirmed_at = self.lease().confirmed_at();
+        let staleness = Some(self.age());
         let read = self.read_local(&f)?;
         self.node.metrics.marked_reads.inc();
-        let staleness = Some(clock.now().saturating_sub(confirmed_at));
         Ok(Read { staleness, ..read })
     }
 

@@ -18,6 +18,7 @@ use crate::consensus::handle::{Components, Metadata};
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::propose::Proposer;
+use crate::consensus::lease::downtime;
 use crate::consensus::membership::boot::announce_start;
 use crate::consensus::membership::change::Reconciler;
 use crate::consensus::membership::divergence::compare_states;
@@ -147,6 +148,7 @@ impl Metadata {
         }
 
         let local = kv.tree(identity::TREE)?;
+        let age = downtime::load_age(&local)?;
         let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
         let volume = kv.directory().map_or_else(Volume::default, monitor);
         let node = Arc::new(RaftNode {
@@ -168,7 +170,7 @@ impl Metadata {
             leader: watch::Sender::default(),
         });
         let leader = Arc::new(Leader::new(node.clone(), offers));
-        let (reads, read_requests) = ReadPath::new(node.clone(), leader.clone());
+        let (reads, read_requests) = ReadPath::new(node.clone(), leader.clone(), age);
         let placement = LeaderPlacement::new(node.clone(), leader.clone(), timing.heartbeat);
         let placement = Arc::new(placement);
         let proposer = Proposer::new(node.clone(), leader.clone(), placement.clone());
@@ -202,7 +204,7 @@ impl Metadata {
         }
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
-
+            tasks.spawn(reads.clone().save_age(local.clone()));
             tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender.clone()));
         }
 

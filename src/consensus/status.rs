@@ -125,8 +125,12 @@ impl Metadata {
     /// Returns the time since this node was last known to have every acknowledged write, or `None`
     /// while it holds a read lease.
     pub fn staleness(&self) -> Option<Duration> {
-        let (now, lease) = (self.inner.node.clock.now(), self.inner.reads.lease());
-        (!lease.is_fresh(now)).then(|| now.saturating_sub(lease.confirmed_at()))
+        (!self.is_fresh()).then(|| self.inner.reads.age())
+    }
+
+    /// Waits briefly for the writes that this node missed while it was down, if it has just started.
+    pub(crate) async fn catch_up_after_start(&self) {
+        self.inner.reads.catch_up_after_start().await;
     }
 
     /// Fails with the reason if this node may lack acknowledged writes, and an election does not

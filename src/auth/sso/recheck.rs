@@ -34,6 +34,7 @@ impl Login {
         token: &SecretString,
         client: Option<IpAddr>,
     ) -> Result<Principal, Denied> {
+        self.inner.metadata.catch_up_after_start().await;
         self.recheck(self.check_network(self.by_session(token)?, client)?)
             .await
     }

@@ -43,7 +43,7 @@ pub enum Command {
     List,
     /// Delete an access key
     ///
-    /// The key stops working immediately in all regions. The user that owns it is not affected.
+    /// The key stops working immediately in all connected regions. The user that owns it is not affected.
     #[command(visible_aliases = ["delete", "revoke"])]
     Remove {
         /// Access key name

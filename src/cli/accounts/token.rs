@@ -40,7 +40,7 @@ pub enum Command {
     List,
     /// Delete a robot account
     ///
-    /// The account's secret stops working immediately in all regions. To remove only a grant, use `roadstead
+    /// The account's secret stops working immediately in all connected regions. To remove only a grant, use `roadstead
     /// robot ungrant`.
     #[command(visible_aliases = ["delete", "revoke"])]
     #[command(after_help = "Examples:\n  roadstead robot remove ci")]

@@ -56,7 +56,7 @@ pub enum Command {
     List,
     /// Delete a user
     ///
-    /// Also deletes the user's access keys. Takes effect immediately in all regions.
+    /// Also deletes the user's access keys. Takes effect immediately in all connected regions.
     #[command(visible_alias = "delete")]
     Remove {
         /// Name of the user to delete
