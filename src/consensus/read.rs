@@ -185,7 +185,7 @@ impl ReadPath {
         }
     }
 
-    /// Saves the age of the state for the next start, whenever the leader has confirmed it anew.
+    /// Periodically saves the time of the last confirmation, for use after a restart.
     pub async fn save_age(self: Arc<Self>, local: Tree) {
         let mut saved = None;
         loop {
