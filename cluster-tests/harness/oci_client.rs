@@ -1,5 +1,5 @@
 //! Adapts the `oci-client` crate to the [`Tool`] trait, through the program that `.ci/install`
-//! builds from `cluster-tests/oci-client/`.
+//! builds from `cluster-tests/tools/oci-client/`.
 
 use serde_json::Value;
 

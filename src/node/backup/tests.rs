@@ -43,7 +43,9 @@ fn stores(dir: &TempDir) -> [Store; 2] {
 /// Unpacks the backup that an earlier release wrote. `release` is that release's commit hash.
 fn released_backup(release: &str) -> (TempDir, Store) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let archive = root.join(format!("cluster-tests/released/{release}/backup.tar.gz"));
+    let archive = root.join(format!(
+        "cluster-tests/cluster/released/{release}/backup.tar.gz"
+    ));
     let archive = flate2::read::GzDecoder::new(fs::File::open(archive).unwrap());
     let dir = tempfile::tempdir().unwrap();
     tar::Archive::new(archive).unpack(dir.path()).unwrap();

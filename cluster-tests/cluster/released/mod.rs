@@ -68,7 +68,7 @@ fn root() -> &'static Path {
 }
 
 fn fixtures_dir() -> PathBuf {
-    root().join("cluster-tests/released")
+    root().join("cluster-tests/cluster/released")
 }
 
 /// Returns the directory to record fixtures in, if `ROADSTEAD_KEEP` is set.

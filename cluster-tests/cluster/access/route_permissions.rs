@@ -196,7 +196,7 @@ async fn registry_routes_enforce_permissions() {
 
 #[test]
 fn route_table_is_complete() {
-    let source = include_str!("../../src/api/distribution/route.rs");
+    let source = include_str!("../../../src/api/distribution/route.rs");
     let (_, rest) = source.split_once("pub fn name(&self)").unwrap();
     let (names, _) = rest.split_once("\n    }\n").unwrap();
     let names: Vec<&str> = names.split('"').skip(1).step_by(2).collect();

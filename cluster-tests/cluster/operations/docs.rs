@@ -137,7 +137,7 @@ fn gitops_examples_pin_a_released_commit() {
 fn the_registry_api_page_covers_every_tested_error_code() {
     let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/registry-api.md")).unwrap();
     let refusal = Regex::new(r#"assert_error\(\d+, "([A-Z_]+)"\)"#).unwrap();
-    let tests: String = files(&["cluster-tests/api"])
+    let tests: String = files(&["cluster-tests/cluster/api"])
         .iter()
         .map(|file| fs::read_to_string(file).unwrap())
         .collect();

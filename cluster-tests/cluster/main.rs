@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "shared with the external tests")]
+#[path = "../harness/mod.rs"]
 mod harness;
 
 mod access;

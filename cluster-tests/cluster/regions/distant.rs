@@ -124,7 +124,7 @@ async fn an_edge_site_serves_its_images_without_the_center() {
     let url = format!("http://{}", center.registry(0));
     std::fs::write(site.dir().join("secret"), &secret).unwrap();
     std::fs::write(site.dir().join("pods"), "site.example/shop/till:v1").unwrap();
-    let guide = include_str!("../../docs/install/edge-sites.md").replace("\\\n", "");
+    let guide = include_str!("../../../docs/install/edge-sites.md").replace("\\\n", "");
     let lines = guide
         .lines()
         .filter_map(|line| line.strip_prefix("roadstead "));
