@@ -14,6 +14,7 @@ mod configuration;
 mod delegation;
 mod encryption;
 mod exemptions;
+mod extensions;
 mod failover;
 mod gc;
 mod guard;

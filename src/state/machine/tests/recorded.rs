@@ -19,10 +19,13 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::COMMAND_VERSION;
 use crate::state::machine::applied::state_hash;
 use crate::state::machine::commands::apply;
+use crate::state::machine::extension::Extension;
+use crate::state::machine::tests::replica::Replica;
 use crate::state::machine::transaction::Pending;
+use crate::state::machine::version::of_command;
 
 const VERSIONS: RangeInclusive<u32> = 4..=COMMAND_VERSION;
-const LAST_RELEASED: u32 = 14;
+const LAST_RELEASED: u32 = 15;
 /// The highest version to which a log raises a cluster. The recorded hashes depend on this value.
 const MAX_RAISED_VERSION: u32 = 13;
 
@@ -44,6 +47,24 @@ fn logs() -> Vec<Vec<pb::Entry>> {
         logs.last_mut().unwrap().push(entry);
     }
     logs
+}
+
+impl Replica {
+    /// Appends the log to `logs.zst` if `ROADSTEAD_RECORD` is set.
+    pub fn record_on_request(&self) {
+        if std::env::var_os("ROADSTEAD_RECORD").is_none() {
+            return;
+        }
+        let mut log = Vec::<u8>::new();
+        for mut entry in self.log.iter().cloned() {
+            if let Some(Payload::Command(command)) = &mut entry.payload {
+                command.version = of_command(command.body.as_ref().unwrap());
+            }
+            log.extend(entry.encode_length_delimited_to_vec());
+        }
+        let logs = std::fs::File::options().append(true).open(file("logs.zst"));
+        zstd::stream::copy_encode(&log[..], logs.unwrap(), 19).unwrap();
+    }
 }
 
 /// Applies `log` to a cluster that is created at `version`, without the commands that such a cluster
@@ -136,4 +157,22 @@ message Command {",
         missing.is_empty(),
         "append a log with {missing:?} to logs.zst"
     );
+}
+
+#[test]
+fn recorded_logs_have_every_extension() {
+    let recorded = zstd::decode_all(&std::fs::read(file("logs.zst")).unwrap()[..]).unwrap();
+    let recorded = String::from_utf8_lossy(&recorded);
+    // The error for an unknown variant lists the known ones.
+    let error = serde_json::from_str::<Extension>(r#"{"?": {}}"#)
+        .unwrap_err()
+        .to_string();
+    let variants = Vec::from_iter(error.split('`').skip(3).step_by(2));
+    assert!(variants.contains(&"SetBlock"), "{error}");
+    for variant in variants {
+        assert!(
+            recorded.contains(&format!(r#"{{"{variant}":"#)),
+            "record a log with {variant}"
+        );
+    }
 }

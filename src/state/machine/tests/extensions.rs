@@ -1,0 +1,74 @@
+//! Applies the extensions of release 0.5.0 in their stored form, as commands and as steps.
+
+use pb::command::Body;
+use pb::configuration_step::Body as Step;
+use serde_json::{Value, json};
+
+use crate::state::machine::tests::replica::*;
+
+fn step(json: Value, prune: bool) -> Body {
+    let name = format!("+extension{json}");
+    let body = Some(Step::RemoveReplicationRule(pb::RemoveReplicationRule {
+        name,
+    }));
+    Body::ApplyConfiguration(pb::ApplyConfiguration {
+        steps: vec![pb::ConfigurationStep { body, prune }],
+        now_ms: 1,
+    })
+}
+
+#[test]
+fn released_extensions_keep_their_meaning() {
+    let mut replica = Replica::with_version(15);
+    replica.propose_ok(put(push("a", 100, &["v1"], &[1])));
+    replica.report("prod", &["a:v1".to_owned()]);
+    let probe = json!({"address": "a", "region": "r1", "shared": false, "error": null});
+    let paths = json!({"lineage": LINEAGE, "probed_at_ms": 7, "probes": [probe]});
+    let settings = json!({"role": "learner", "is_remote": true, "place": [1, -2]});
+    let record = json!({"reason": "bad", "by": "ann", "at_ms": 1, "parts": []});
+    let rules = json!([{"prefix": "a", "issuer": "i", "identity": "*", "source_repository": "",
+        "provenance": true, "roots_digest": "d"}, "{}\n{}"]);
+    let block = |it: &Value| json!({"SetBlock": {"digest": digest(100).to_string(), "block": it}});
+    let signer = |it: &Value| json!({"SetSigner": {"name": "ci", "signer": it}});
+    for json in [
+        json!({"ExpectRegion": {"region": "r4", "settings": settings}}),
+        json!({"ExpectRegion": {"region": "r4", "settings": null}}),
+        json!({"MarkForeign": {"store": 1, "is_foreign": true}}),
+        json!({"MarkForeign": {"store": 1, "is_foreign": false}}),
+        json!({"MarkUnlisted": {"name": "prod", "images": ["a:v1"], "grace_ms": 5}}),
+        json!({"RecordPaths": {"name": "prod", "reporter": "", "paths": paths}}),
+        block(&record),
+        block(&Value::Null),
+        signer(&rules),
+    ] {
+        replica.propose_ok(extension(json));
+    }
+    // Only a signer that a step created can be pruned.
+    assert!(!is_done(
+        &replica.propose(1, step(signer(&Value::Null), true))
+    ));
+    replica.propose_ok(extension(signer(&Value::Null)));
+    replica.propose_ok(step(signer(&rules), false));
+    assert!(replica.view().is_managed(&keys::signer("ci")).unwrap());
+    replica.propose_ok(step(signer(&Value::Null), true));
+    replica.propose_ok(step(block(&record), false));
+    assert_eq!(replica.view().blocks().unwrap().len(), 1);
+    assert!(
+        !replica
+            .view()
+            .is_managed(&keys::block(&digest(100)))
+            .unwrap()
+    );
+    replica.propose_ok(step(block(&Value::Null), false));
+    assert!(replica.view().blocks().unwrap().is_empty());
+
+    let malformed = Body::UpdateInUse(pb::UpdateInUse {
+        name: "+extension".into(),
+        added: vec!["{".into()],
+        ..Default::default()
+    });
+    for body in [malformed, step(json!({"Unknown": {}}), false)] {
+        assert!(!is_done(&replica.propose(1, body)));
+    }
+    replica.record_on_request();
+}
