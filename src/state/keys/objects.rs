@@ -148,10 +148,15 @@ pub fn pending_tag(repository: &str, tag: &str) -> Vec<u8> {
 }
 
 /// Starts the name under which a provider's network rule is stored among those of the accounts.
-pub(crate) const PROVIDER_RULE: &str = "provider:";
+const PROVIDER_RULE: &str = "provider:";
 
 pub(crate) fn provider_rule_name(provider: &str) -> String {
     format!("{PROVIDER_RULE}{provider}")
+}
+
+/// Returns the provider that the network rule `name` limits, or `None` for an account's rule.
+pub(crate) fn provider_of_rule(name: &str) -> Option<&str> {
+    name.strip_prefix(PROVIDER_RULE)
 }
 
 /// With an empty `account`, returns the prefix of all CI identities of the issuer.

@@ -8,9 +8,11 @@ use std::io;
 use crate::db::kv::batch::Batch;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
+use crate::state::machine::carrier::Decoded;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::extension::Extension;
 use crate::state::machine::refusal;
@@ -92,7 +94,6 @@ impl Apply<'_> {
     }
 
     fn command(&mut self, command: &pb::Command) -> Result<pb::Outcome, ApplyError> {
-        use pb::command::Body;
         let unknown = ApplyError::Unknown { index: self.index };
         if command.version > COMMAND_VERSION {
             return Err(unknown);
@@ -109,8 +110,33 @@ impl Apply<'_> {
             return Ok(outcome);
         }
         let unencrypted = self.refuse_unencrypted(body)?;
-        let decision = match body {
+        let decision = match Decoded::from(body) {
             _ if unencrypted => Err(refusal::secrets_changed().into()),
+            Decoded::Protobuf(body) => self.protobuf_command(command, body),
+            Decoded::Extension(extension) => self.atomically(|apply| {
+                let signers = apply.signers()?;
+                let result = apply.extension(extension)?;
+                apply.check_signatures_enforced(&signers).map(|()| result)
+            }),
+        };
+        let decision = catch_refusal(decision)?;
+        self.release_deleted_object(body)?;
+        match decision {
+            Ok(result) => {
+                let outcome = self.outcome(result);
+                self.store_outcome(command, &outcome);
+                Ok(outcome)
+            }
+            Err(refusal) => {
+                let stored = self.outcome(pb::outcome::Result::Refused(refusal.stored()));
+                self.store_outcome(command, &stored);
+                Ok(self.outcome(pb::outcome::Result::Refused(refusal.shown())))
+            }
+        }
+    }
+
+    fn protobuf_command(&mut self, command: &pb::Command, body: &Body) -> Decision {
+        match body {
             Body::EncryptSecrets(encrypt) => self.encrypt_secrets(encrypt),
             Body::CreateCluster(create) => self.create_cluster(create),
             Body::Boot(boot) => self.boot(command, boot),
@@ -178,14 +204,7 @@ impl Apply<'_> {
             Body::EmptyBin(empty) => self.empty_bin(empty),
             Body::ExpireTags(expire) => self.expire_tags(expire),
             Body::SetHold(set) => self.set_hold(set),
-            Body::UpdateInUse(update) => match Extension::of(body) {
-                None => self.update_in_use(update),
-                Some(extension) => self.atomically(|apply| {
-                    let signers = apply.signers()?;
-                    let result = apply.extension(extension)?;
-                    apply.check_signatures_enforced(&signers).map(|()| result)
-                }),
-            },
+            Body::UpdateInUse(update) => self.update_in_use(update),
             Body::NoteTransfer(note) => self.record_transfer(note),
             Body::PutReplicationRule(put) => self.put_replication_rule(put),
             Body::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
@@ -220,20 +239,6 @@ impl Apply<'_> {
             Body::Back(back) => self.set_gone(NodeId(back.node), false),
             // `GiveUp` and `Probe` change nothing but the request bookkeeping in `deduplicate`.
             Body::GiveUp(_) | Body::Probe(_) | Body::Tick(_) => Ok(DONE),
-        };
-        let decision = catch_refusal(decision)?;
-        self.release_deleted_object(body)?;
-        match decision {
-            Ok(result) => {
-                let outcome = self.outcome(result);
-                self.store_outcome(command, &outcome);
-                Ok(outcome)
-            }
-            Err(refusal) => {
-                let stored = self.outcome(pb::outcome::Result::Refused(refusal.stored()));
-                self.store_outcome(command, &stored);
-                Ok(self.outcome(pb::outcome::Result::Refused(refusal.shown())))
-            }
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
 use crate::state::machine::access::accounts::{namespace_refusal, parse_grants};
 use crate::state::machine::access::groups::MAX_GROUPS_PER_USER;
+use crate::state::machine::carrier::Decoded;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::extension::Extension;
 use crate::state::machine::refusal::{self, Refusal};
@@ -22,8 +23,17 @@ use crate::state::machine::version;
 /// A refusal, with the position of the step that caused it, if a single step did.
 pub type StepRefusal = (Option<usize>, Refusal);
 
-/// Returns the key of the object that `step` changes.
-fn object_key(step: &Step) -> Vec<u8> {
+/// Returns the key of the object that `step` changes, if that object can be managed.
+fn object_key(step: &Decoded<Step>) -> Option<Vec<u8>> {
+    match step {
+        Decoded::Protobuf(step) => Some(protobuf_key(step)),
+        Decoded::Extension(Extension::SetSigner { name, .. }) => Some(keys::signer(name)),
+        // A block is never managed, so pruning cannot lift it.
+        Decoded::Extension(_) => None,
+    }
+}
+
+fn protobuf_key(step: &Step) -> Vec<u8> {
     match step {
         Step::PutAccount(put) => keys::account(&put.name),
         Step::UpdateAccount(update) => keys::account(&update.name),
@@ -42,10 +52,7 @@ fn object_key(step: &Step) -> Vec<u8> {
         Step::PutProvider(put) => keys::provider(&put.name),
         Step::RemoveProvider(remove) => keys::provider(&remove.name),
         Step::PutReplicationRule(put) => keys::replication_rule(&put.name),
-        Step::RemoveReplicationRule(remove) => match Extension::of_step(step) {
-            Some(Extension::SetSigner { name, .. }) => keys::signer(&name),
-            _ => keys::replication_rule(&remove.name),
-        },
+        Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
     }
 }
 
@@ -66,8 +73,14 @@ impl Apply<'_> {
         let signers = self.signers()?;
         let checks_end = self.supports(version::VERSION_WITH_END_STATE_CHECK)?;
         let previous = checks_end.then(|| self.all_requirements()).transpose()?;
+        let mut changed = Vec::new();
         for (position, step) in command.steps.iter().enumerate() {
-            if let Err(refusal) = catch_refusal(self.configuration_step(step, !checks_end))? {
+            let Some(body) = step.body.as_ref().map(Decoded::from) else {
+                return Ok(Some((Some(position), refusal::empty_step())));
+            };
+            changed.push(object_key(&body));
+            let decision = self.configuration_step(body, step.prune, !checks_end);
+            if let Err(refusal) = catch_refusal(decision)? {
                 return Ok(Some((Some(position), refusal)));
             }
         }
@@ -76,11 +89,7 @@ impl Apply<'_> {
                 self.newly_unsatisfiable(&previous, self.all_requirements()?)?
         {
             let key = Some(keys::policy(&prefix));
-            let mut steps = command.steps.iter();
-            return Ok(Some((
-                steps.position(|step| step.body.as_ref().map(object_key) == key),
-                refusal,
-            )));
+            return Ok(Some((changed.iter().position(|it| *it == key), refusal)));
         }
         if self.admin_level(command.now_ms)? < level_before {
             return Ok(Some((None, refusal::last_administrator())));
@@ -111,25 +120,42 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn configuration_step(&mut self, step: &pb::ConfigurationStep, checks_ack: bool) -> Decision {
-        let body = step.body.as_ref().ok_or_else(refusal::empty_step)?;
-        // A block is never managed, so pruning cannot lift it.
-        if let Some(block @ Extension::SetBlock { .. }) = Extension::of_step(body) {
-            return self.extension(block);
-        }
-        let key = object_key(body);
-        if step.prune && !self.tx.has(&keys::managed(&key))? {
+    /// Runs a step, and records whether its object is managed.
+    fn configuration_step(
+        &mut self,
+        step: Decoded<Step>,
+        prune: bool,
+        checks_ack: bool,
+    ) -> Decision {
+        let Some(key) = object_key(&step) else {
+            return self.run_step(step, checks_ack);
+        };
+        if prune && !self.tx.has(&keys::managed(&key))? {
             return Err(refusal::not_managed().into());
         }
         let existed = self.tx.has(&key)?;
-        let decision = match body {
+        let decision = self.run_step(step, checks_ack)?;
+        if !self.tx.has(&key)? {
+            self.tx.delete(keys::managed(&key));
+        } else if !existed {
+            self.tx.put(keys::managed(&key), Vec::<u8>::new());
+        }
+        Ok(decision)
+    }
+
+    fn run_step(&mut self, step: Decoded<Step>, checks_ack: bool) -> Decision {
+        let step = match step {
+            Decoded::Protobuf(step) => step,
+            Decoded::Extension(extension) => return self.extension(extension),
+        };
+        match step {
             Step::PutAccount(put) => self.put_account(put),
             Step::UpdateAccount(update) => self.update_account(update),
             Step::RemoveAccount(remove) => self.remove_account(remove),
             Step::SetNetworks(set) => self.set_networks(set),
             Step::ReplaceGroup(put) => {
                 // Memberships are stored with the accounts, so they remain.
-                self.tx.delete(key.clone());
+                self.tx.delete(keys::group(&put.name));
                 self.put_group(put)
             }
             Step::RemoveGroup(remove) => self.remove_group(remove),
@@ -143,17 +169,8 @@ impl Apply<'_> {
             Step::PutProvider(put) => self.put_provider(put),
             Step::RemoveProvider(remove) => self.remove_provider(remove),
             Step::PutReplicationRule(put) => self.put_replication_rule(put),
-            Step::RemoveReplicationRule(remove) => match Extension::of_step(body) {
-                Some(extension) => self.extension(extension),
-                None => self.remove_replication_rule(remove),
-            },
-        }?;
-        if !self.tx.has(&key)? {
-            self.tx.delete(keys::managed(&key));
-        } else if !existed {
-            self.tx.put(keys::managed(&key), Vec::<u8>::new());
+            Step::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
         }
-        Ok(decision)
     }
 
     fn replace_all_policy_keys(&mut self, set: &pb::SetPolicy, checks_ack: bool) -> Decision {

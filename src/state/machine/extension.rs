@@ -1,20 +1,14 @@
 //! The log commands from cluster version 15 on.
 //!
-//! The protobuf `Body` is public, so a new variant would break programs that match it. An extension
-//! is therefore JSON inside an `UpdateInUse` whose name no report can have. The names of variants and
-//! fields are part of the stored log format.
+//! The protobuf commands are public types, which cannot grow, so every new command is a variant of
+//! [`Extension`]. The names of variants and fields are part of the stored log format.
 
 use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::PathRecord;
 use crate::model::policy::SignerRules;
-use crate::model::proto::state::v1 as pb;
-use crate::model::proto::state::v1::command::Body;
-use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::topology::Role;
 use crate::state::machine::images::blocks::BlockRecord;
-
-const CARRIER_NAME: &str = "+extension";
 
 /// The settings that a region keeps when its node is replaced. Stored as JSON.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -56,46 +50,4 @@ pub(crate) enum Extension {
         name: String,
         signer: Option<(SignerRules, String)>,
     },
-}
-
-impl Extension {
-    /// Returns the extension that a step of `ApplyConfiguration` carries.
-    pub fn of_step(step: &Step) -> Option<Extension> {
-        match step {
-            Step::RemoveReplicationRule(carrier) => {
-                serde_json::from_str(carrier.name.strip_prefix(CARRIER_NAME)?).ok()
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the extension that `body` carries. A malformed one is refused as an invalid report.
-    pub fn of(body: &Body) -> Option<Extension> {
-        match body {
-            Body::UpdateInUse(carrier) if carrier.name == CARRIER_NAME => {
-                serde_json::from_str(carrier.added.first()?).ok()
-            }
-            _ => None,
-        }
-    }
-}
-
-/// The protobuf `Step` is public too, so the JSON follows a name that no replication rule can have.
-impl From<Extension> for Step {
-    fn from(extension: Extension) -> Step {
-        let json = serde_json::to_string(&extension).unwrap_or_default();
-        Step::RemoveReplicationRule(pb::RemoveReplicationRule {
-            name: format!("{CARRIER_NAME}{json}"),
-        })
-    }
-}
-
-impl From<Extension> for Body {
-    fn from(extension: Extension) -> Body {
-        Body::UpdateInUse(pb::UpdateInUse {
-            name: CARRIER_NAME.to_owned(),
-            added: Vec::from_iter(serde_json::to_string(&extension)),
-            ..pb::UpdateInUse::default()
-        })
-    }
 }

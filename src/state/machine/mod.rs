@@ -10,6 +10,7 @@
 
 pub(crate) mod access;
 pub(crate) mod applied;
+pub(crate) mod carrier;
 pub(crate) mod commands;
 mod configuration;
 pub(crate) mod context;

@@ -339,8 +339,7 @@ impl Apply<'_> {
     fn restore_block(&mut self, digest: &Digest, part: &Digest) -> io::Result<()> {
         let mut block = self.block(digest)?.unwrap_or_default();
         block.parts.push(part.to_string());
-        self.tx
-            .put(keys::block(digest), serde_json::to_vec(&block)?);
+        self.tx.put_json(keys::block(digest), &block)?;
         catch_refusal(self.set_block(&digest.to_string(), Some(block))).map(drop)
     }
 

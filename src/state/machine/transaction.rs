@@ -12,8 +12,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::db::decode::decode;
+use crate::db::decode::{decode, decode_json};
 use crate::db::kv::batch::{Batch, Pair};
 use crate::db::kv::tree::Tree;
 use crate::state::keys;
@@ -154,6 +156,17 @@ impl<'a> Transaction<'a> {
 
     pub fn put_message(&mut self, key: Vec<u8>, message: &impl Message) {
         self.put(key, message.encode_to_vec());
+    }
+
+    /// Reads a record that [`Self::put_json`] wrote.
+    pub(crate) fn json<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+        self.get(key)?.as_deref().map(decode_json).transpose()
+    }
+
+    /// Stores a record of a private type. The state hash covers the names and order of its fields.
+    pub(crate) fn put_json(&mut self, key: Vec<u8>, record: &impl Serialize) -> io::Result<()> {
+        self.put(key, serde_json::to_vec(record)?);
+        Ok(())
     }
 
     pub fn delete(&mut self, key: Vec<u8>) {

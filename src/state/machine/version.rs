@@ -15,6 +15,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::webhook::subscribes_to_pullable;
 use crate::state::keys;
+use crate::state::machine::carrier::Decoded;
 use crate::state::machine::extension::Extension;
 use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 
@@ -225,7 +226,7 @@ pub(crate) fn sets_networks(body: &Body) -> bool {
 }
 
 fn limits_provider(body: &Body) -> bool {
-    let is_provider = |set: &pb::SetNetworks| set.account.starts_with(keys::PROVIDER_RULE);
+    let is_provider = |set: &pb::SetNetworks| keys::provider_of_rule(&set.account).is_some();
     match body {
         Body::ApplyConfiguration(apply) => apply
             .steps
@@ -257,33 +258,35 @@ fn grants_separate_rights(body: &Body) -> bool {
     }
 }
 
-/// Returns the version of the extensions that `body` carries, if it has any.
-fn of_extensions(body: &Body) -> Option<u32> {
-    let version = |extension| match extension {
+fn of_extension(extension: &Extension) -> u32 {
+    match extension {
         Extension::ExpectRegion { .. } => VERSION_WITH_REGION_REPLACEMENT,
         Extension::MarkUnlisted { .. } => VERSION_WITH_LASTING_REPORTS,
         Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
-    };
-    match body {
-        Body::ApplyConfiguration(apply) => apply
-            .steps
-            .iter()
-            .filter_map(|step| Extension::of_step(step.body.as_ref()?))
-            .map(version)
-            .max(),
-        body => Extension::of(body).map(version),
     }
 }
 
 /// Returns the lowest version that can express the command, so that an older node stops only at
 /// commands that it would apply differently.
 pub fn of_command(body: &Body) -> u32 {
-    if let Some(version) = of_extensions(body) {
-        return version;
+    let of_step = |step: &Step| match Decoded::from(step) {
+        Decoded::Extension(extension) => of_extension(&extension),
+        Decoded::Protobuf(_) => BASE_VERSION,
+    };
+    match Decoded::from(body) {
+        Decoded::Extension(extension) => of_extension(&extension),
+        Decoded::Protobuf(Body::ApplyConfiguration(apply)) => {
+            let steps = apply.steps.iter().flat_map(|step| &step.body);
+            steps.map(of_step).fold(of_protobuf(body), u32::max)
+        }
+        Decoded::Protobuf(body) => of_protobuf(body),
     }
+}
+
+fn of_protobuf(body: &Body) -> u32 {
     let is_v5_key = |key: &String| {
         [Key::Regions, Key::OnUnmet, Key::TagReads]
             .map(Key::as_str)

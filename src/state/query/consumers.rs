@@ -2,7 +2,6 @@
 
 use std::io;
 
-use crate::db::decode::invalid;
 use crate::model::consumer::{Consumer, PathRecord};
 use crate::state::keys;
 use crate::state::query::view::View;
@@ -10,10 +9,7 @@ use crate::state::query::view::View;
 impl View {
     /// Returns the last probes of the report `name`, whatever their age.
     pub(crate) fn path_record(&self, name: &str) -> io::Result<PathRecord> {
-        match self.tree.get(&keys::consumer_paths(name))? {
-            Some(json) => serde_json::from_slice(&json).map_err(invalid),
-            None => Ok(PathRecord::default()),
-        }
+        Ok(self.json(&keys::consumer_paths(name))?.unwrap_or_default())
     }
 
     /// Returns every cluster that has a report, in name order.

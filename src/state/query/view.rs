@@ -4,8 +4,9 @@ use std::io;
 
 use bytes::Bytes;
 use prost::Message;
+use serde::de::DeserializeOwned;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::{decode, decode_json, invalid};
 use crate::db::kv::paging::paged;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
@@ -67,6 +68,10 @@ impl View {
             .get(key)?
             .map(|bytes| decode("state record", &bytes))
             .transpose()
+    }
+
+    pub(super) fn json<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+        self.tree.get(key)?.as_deref().map(decode_json).transpose()
     }
 
     /// Returns a page of the keys under `prefix`, as strings with the prefix removed.

@@ -135,12 +135,7 @@ async fn list(State(api): State<Api>) -> ApiResult<LimitedProviders> {
         .collect();
     let rules = view.network_rules(keys::ACCOUNT_NETWORKS)?.into_iter();
     let from = rules
-        .filter_map(|(name, rule)| {
-            Some((
-                name.strip_prefix(keys::PROVIDER_RULE)?.to_owned(),
-                rule.items(),
-            ))
-        })
+        .filter_map(|(name, rule)| Some((keys::provider_of_rule(&name)?.to_owned(), rule.items())))
         .collect();
     Ok(Json(LimitedProviders { providers, from }))
 }

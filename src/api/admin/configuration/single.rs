@@ -15,7 +15,7 @@ use crate::api::admin::effects::Transition;
 use crate::api::types::{GroupSpec, SecretRef, WithEffects};
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::extension::Extension;
+use crate::state::machine::carrier::Decoded;
 
 /// The change of one object. A route edits `spec`, which starts as the stored settings.
 pub struct Edit<K: Kind> {
@@ -168,9 +168,12 @@ async fn commit(
             Step::RemoveScanner(remove) => Command::RemoveScanner(remove),
             Step::PutProvider(put) => Command::PutProvider(put),
             Step::PutReplicationRule(put) => Command::PutReplicationRule(put),
-            step => Extension::of_step(&step)
-                .ok_or_else(|| io::Error::other("the step has no command"))?
-                .into(),
+            step => match Decoded::from(&step) {
+                Decoded::Extension(extension) => extension.into(),
+                Decoded::Protobuf(_) => {
+                    return Err(io::Error::other("the step has no command").into());
+                }
+            },
         };
         index = caller.commit(action, target, detail, command).await?;
     }

@@ -23,7 +23,7 @@ pub(super) fn warnings(
                 .map(|name| after.account(&name))
                 .transpose()?
                 .flatten();
-            let name = name.trim_start_matches(keys::PROVIDER_RULE).to_owned();
+            let name = keys::provider_of_rule(&name).unwrap_or(&name).to_owned();
             let section = match account.map(|account| account.kind()) {
                 Some(AccountKind::User) => "users",
                 Some(AccountKind::Ci) => "ci",

@@ -66,7 +66,7 @@ impl Apply<'_> {
     }
 
     fn limit_account(&mut self, set: &pb::SetNetworks) -> Decision {
-        if let Some(provider) = set.account.strip_prefix(keys::PROVIDER_RULE)
+        if let Some(provider) = keys::provider_of_rule(&set.account)
             && self.supports(VERSION_WITH_PROVIDER_NETWORKS)?
         {
             let is_admin = set

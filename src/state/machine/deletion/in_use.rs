@@ -138,10 +138,7 @@ impl Apply<'_> {
         if report.is_none_or(|report| report.reporter != reporter) {
             return Err(refusal::report_changed(name).into());
         }
-        self.tx.put(
-            keys::consumer_paths(name),
-            serde_json::to_vec(paths).map_err(invalid)?,
-        );
+        self.tx.put_json(keys::consumer_paths(name), paths)?;
         Ok(DONE)
     }
 

@@ -8,7 +8,6 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::db::decode::invalid;
 use crate::model::oci::Digest;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
@@ -29,11 +28,7 @@ pub(crate) struct BlockRecord {
 
 impl Apply<'_> {
     pub(crate) fn block(&self, digest: &Digest) -> io::Result<Option<BlockRecord>> {
-        Ok(self
-            .tx
-            .get(&keys::block(digest))?
-            .map(|json| serde_json::from_slice(&json))
-            .transpose()?)
+        self.tx.json(&keys::block(digest))
     }
 
     /// Returns `image` and the manifests below it, which a block of it covers or would cover.
@@ -87,10 +82,6 @@ impl Apply<'_> {
             self.tx.put(keys::blocked_part(part, digest), Vec::new());
         }
         block.parts = parts.iter().map(Digest::to_string).collect();
-        self.tx.put(
-            keys::block(digest),
-            serde_json::to_vec(&block).map_err(invalid)?,
-        );
-        Ok(())
+        self.tx.put_json(keys::block(digest), &block)
     }
 }

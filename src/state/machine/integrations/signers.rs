@@ -1,9 +1,11 @@
 //! Stores keyless signers. The admin API validates their trusted roots, because the result depends on
 //! the version of a library.
+//!
+//! A record is the signer's rules as one line of JSON, a newline, and the text of its trusted roots.
 
 use std::io;
 
-use crate::db::decode::invalid;
+use crate::db::decode::{decode_json, invalid};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, Trust, Unsigned};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
@@ -21,7 +23,7 @@ impl Apply<'_> {
                 .ok_or_else(|| invalid("invalid signer record"))?;
             signers.push(KeylessSigner {
                 name: String::from_utf8_lossy(&key[keys::SIGNERS.len()..]).into_owned(),
-                rules: serde_json::from_slice(&value[..end])?,
+                rules: decode_json(&value[..end])?,
                 roots: value.slice(end + 1..),
             });
         }

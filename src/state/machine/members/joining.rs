@@ -121,17 +121,14 @@ impl Apply<'_> {
     ) -> Decision {
         let key = keys::expected_region(region);
         match settings {
-            Some(settings) => self
-                .tx
-                .put(key, serde_json::to_vec(&settings).map_err(io::Error::from)?),
+            Some(settings) => self.tx.put_json(key, &settings)?,
             None => self.tx.delete(key),
         }
         Ok(DONE)
     }
 
     pub(crate) fn expected_region(&self, region: &str) -> io::Result<Option<RegionSettings>> {
-        let json = self.tx.get(&keys::expected_region(region))?;
-        Ok(json.map(|json| serde_json::from_slice(&json)).transpose()?)
+        self.tx.json(&keys::expected_region(region))
     }
 
     /// Returns the record of a node that enters the membership, and uses up its expected settings.

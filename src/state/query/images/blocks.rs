@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use crate::db::decode::decode_json;
 use crate::model::oci::Digest;
 use crate::state::keys;
 use crate::state::machine::images::blocks::BlockRecord;
@@ -13,7 +14,7 @@ impl View {
         let blocks = self.tree.scan(keys::BLOCKS).map(|pair| {
             let (key, json) = pair?;
             let (digest, _) = keys::valid(keys::take_digest(&key[keys::BLOCKS.len()..]))?;
-            Ok((digest.to_string(), serde_json::from_slice(&json)?))
+            Ok((digest.to_string(), decode_json(&json)?))
         });
         blocks.collect()
     }
