@@ -5,7 +5,7 @@ use std::io;
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::NodeStatusResponse;
-use crate::net::peers::envelope::StatusExtras;
+use crate::net::peers::extension::StatusExtras;
 use crate::registry::Registry;
 
 /// Returns this node's status. `registry` is `None` on a witness, which votes but stores no blobs.

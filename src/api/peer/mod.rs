@@ -5,8 +5,8 @@
 
 mod blobs;
 mod connection;
+mod extension;
 mod gate;
-mod pulls;
 mod revocation;
 mod router;
 mod services;

@@ -3,7 +3,7 @@
 use tonic::service::Routes;
 
 use crate::api::peer::gate::Gate;
-use crate::api::peer::{blobs, gate, pulls, services, snapshots, tunnels, uploads};
+use crate::api::peer::{blobs, extension, gate, services, snapshots, tunnels, uploads};
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::blobs_server::BlobsServer;
@@ -66,7 +66,7 @@ pub fn router(
     if let Some(registry) = registry {
         router = router
             .merge(blobs::routes(registry.clone()))
-            .merge(pulls::routes(registry.clone()))
+            .merge(extension::routes(registry.clone()))
             .merge(uploads::routes(registry));
     }
     router.layer(axum::middleware::from_fn_with_state(

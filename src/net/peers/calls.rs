@@ -27,6 +27,7 @@ use crate::net::peers::client::Peers;
 use crate::net::peers::dial::Path;
 use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
+use crate::net::peers::extension::{Extras, StatusExtras};
 use crate::net::peers::health::fingerprint;
 use crate::net::peers::route::{Channel, Route};
 
@@ -103,13 +104,13 @@ impl Peers {
         &self,
         to: NodeId,
         timeout: Duration,
-    ) -> Result<(pb::NodeStatusResponse, envelope::StatusExtras), PeerError> {
+    ) -> Result<(pb::NodeStatusResponse, StatusExtras), PeerError> {
         let mut client = MetadataClient::new(self.channel(to, Channel::Calls)?)
             .max_decoding_message_size(MAX_MESSAGE_SIZE);
         let request = self.request(Some(to), pb::NodeStatusRequest {});
         let call = async move {
             let response = client.node_status(request).await?;
-            let extras = envelope::StatusExtras::of(response.metadata()).unwrap_or_default();
+            let extras = StatusExtras::of(response.metadata());
             Ok(response.map(|status| (status, extras)))
         };
         self.await_response(to, timeout, call).boxed().await

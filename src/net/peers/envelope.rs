@@ -6,6 +6,8 @@
 //! Besides the node and cluster IDs, they carry two values. The lineage identifies the cluster's
 //! history, and changes when the cluster is restored or recovered. The boot number increases with
 //! each start of a node, which exposes an earlier process or a clone that is still running.
+//!
+//! Add no headers here. New data goes through `extension.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -13,7 +15,6 @@ use std::sync::Mutex;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use secrecy::ExposeSecret;
-use serde::{Deserialize, Serialize};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -54,8 +55,6 @@ pub(crate) const KNOWN_HEALTH_HEADER: &str = "roadstead-known-health";
 /// In a vote request for a leadership transfer, the encoded vote of the leader that authorized it.
 /// A field of `VoteRequest` would break the programs that construct that released type.
 const TRANSFER_FROM_HEADER: &str = "roadstead-transfer-from-bin";
-/// In a node's status, its [`StatusExtras`] as JSON. They are not fields for the same reason.
-const STATUS_EXTRAS_HEADER: &str = "roadstead-status-bin";
 /// Response header that tells the caller that it was removed from the cluster.
 pub const REMOVED_HEADER: &str = "roadstead-removed";
 
@@ -84,26 +83,6 @@ pub enum Mismatch {
     Boot { node: NodeId, boot: u64 },
     #[error("this node does not belong to a cluster yet")]
     NotYet,
-}
-
-/// The part of a node's status that releases before 0.5.0 do not report.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct StatusExtras {
-    /// The node's bucket or storage account.
-    pub store: Option<String>,
-    pub notices: Vec<String>,
-}
-
-impl StatusExtras {
-    pub fn add_to(&self, headers: &mut MetadataMap) {
-        let json = serde_json::to_vec(self).unwrap_or_default();
-        headers.insert_bin(STATUS_EXTRAS_HEADER, MetadataValue::from_bytes(&json));
-    }
-
-    pub fn of(headers: &MetadataMap) -> Option<StatusExtras> {
-        serde_json::from_slice(&headers.get_bin(STATUS_EXTRAS_HEADER)?.to_bytes().ok()?).ok()
-    }
 }
 
 /// Adds the vote of the leader that authorized a leadership transfer to a vote request.

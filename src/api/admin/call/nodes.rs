@@ -11,7 +11,7 @@ use crate::api::admin::call::error::ApiError;
 use crate::cluster::node_status::{node_status, status_extras};
 use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::topology::{NodeId, RegionName, Role};
-use crate::net::peers::envelope::StatusExtras;
+use crate::net::peers::extension::StatusExtras;
 use crate::state::query::{NodeInfo, Serving};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -59,7 +59,7 @@ async fn query_node(api: &Api, node: NodeId, query: &PullQuery) -> anyhow::Resul
             tokio::time::timeout(NODE_TIMEOUT, registry.pull_records().query(query.clone()))
                 .await??
         }
-        None => api.peers.pulls(node, query, NODE_TIMEOUT).await?,
+        None => api.peers.call_json(node, query, NODE_TIMEOUT).await?,
     })
 }
 

@@ -8,6 +8,7 @@ use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::metadata_server::Metadata as MetadataRpc;
+use crate::net::peers::extension::Extras;
 use crate::registry::Registry;
 
 pub struct MetadataService {

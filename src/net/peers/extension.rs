@@ -1,0 +1,108 @@
+//! Extends the peer protocol with private types, because its protobuf messages are public and cannot grow.
+//!
+//! New data is JSON: in the extension header of a released gRPC message, or in the body of a [`JsonCall`].
+//! An earlier release ignores unknown fields and omits new ones, so each new field needs a default
+//! that means "unknown".
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::model::pulls::{NodePulls, PullQuery};
+use crate::model::topology::NodeId;
+use crate::net::peers::client::Peers;
+use crate::net::peers::error::PeerError;
+use crate::net::peers::http::response_error;
+
+/// Every message uses the name under which release 0.5.0 extends a node's status.
+const EXTENSION_HEADER: &str = "roadstead-status-bin";
+
+/// The additional fields of one gRPC request or response. All of its headers must fit in 16 KiB.
+pub(crate) trait Extras: Default + Serialize + DeserializeOwned {
+    fn add_to(&self, headers: &mut MetadataMap) {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        headers.insert_bin(EXTENSION_HEADER, MetadataValue::from_bytes(&json));
+    }
+
+    /// Returns the fields in `headers`, or their defaults if the peer sent no readable ones.
+    fn of(headers: &MetadataMap) -> Self {
+        let json = headers.get_bin(EXTENSION_HEADER);
+        json.and_then(|json| serde_json::from_slice(&json.to_bytes().ok()?).ok())
+            .unwrap_or_default()
+    }
+}
+
+/// The additional fields of `NodeStatusResponse`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusExtras {
+    /// The node's bucket or storage account.
+    pub store: Option<String>,
+    pub notices: Vec<String>,
+}
+
+impl Extras for StatusExtras {}
+
+/// The request of a call that has no gRPC method.
+pub(crate) trait JsonCall: Serialize + DeserializeOwned + Send + Sync + 'static {
+    const PATH: &'static str;
+    type Response: Serialize + DeserializeOwned + Send + 'static;
+}
+
+impl JsonCall for PullQuery {
+    const PATH: &'static str = "/pulls";
+    type Response = NodePulls;
+}
+
+impl Peers {
+    /// Sends `call` to `node`. A release that lacks the call refuses it.
+    pub(crate) async fn call_json<C: JsonCall>(
+        &self,
+        node: NodeId,
+        call: &C,
+        timeout: Duration,
+    ) -> Result<C::Response, PeerError> {
+        let request = self
+            .http_request(node, Method::POST, C::PATH)?
+            .header("content-type", "application/json");
+        let response = request
+            .body(serde_json::json!(call).to_string())
+            .timeout(timeout)
+            .send()
+            .await?;
+        if !response.status().is_success() {
+            return Err(response_error(node, response).await);
+        }
+        // An earlier release answers unknown paths like unknown gRPC calls, with 200 and no body.
+        response.json().await.map_err(|_| {
+            PeerError::Refused(
+                node,
+                "it sent no valid response; its release may be too old".to_owned(),
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extras_are_compatible_with_earlier_and_later_releases() {
+        let mut headers = MetadataMap::new();
+        assert_eq!(StatusExtras::of(&headers).store, None);
+        let json = MetadataValue::from_bytes(br#"{"store":"s3://a","later":1}"#);
+        headers.insert_bin("roadstead-status-bin", json);
+        let mut sent = MetadataMap::new();
+        StatusExtras::of(&headers).add_to(&mut sent);
+        let sent = sent
+            .get_bin("roadstead-status-bin")
+            .unwrap()
+            .to_bytes()
+            .unwrap();
+        assert!(sent.starts_with(br#"{"store":"s3://a","notices":[]"#));
+    }
+}
