@@ -56,7 +56,10 @@ pub(crate) mod api {
 }
 
 pub(crate) mod api_types {
-    pub use crate::compat::removed::Risk;
+    pub use crate::compat::api_types::{
+        Accounts, AuditLog, Configuration, ConfigurationRequest, ProviderSpec, Providers, Regions,
+        Risk, RobotSpec, UserSpec,
+    };
     pub use crate::util::audit::Event;
 }
 
@@ -168,4 +171,8 @@ pub(crate) mod transfer {
     pub use crate::transfer::{
         AttributeFilter as Traits, ImageSelector as Choice, NameFilter as Names, SyncPass as Order,
     };
+}
+
+pub(crate) mod model_oci {
+    pub use crate::compat::hasher::Hasher;
 }

@@ -8,6 +8,8 @@
 // Re-exporting a deprecated item counts as using it.
 #[allow(deprecated)]
 pub(crate) mod aliases;
+mod api_types;
+mod hasher;
 #[allow(deprecated)]
 pub(crate) mod modules;
 mod moved_methods;

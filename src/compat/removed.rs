@@ -5,10 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
-use crate::api::types::{RegionRisk, UnmetPush};
 use crate::consensus::{self, Metadata};
 use crate::db::kv::{Batch, Tree};
 use crate::jobs::retention::tags::{RunError, delete_tags};
@@ -170,17 +167,4 @@ impl Tree {
             self.apply(Batch { writes })
         })
     }
-}
-
-/// The response of `GET /api/v1/risk`, without the images in use.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged)]
-pub enum Risk {
-    All {
-        regions: Vec<RegionRisk>,
-        /// Up to 100 pushes that were accepted with fewer regions than required and are still under-replicated.
-        #[serde(default)]
-        unmet_pushes: Vec<UnmetPush>,
-    },
-    One(RegionRisk),
 }

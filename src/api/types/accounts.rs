@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::util::audit::Event;
-
 /// The caller's identity and permissions. Response of `GET /api/v1/whoami`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WhoAmI {
@@ -34,12 +32,6 @@ pub struct Grant {
     pub rights: Vec<String>,
     /// Expiration time; null if the grant does not expire. Timestamps are in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,
-}
-
-/// The accounts visible to the caller. Response of `GET /api/v1/accounts`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Accounts {
-    pub accounts: Vec<Account>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -239,13 +231,6 @@ pub struct SigningKey {
     pub created_at_ms: u64,
     /// Time the key was retired, in milliseconds since the Unix epoch; null for the active key.
     pub retired_at_ms: Option<u64>,
-}
-
-/// The audit events of the responding node, oldest first. Response of `GET /api/v1/audit?since_seconds=N`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct AuditLog {
-    pub region: String,
-    pub events: Vec<Event>,
 }
 
 /// Response of `GET /api/v1/session`.

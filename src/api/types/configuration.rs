@@ -19,7 +19,7 @@ use crate::model::policy::Key;
 /// The size limit of a request with a configuration. It holds the dump of 20,000 accounts.
 pub(crate) const MAX_CONFIGURATION_BYTES: usize = 16 << 20;
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -94,20 +94,6 @@ sparse_structs! {
         provenance: Option<bool>,
     }
 
-    /// The sections of a configuration that release 0.3.0 has.
-    pub struct Configuration {
-        groups: BTreeMap<String, GroupSpec>,
-        users: BTreeMap<String, UserSpec>,
-        robots: BTreeMap<String, RobotSpec>,
-        /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
-        policies: BTreeMap<String, PolicySpec>,
-        upstreams: BTreeMap<String, UpstreamSpec>,
-        webhooks: BTreeMap<String, WebhookSpec>,
-        scanners: BTreeMap<String, ScannerSpec>,
-        providers: BTreeMap<String, ProviderSpec>,
-        replication: BTreeMap<String, ReplicationSpec>,
-    }
-
     /// A CI system whose jobs log in with their OIDC tokens.
     pub(crate) struct CiSpec {
         /// The HTTPS URL of the token issuer.
@@ -159,27 +145,6 @@ sparse_structs! {
     pub struct GroupSpec {
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
         grants: Vec<String>,
-    }
-
-    /// A user account in release 0.3.0.
-    pub struct UserSpec {
-        /// The user's password. Required for a new user.
-        password: Option<SecretRef>,
-        groups: Vec<String>,
-        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
-        grants: Vec<String>,
-        /// The expiration time in RFC 3339 format. Cannot be set for a user of an identity provider.
-        expires: Option<String>,
-    }
-
-    /// A robot account in release 0.3.0.
-    pub struct RobotSpec {
-        /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
-        secret: Option<SecretRef>,
-        /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
-        grants: Vec<String>,
-        /// The expiration time in RFC 3339 format.
-        expires: Option<String>,
     }
 
     /// An upstream registry of the pull-through cache.
@@ -289,25 +254,6 @@ sparse_structs! {
         /// The networks from which the provider's users may log in, in CIDR notation, or `[any]`. If omitted, an
         /// existing provider keeps its networks.
         from: Option<Vec<String>>,
-    }
-
-    /// The settings of an identity provider that release 0.4.0 has.
-    pub struct ProviderSpec {
-        title: String,
-        issuer: String,
-        client_id: String,
-        client_secret: Option<SecretRef>,
-        cli_client_id: String,
-        cli_client_secret: Option<SecretRef>,
-        scopes: Option<Vec<String>>,
-        name_claim: Option<String>,
-        groups_claim: Option<String>,
-        groups: BTreeMap<String, Vec<String>>,
-        groups_url: String,
-        claims: BTreeMap<String, String>,
-        stay: Option<String>,
-        ca: String,
-        ldap: Option<LdapSpec>,
     }
 
     /// The settings of an LDAP directory.
@@ -423,7 +369,8 @@ macro_rules! impl_secrets {
 }
 
 impl_secrets!(Declared);
-impl_secrets!(Configuration);
+
+pub(crate) use {impl_secrets, sparse_structs};
 
 /// The policy keys of one prefix, with the same values as in `roadstead policy set`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -528,19 +475,6 @@ pub(crate) struct ApplyRequest {
     #[serde(default)]
     pub prune: bool,
     /// The ID of a reviewed plan. The request fails with 409 if it would make other changes.
-    #[serde(default)]
-    pub plan: Option<String>,
-}
-
-/// The request with the sections that release 0.3.0 has.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct ConfigurationRequest {
-    pub configuration: Configuration,
-    #[serde(default)]
-    pub secrets: BTreeMap<String, String>,
-    #[serde(default)]
-    pub prune: bool,
     #[serde(default)]
     pub plan: Option<String>,
 }

@@ -5,12 +5,6 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Response of `GET /api/v1/providers`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Providers {
-    pub providers: Vec<Provider>,
-}
-
 /// An identity provider. Response of `GET /api/v1/providers/{name}`. The client secret is never returned.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Provider {

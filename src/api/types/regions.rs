@@ -8,12 +8,6 @@ use serde::{Deserialize, Serialize};
 use crate::api::types::status::{Place, Region};
 use crate::model::topology::Role;
 
-/// The members in the response of `GET /api/v1/regions`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Regions {
-    pub regions: Vec<RegionMember>,
-}
-
 /// A region's status and pending membership changes. Response of `GET /api/v1/regions/{name}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RegionMember {
@@ -227,7 +221,7 @@ impl PendingJoin {
 }
 
 /// Response of `GET /api/v1/regions`.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Regions")]
 pub(crate) struct RegionList {
     pub regions: Vec<RegionMember>,

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::blobs::disk::open_file::OpenFile;
-use crate::model::oci::{Algorithm, Hasher};
 use crate::util::tasks::blocking;
 
 /// The buffer size for hashing.
@@ -38,13 +37,7 @@ impl UploadReader {
         self.progress.clone()
     }
 
-    /// Hashes the first `len` bytes, which must have been written already.
-    pub async fn hash_prefix(&self, len: u64, algorithm: Algorithm) -> io::Result<Hasher> {
-        self.feed_prefix(len, Hasher::new(algorithm), Hasher::update)
-            .await
-    }
-
-    /// Like [`Self::hash_prefix`], for any kind of hasher.
+    /// Feeds the first `len` bytes, which must have been written already, to `hasher`.
     pub(crate) async fn feed_prefix<H: Send + 'static>(
         &self,
         len: u64,

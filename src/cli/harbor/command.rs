@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::api::types::{
-    Accounts, Changed, GrantOf, Groups, Made, NewAccount, NewGroup, Policies, PolicyChange,
+    Changed, GrantOf, Groups, LimitedAccounts, Made, NewAccount, NewGroup, Policies, PolicyChange,
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
@@ -123,7 +123,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 
 /// Marks the steps whose account, group or policy already exists, so that local changes are kept.
 async fn skip_existing(client: &Client, steps: &mut [Step]) -> Result<(), Failure> {
-    let accounts: Accounts = client.get("/api/v1/accounts").await?;
+    let accounts: LimitedAccounts = client.get("/api/v1/accounts").await?;
     let groups: Groups = client.get("/api/v1/groups").await?;
     let policies: Policies = client.get("/api/v1/policies").await?;
     for step in steps {
@@ -131,7 +131,7 @@ async fn skip_existing(client: &Client, steps: &mut [Step]) -> Result<(), Failur
             Change::User { name, .. } => accounts
                 .accounts
                 .iter()
-                .any(|existing| existing.name == *name),
+                .any(|existing| existing.account.name == *name),
             Change::Group { name, .. } => {
                 groups.groups.iter().any(|existing| existing.name == *name)
             }

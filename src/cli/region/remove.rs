@@ -13,7 +13,9 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{Drain, DrainRequest, RegionChanged, Regions, Removal, Risk, State};
+use crate::api::types::{
+    Drain, DrainRequest, RegionChanged, RegionList, Removal, RiskReport, State,
+};
 use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
@@ -84,7 +86,7 @@ pub(super) async fn lost_tags(
     // Earlier releases report no risk for a witness.
     Ok(
         match client.find(&format!("/api/v1/risk?lose={region}")).await? {
-            Some(Risk::One(risk)) => risk.unpullable_tags,
+            Some(RiskReport::One(loss)) => loss.risk.unpullable_tags,
             _ => Vec::new(),
         },
     )
@@ -242,7 +244,7 @@ async fn is_removed(
 
 /// Returns whether `members` shows that `region` has left. An empty list proves nothing, because it
 /// comes from a node that has not joined the cluster.
-fn is_absent(members: &Regions, region: &RegionName) -> bool {
+fn is_absent(members: &RegionList, region: &RegionName) -> bool {
     let mut names = members.regions.iter().map(|member| &member.region.name);
     !members.regions.is_empty() && names.all(|name| name != region.as_str())
 }
@@ -379,8 +381,9 @@ mod tests {
             removing: false,
         };
         let regions = crate::api::admin::sample_status().regions.into_iter();
-        let mut members = Regions {
+        let mut members = RegionList {
             regions: regions.map(member).collect(),
+            ..Default::default()
         };
         let r3 = "r3".parse().unwrap();
         assert!(!is_absent(&members, &r3));

@@ -7,7 +7,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA512};
-use sha2::Digest as _;
 
 /// A supported hash algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -163,7 +162,7 @@ pub fn has_unsupported_algorithm(text: &str) -> bool {
         && encoded.bytes().all(is_encoded)
 }
 
-/// Like [`Hasher`], with assembly that is about twice as fast on a CPU without SHA extensions.
+/// Computes a [`Digest`] incrementally. On a CPU without SHA extensions, aws-lc is about twice as fast as sha2.
 #[derive(Clone)]
 pub(crate) struct Digester(Algorithm, Context);
 
@@ -190,48 +189,6 @@ impl Digester {
         Digest {
             algorithm: self.0,
             hex: to_hex(self.1.finish().as_ref()),
-        }
-    }
-}
-
-/// Computes a [`Digest`] incrementally.
-#[derive(Clone)]
-pub enum Hasher {
-    Sha256(sha2::Sha256),
-    Sha512(Box<sha2::Sha512>),
-}
-
-impl Hasher {
-    pub fn new(algorithm: Algorithm) -> Hasher {
-        match algorithm {
-            Algorithm::Sha256 => Hasher::Sha256(sha2::Sha256::new()),
-            Algorithm::Sha512 => Hasher::Sha512(Box::new(sha2::Sha512::new())),
-        }
-    }
-
-    pub fn algorithm(&self) -> Algorithm {
-        match self {
-            Hasher::Sha256(_) => Algorithm::Sha256,
-            Hasher::Sha512(_) => Algorithm::Sha512,
-        }
-    }
-
-    pub fn update(&mut self, bytes: &[u8]) {
-        match self {
-            Hasher::Sha256(hasher) => hasher.update(bytes),
-            Hasher::Sha512(hasher) => hasher.update(bytes),
-        }
-    }
-
-    pub fn finish(self) -> Digest {
-        let algorithm = self.algorithm();
-        let hex = match self {
-            Hasher::Sha256(hasher) => hex::encode(hasher.finalize()),
-            Hasher::Sha512(hasher) => hex::encode(hasher.finalize()),
-        };
-        Digest {
-            algorithm,
-            hex: hex.into(),
         }
     }
 }
