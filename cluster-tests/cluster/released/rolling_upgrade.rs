@@ -14,6 +14,7 @@ use crate::harness::client::Image;
 use crate::harness::cluster::{Cluster, ROADSTEAD, node_binary};
 use crate::harness::deltas::{DELTA_MODE, delta_transfers, push_base, rebuilt_blob};
 use crate::harness::images::run;
+use crate::harness::keyless;
 use crate::harness::load::Load;
 use crate::harness::scanner::{Adapter, pull};
 use crate::harness::seed;
@@ -141,6 +142,65 @@ impl PullPolicies {
     }
 }
 
+/// Adds a signer and a block through `region`, as commands in even rounds and as configuration steps
+/// in odd ones. Every region must then enforce those of all rounds.
+async fn check_extensions(cluster: &Cluster, region: usize, round: usize) {
+    let (client, name) = (cluster.client(region), format!("keyless{round}"));
+    let (mut signer, block) = (keyless::signer(), json!({"reason": "INC-1"}));
+    signer["prefix"] = json!(name);
+    let (image, signature) = (keyless::artifact("image"), keyless::artifact("bundle"));
+    keyless::push_signed(&client, &name, &image, &signature).await;
+    let (blocked, unsigned) = (Image::small(&name), Image::small("unsigned"));
+    assert_eq!(client.push("blocked", &name, &blocked).await.unwrap(), 201);
+    assert_eq!(
+        client.push(&name, "unsigned", &unsigned).await.unwrap(),
+        201
+    );
+    let digest = blocked.digest.to_string();
+    if round.is_multiple_of(2) {
+        expect_ok(
+            call(
+                &client,
+                Method::PUT,
+                &format!("/api/v1/signers/{name}"),
+                &signer,
+            )
+            .await,
+        );
+        expect_ok(
+            call(
+                &client,
+                Method::PUT,
+                &format!("/api/v1/blocks/{digest}"),
+                &block,
+            )
+            .await,
+        );
+    } else {
+        let body =
+            json!({"configuration": {"signers": {&name: signer}, "blocks": {digest: block}}});
+        expect_ok(call(&client, Method::POST, "/api/v1/configuration", &body).await);
+    }
+    put_policy(&client, &name, json!({"unsigned": "refuse"})).await;
+    wait_for_same_state(cluster).await;
+    for client in REGIONS.map(|i| cluster.client(i)) {
+        for name in (0..=round).map(|round| format!("keyless{round}")) {
+            assert_eq!(pull(&client, "blocked", &name).await.0, 403);
+            assert_eq!(pull(&client, &name, "unsigned").await.0, 403);
+            assert_eq!(pull(&client, &name, "v1").await.0, 200);
+        }
+    }
+    // The records of the other regions come from a peer call.
+    let records = client
+        .json(&format!("/api/v1/pulls/{name}:v1"))
+        .await
+        .unwrap();
+    for i in REGIONS {
+        let region = json!(cluster.name(i)).to_string();
+        assert!(records["pulls"].to_string().contains(&region), "{records}");
+    }
+}
+
 fn rebuilt_image(build: usize) -> Image {
     Image::new("rebuilt", vec![rebuilt_blob(1, build, 512 << 10)])
 }
@@ -178,6 +238,9 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
         policies = Some(PullPolicies::set(&cluster).await);
     }
     push_base(&cluster, "rebuilt", &rebuilt_image(0)).await;
+    if old_version >= 15 {
+        check_extensions(&cluster, 0, 0).await;
+    }
     for (step, (i, binary)) in steps.into_iter().enumerate() {
         let to = if *binary == new {
             "the new release"
@@ -195,6 +258,9 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
                 let count = delta_transfers(&cluster, i, result).await;
                 assert_eq!(count, 0, "a delta was sent to the old release");
             }
+        }
+        if old_version >= 15 {
+            check_extensions(&cluster, i, step + 1).await;
         }
         if let Some(policies) = &policies {
             policies.check(&cluster, i, &format!("v{step}")).await;
