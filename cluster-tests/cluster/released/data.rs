@@ -125,6 +125,17 @@ async fn start_and_verify(cluster: &mut Cluster, tags: &BTreeMap<String, String>
     }
 }
 
+/// Asserts that the block and the signer in the data of 0.5.0 remain.
+async fn assert_keeps_extensions(cluster: &Cluster, release: &Path) {
+    if release.ends_with("89958fe") {
+        let client = cluster.client(0);
+        let blocked = client.manifest(REPOSITORY, "blocked").await.unwrap();
+        assert_eq!(blocked.status(), 403);
+        let list = client.json("/api/v1/signers").await.unwrap();
+        assert_eq!(list["signers"].as_object().unwrap().len(), 1);
+    }
+}
+
 /// Asserts that the upgrade preserves the push times of tags. Otherwise retention rules would
 /// delete existing tags too early or too late.
 async fn assert_push_times_preserved(cluster: &Cluster, tags: &BTreeMap<String, String>) {
@@ -154,13 +165,19 @@ async fn opens_data_directory_of_each_release() {
         let mut cluster = empty_cluster().await;
         unpack(&release.join("data.tar.gz"), cluster.dir());
         start_and_verify(&mut cluster, &digests(&release)).await;
+        assert_keeps_extensions(&cluster, &release).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn opens_data_directory_with_encrypted_secrets() {
+    check_encrypted_data("36254e4", "http://127.0.0.1:20709").await;
+    check_encrypted_data("89958fe", "http://127.0.0.1:15509").await;
+}
+
+async fn check_encrypted_data(release: &str, webhook: &str) {
     LazyLock::force(&SILENT_PEERS);
-    let (release, mut cluster) = (fixtures_dir().join("36254e4"), empty_cluster().await);
+    let (release, mut cluster) = (fixtures_dir().join(release), empty_cluster().await);
     unpack(&release.join("encrypted.tar.gz"), cluster.dir());
     let key = cluster.dir().join("key");
     std::fs::copy(release.join("encrypted-key.txt"), &key).unwrap();
@@ -170,7 +187,7 @@ async fn opens_data_directory_with_encrypted_secrets() {
     let tags = std::fs::read(release.join("encrypted-tags.json")).unwrap();
     assert_serves(&cluster.client(0), &serde_json::from_slice(&tags).unwrap()).await;
     let webhooks = run_json(&cluster, 0, &["webhook", "list"]).to_string();
-    assert!(webhooks.contains("http://127.0.0.1:20709"), "{webhooks}");
+    assert!(webhooks.contains(webhook), "{webhooks}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,6 +232,7 @@ async fn restores_backup_of_each_release() {
             "{report}"
         );
         start_and_verify(&mut cluster, &tags).await;
+        assert_keeps_extensions(&cluster, &release).await;
     }
 }
 
