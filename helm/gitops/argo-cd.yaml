@@ -1,8 +1,5 @@
 # Deploys three regions with Argo CD 3.2 or later. Register each Kubernetes cluster under its region's name, and create the namespace
 # `registry` and the Secret `roadstead` in each one. On the first install, no Pod is ready until all regions are reachable.
-#
-# From release 0.5.0 of the chart and the image, regions check a change and restart one at a time. With 0.4.0, roll a change of
-# the shared values out through `extraValues` first.
 apiVersion: argoproj.io/v1alpha1
 kind: AppProject
 metadata:
@@ -28,19 +25,20 @@ spec:
   goTemplateOptions: [missingkey=error]
   generators:
     - list:
-        # chartRevision is the commit of release 0.4.0. imageTag is the tag under which you pushed the image of that commit.
+        # Set chartRevision to the commit from which you copied this file and the values. imageTag is the tag under which you
+        # pushed the image of that commit.
         elements:
           - region: eu-west
-            chartRevision: 36254e4b6df37282f4a8e8aaaaa2f1b24cee1d72
-            imageTag: "0.4.0"
+            chartRevision: REPLACE_WITH_COMMIT
+            imageTag: "0.6.0"
             # After you turn recovery mode on or off, delete the region's Pods.
             # extraValues: {recovery: {enabled: true}}
           - region: us-east
-            chartRevision: 36254e4b6df37282f4a8e8aaaaa2f1b24cee1d72
-            imageTag: "0.4.0"
+            chartRevision: REPLACE_WITH_COMMIT
+            imageTag: "0.6.0"
           - region: ap-south
-            chartRevision: 36254e4b6df37282f4a8e8aaaaa2f1b24cee1d72
-            imageTag: "0.4.0"
+            chartRevision: REPLACE_WITH_COMMIT
+            imageTag: "0.6.0"
   syncPolicy:
     # Removing an element deletes its Application, but leaves the region running.
     preserveResourcesOnDeletion: true

@@ -8,9 +8,6 @@
 #       options:
 #         disableNameSuffixHash: true
 #         labels: {reconcile.fluxcd.io/watch: Enabled} # Upgrade as soon as the ConfigMap changes.
-#
-# From release 0.5.0 of the chart and the image, regions check a change and restart one at a time. With 0.4.0, roll a change of
-# the shared values out through each region's `values` first.
 apiVersion: source.toolkit.fluxcd.io/v1
 kind: GitRepository
 metadata:
@@ -20,7 +17,7 @@ spec:
   interval: 10m
   url: https://git.example.com/roadstead.git
   ref:
-    commit: 36254e4b6df37282f4a8e8aaaaa2f1b24cee1d72 # Release 0.4.0.
+    commit: REPLACE_WITH_COMMIT # The commit from which you copied this file and the values.
     branch: main
 ---
 apiVersion: helm.toolkit.fluxcd.io/v2
@@ -54,6 +51,6 @@ spec:
     - {kind: ConfigMap, name: roadstead-values, valuesKey: values.yaml}
   values:
     cluster: {region: eu-west}
-    image: {tag: "0.4.0"} # The tag under which you pushed the image of that commit.
+    image: {tag: "0.6.0"} # The tag under which you pushed the image of that commit.
     # After you turn recovery mode on or off, delete the region's Pods.
     # recovery: {enabled: true}

@@ -119,16 +119,20 @@ fn every_page_named_in_the_sources_exists() {
 }
 
 #[test]
-fn gitops_examples_pin_a_released_commit() {
-    let read = |path: &str| fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
-    let releases = read("docs/reference/compatibility.md");
-    let revision = Regex::new(r"(?m)^ +(?:chartRevision|commit|tag): (\S{1,8})").unwrap();
-    for example in ["helm/gitops/argo-cd.yaml", "helm/gitops/flux.yaml"] {
-        let text = read(example);
-        assert!(revision.is_match(&text), "{example}");
-        for found in revision.captures_iter(&text) {
-            let cell = format!("| `{}` |", &found[1]);
-            assert!(releases.contains(&cell), "{example}: {}", &found[0]);
+fn gitops_examples_fit_the_chart_beside_them() {
+    let (revision, version) = ("REPLACE_WITH_COMMIT", env!("CARGO_PKG_VERSION"));
+    for (file, key, expected) in [
+        ("gitops/argo-cd.yaml", "chartRevision", revision),
+        ("gitops/argo-cd.yaml", "imageTag", version),
+        ("gitops/flux.yaml", "commit", revision),
+        ("gitops/flux.yaml", "tag", version),
+        ("roadstead/Chart.yaml", "appVersion", version),
+    ] {
+        let text = fs::read_to_string(Path::new(ROOT).join("helm").join(file)).unwrap();
+        let value = Regex::new(&format!(r#"\b{key}: "?([\w.]+)"#)).unwrap();
+        assert!(value.is_match(&text), "{file} has no {key}");
+        for found in value.captures_iter(&text) {
+            assert_eq!(&found[1], expected, "{file}: {key}");
         }
     }
 }
