@@ -10,6 +10,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use crate::net::peers::Peers;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::Volume;
 
@@ -29,6 +30,8 @@ struct Inner {
     /// What a node without a cluster is waiting for.
     waiting: Mutex<Option<String>>,
     stopping: AtomicBool,
+    /// Has the report that `/rollout` returns.
+    peers: OnceLock<Peers>,
 }
 
 /// Fails with the reason if the node cannot serve the given kind of request, based on local state.
@@ -74,6 +77,10 @@ impl Health {
         *self.inner.waiting.lock().expect("no panic while held") = reason;
     }
 
+    pub(crate) fn set_peers(&self, peers: Peers) {
+        self.inner.peers.get_or_init(|| peers);
+    }
+
     fn not_started_reason(&self) -> String {
         let volumes = self
             .inner
@@ -106,7 +113,7 @@ struct ReadyQuery {
     purpose: Option<String>,
 }
 
-/// Returns the router for `/livez`, `/startupz`, `/readyz` and `/metrics`.
+/// Returns the router for `/livez`, `/startupz`, `/readyz`, `/rollout` and `/metrics`.
 pub fn router(health: Health, metrics: Metrics) -> axum::Router {
     let live = get(|| async { probe_response(Ok(()), "alive") });
     let started = |State(health): State<Health>| async move {
@@ -116,8 +123,12 @@ pub fn router(health: Health, metrics: Metrics) -> axum::Router {
             "started",
         )
     };
+    let rollout = |State(health): State<Health>| async move {
+        axum::Json(health.inner.peers.get().and_then(Peers::rollout))
+    };
     axum::Router::new()
         .route("/livez", live)
+        .route("/rollout", get(rollout))
         .route("/startupz", get(started))
         .route("/readyz", get(ready))
         .with_state(health)

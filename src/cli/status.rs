@@ -179,6 +179,7 @@ fn render_report(
         tolerance_caveats,
         metadata_logs,
         remote_regions,
+        ..
     }: &StatusReport,
 ) -> String {
     let is_reachable = |region: &Region| region.state != State::Unreachable;
@@ -416,6 +417,7 @@ mod tests {
             tolerance_caveats: Vec::new(),
             metadata_logs: Vec::new(),
             remote_regions: BTreeMap::new(),
+            rollouts: Vec::new(),
         })
     }
 

@@ -52,5 +52,6 @@ pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) ->
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
         notices: metadata.peers().notices(),
+        rollout: metadata.peers().rollout().map(|report| report.rollout),
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod origin;
 pub mod policy;
 pub mod proto;
 pub(crate) mod pulls;
+pub(crate) mod rollout;
 pub mod scanner;
 pub(crate) mod secret;
 pub mod spelling;

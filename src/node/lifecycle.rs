@@ -37,6 +37,7 @@ use crate::node::directory::{check_founder, lock_data_dir, open_blobs, open_stor
 use crate::node::error::NodeError;
 use crate::node::listeners::{Listeners, serve_peers, serve_registry};
 use crate::node::member::{Member, MemberConfig, Parts};
+use crate::node::rollout;
 use crate::node::{bootstrap_guard, first_node, handover, remedy, rendezvous, rivals};
 use crate::registry;
 use crate::registry::Registry;
@@ -262,6 +263,8 @@ impl Node {
                 // Limits the number of long-running metadata queries.
                 walks: Walks::default(),
             };
+            health.set_peers(peers.clone());
+            rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {
                     let routes = distribution::router(registry.clone(), login, metrics.http());

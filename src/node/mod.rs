@@ -18,6 +18,7 @@ pub mod member;
 mod remedy;
 mod rendezvous;
 mod rivals;
+mod rollout;
 mod run;
 
 pub use directory::lock_data_dir;

@@ -45,6 +45,15 @@ impl Registry {
         }
     }
 
+    /// Fails with the reason if a region that is cut off from this one should not start its rollout.
+    pub(crate) fn check_rollout(&self) -> Result<(), &'static str> {
+        let report = self.metadata().peers().rollout();
+        if report.is_some_and(|it| !it.lets_others_proceed()) {
+            return Err("this region's last rollout is unfinished or has failed");
+        }
+        self.check_pulls()
+    }
+
     /// Fails with the reason if this node cannot accept pushes. An election is not a reason,
     /// because load balancers would otherwise remove every region for its duration.
     pub(crate) fn check_pushes(&self) -> Result<(), &'static str> {

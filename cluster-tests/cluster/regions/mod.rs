@@ -8,3 +8,4 @@ mod membership_churn;
 mod operator;
 mod recover;
 mod region_loss;
+mod rollouts;

@@ -80,6 +80,7 @@ pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
         None | Some("pulls") => registry.check_pulls(),
         Some("fresh") => registry.metadata().check_fresh(),
         Some("pushes") => registry.check_pushes(),
+        Some("rollout") => registry.check_rollout(),
         Some(_) => {
             let message = "the `for` parameter must be `fresh`, `pulls` or `pushes`";
             return Err(Failure::bad_request("UNSUPPORTED", message));
@@ -97,7 +98,8 @@ pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
         Err(DRAINING) => (planned, DRAINING),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
         Ok(()) if registry.is_stopping() => (planned, "this node is stopping"),
-        Ok(()) if registry.is_aside()? => (
+        // Without writes, a maintenance never expires.
+        Ok(()) if purpose.as_deref() != Some("rollout") && registry.is_aside()? => (
             planned,
             "this region is out of service for maintenance or a drill",
         ),

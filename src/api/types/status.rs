@@ -6,6 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::rollout::Rollout;
 use crate::model::topology::Role;
 
 /// The entry of [`Status::reasons`] that explains why `leader` is null although one may exist.
@@ -150,6 +151,21 @@ impl Region {
         self.nodes
             .first()
             .map_or(State::Unreachable, |node| node.state.max(self.state))
+    }
+
+    /// Returns whether all nodes respond and have caught up.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.catching_up.is_none()
+            && self
+                .nodes
+                .iter()
+                .all(|node| node.state != State::Unreachable)
+    }
+
+    /// Returns whether the region has a bucket that is not known to work.
+    pub(crate) fn has_unproven_bucket(&self) -> bool {
+        let mut bucket = self.object_storage.iter();
+        bucket.any(|it| [it.read.state, it.write.state] != [StoreState::Ok; 2])
     }
 
     /// Returns whether a volume of the active node is stalled, so that the region counts as failed.
@@ -376,6 +392,9 @@ pub(crate) struct StatusReport {
     /// The remote learners, each with the number of replicas that it has yet to hand over.
     #[serde(default)]
     pub remote_regions: std::collections::BTreeMap<String, u64>,
+    /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rollouts: Vec<Rollout>,
 }
 
 /// The size of a node's Raft log, and the age of its metadata snapshot.

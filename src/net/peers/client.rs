@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{Semaphore, watch};
 
 use crate::model::proto::peer::v1 as pb;
+use crate::model::rollout::NodeReport;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::claims::Claims;
 use crate::net::peers::dial::{Dialer, Path};
@@ -47,6 +48,7 @@ pub(super) struct Inner {
     pub new_address_confirmed: AtomicBool,
     pub claims: Claims,
     pub notices: Mutex<BTreeMap<&'static str, String>>,
+    pub rollout: Mutex<Option<NodeReport>>,
 }
 
 impl Peers {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::pulls::{NodePulls, PullQuery};
+use crate::model::rollout::Rollout;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::error::PeerError;
@@ -42,6 +43,7 @@ pub(crate) struct StatusExtras {
     /// The node's bucket or storage account.
     pub store: Option<String>,
     pub notices: Vec<String>,
+    pub rollout: Option<Rollout>,
 }
 
 impl Extras for StatusExtras {}

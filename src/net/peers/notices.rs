@@ -1,5 +1,6 @@
-//! The status warnings that only this node can detect, such as mistakes in its configuration.
+//! The parts of the status that only this node can detect, such as mistakes in its configuration.
 
+use crate::model::rollout::NodeReport;
 use crate::net::peers::client::Peers;
 
 impl Peers {
@@ -14,6 +15,19 @@ impl Peers {
             tracing::warn!("{warning}");
             notices.insert(subject, warning);
         }
+    }
+
+    pub(crate) fn set_rollout(&self, report: Option<NodeReport>) {
+        *self.inner.rollout.lock().expect("no panic while held") = report;
+    }
+
+    /// Returns the state of this node's last rollout, if its Helm release takes turns.
+    pub(crate) fn rollout(&self) -> Option<NodeReport> {
+        self.inner
+            .rollout
+            .lock()
+            .expect("no panic while held")
+            .clone()
     }
 
     pub(crate) fn notices(&self) -> Vec<String> {

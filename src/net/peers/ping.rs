@@ -66,6 +66,7 @@ impl Peers {
             new_address_confirmed: AtomicBool::default(),
             claims: Claims::default(),
             notices: Default::default(),
+            rollout: Default::default(),
         };
         let peers = Peers {
             inner: share(inner),

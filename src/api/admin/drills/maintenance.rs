@@ -2,14 +2,18 @@
 
 use axum::Json;
 use axum::extract::State;
+use serde::Deserialize;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query,
+};
 use crate::api::admin::drills::running::{MAX_OUTAGE_SECONDS, end, running};
 use crate::api::admin::status::{StatusInputs, gather};
 use crate::api::types;
 use crate::api::types::{Maintenance, MaintenanceRequest, Region, Status, WithEffects};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::rollout::{turn_id, turn_revision};
 use crate::state::query::AckPolicy;
 use crate::util::budget::Budget;
 
@@ -28,6 +32,11 @@ pub fn routes() -> Vec<Route> {
         .summary("Start maintenance on a region")
         .response::<Option<WithEffects<Maintenance>>>()
         .body::<MaintenanceRequest>()
+        .query_param(
+            "turn",
+            "Start the region's turn for this revision of its Helm release",
+        )
+        .query_param("drain", "With `turn`, `false` leaves the region in service")
         .errors(&[409]),
         Route::delete(
             MAINTENANCE_PATH,
@@ -35,12 +44,24 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("maintenance-end"),
         )
         .summary("End maintenance and return the region to service")
+        .query_param("id", "End the maintenance only if it has this ID")
         .response::<Option<Maintenance>>(),
     ]
 }
 
 /// The value of `Maintenance::what` that distinguishes maintenance from a drill.
 const MAINTENANCE_KIND: &str = "maintenance";
+
+/// The parameters that the chart's hook uses. Earlier releases ignore them.
+#[derive(Deserialize)]
+struct TurnQuery {
+    turn: Option<String>,
+    drain: Option<bool>,
+    id: Option<String>,
+}
+
+const QUERY_HINT: &str =
+    "`turn` is a revision of at most 64 bytes, and `drain` is `true` or `false`";
 
 async fn show(State(api): State<Api>, _caller: Caller) -> ApiResult<Option<Maintenance>> {
     api.metadata.refresh().await;
@@ -50,6 +71,7 @@ async fn show(State(api): State<Api>, _caller: Caller) -> ApiResult<Option<Maint
 async fn start(
     State(api): State<Api>,
     caller: Caller,
+    query: QueryParams<TurnQuery>,
     Body(request): Body<MaintenanceRequest>,
 ) -> ApiResult<Option<WithEffects<Maintenance>>> {
     const DEFAULT_SECONDS: u64 = 4 * 3600;
@@ -59,20 +81,39 @@ async fn start(
         let hint = "use `--for 24h` or less, and start maintenance again to extend it";
         return Err(ApiError::invalid(message, hint));
     }
-    let is_extension = running(&api)?.is_some_and(|current| current.region == request.region);
+    let TurnQuery { turn, drain, .. } = parse_query(query, QUERY_HINT)?;
+    if turn.as_ref().is_some_and(|revision| revision.len() > 64) {
+        return Err(ApiError::invalid("the revision is too long", QUERY_HINT));
+    }
     let inputs = gather(&api, true).await?;
-    if !is_extension {
+    let current = running(&api)?.filter(|current| current.region == request.region);
+    // The hook has its own rules, which let a repair reach regions that are all degraded.
+    if current.is_none() && turn.is_none() {
         check_other_regions(&inputs, &request.region)?;
     }
+    // The ID is fixed, so that a repeated request extends the maintenance.
+    let id = match &turn {
+        Some(revision) => turn_id(&request.region, revision),
+        None => format!("{MAINTENANCE_KIND}-{}", request.region),
+    };
+    // An operator's maintenance, or a later revision, replaces the region's turn.
+    if let Some(replaced) =
+        current.filter(|it| it.id != id && turn_revision(&it.id, &it.region).is_some())
+    {
+        end(&caller, &replaced, None, "maintenance-end").await?;
+    }
+    let aside = match (turn, drain) {
+        (Some(_), Some(false)) => pb::Aside::Not,
+        // The region gives up leadership, and its health checks direct clients elsewhere.
+        _ => pb::Aside::All,
+    };
     let start = pb::StartMaintenance {
-        // The ID is fixed per region, so that a repeated request extends the maintenance.
-        id: format!("{MAINTENANCE_KIND}-{}", request.region),
+        id,
         region: request.region.clone(),
         what: MAINTENANCE_KIND.to_owned(),
         actor: caller.actor(),
         for_ms: seconds * 1000,
-        // The region gives up leadership, and its health checks direct clients elsewhere.
-        aside: pb::Aside::All.into(),
+        aside: aside.into(),
     };
     let (region, detail) = (&request.region, format!("for {seconds} s"));
     let start = Command::StartMaintenance(start);
@@ -183,10 +224,17 @@ fn danger_without(inputs: &StatusInputs, status: &Status, region: &str) -> Optio
     (blobs > 0).then(|| format!("{blobs} blob(s) could not be pulled"))
 }
 
-async fn stop(State(api): State<Api>, caller: Caller) -> ApiResult<Option<Maintenance>> {
+async fn stop(
+    State(api): State<Api>,
+    caller: Caller,
+    query: QueryParams<TurnQuery>,
+) -> ApiResult<Option<Maintenance>> {
+    let id = parse_query(query, QUERY_HINT)?.id;
     // A node with stale metadata would find no maintenance to end, and report success.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
-    if let Some(current) = running(&api)?.filter(|current| current.what == MAINTENANCE_KIND) {
+    if let Some(current) = running(&api)?.filter(|current| current.what == MAINTENANCE_KIND)
+        && id.is_none_or(|id| id == current.id)
+    {
         end(&caller, &current, None, "maintenance-end").await?;
     }
     Ok(Json(running(&api)?))

@@ -31,6 +31,7 @@ pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusRe
         status,
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
         remote_regions: api.metadata.view().remote_regions()?,
+        rollouts: inputs.rollouts,
     })
 }
 
@@ -129,6 +130,10 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
         stores: extras
             .iter()
             .filter_map(|(id, own)| Some((*id, own.store.clone()?)))
+            .collect(),
+        rollouts: extras
+            .values()
+            .filter_map(|own| own.rollout.clone())
             .collect(),
         notices: extras.into_values().flat_map(|own| own.notices).collect(),
     };

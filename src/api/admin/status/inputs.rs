@@ -22,7 +22,8 @@ use crate::api::types::{
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::consumer::Consumer;
 use crate::model::policy::{CopyRules, Prefix};
-use crate::model::proto::state::v1::{EncryptionRecord, MaintenanceRecord};
+use crate::model::proto::state::v1::{Aside, EncryptionRecord, MaintenanceRecord};
+use crate::model::rollout::{Rollout, turn_revision};
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
@@ -39,6 +40,7 @@ pub struct StatusInputs {
     pub stores: BTreeMap<NodeId, String>,
     /// The warnings that the nodes report about themselves.
     pub notices: BTreeSet<String>,
+    pub rollouts: Vec<Rollout>,
     /// Blob counts and sizes, grouped by the nodes that have a replica (`holders`) and by the
     /// replication requirements (`wanted`).
     pub placements: Vec<Placement>,
@@ -127,6 +129,9 @@ impl StatusInputs {
         let mut reasons = self.reasons(&regions, leader, writable);
         let findings = self.check_guarantees();
         reasons.extend(findings.failures);
+        reasons.extend(BTreeSet::from_iter(
+            self.rollouts.iter().filter_map(Rollout::failure),
+        ));
         let secrets = secrets::describe(self.encryption.as_ref(), &self.nodes, &self.statuses);
         reasons.extend(secrets::failures(&secrets));
         let working = self.storing_regions(&regions);
@@ -338,7 +343,7 @@ impl StatusInputs {
 
     /// For a region that is up, reports an active node that is unreachable or is not `listed`: it
     /// has not finished the inventory that checks its blob files after each start.
-    fn active_node_problem(&self, region: &Region) -> Option<String> {
+    pub(super) fn active_node_problem(&self, region: &Region) -> Option<String> {
         let lacks_inventory = |node: &NodeInfo| {
             // Until a start is in the log, the record shows the inventory of the previous start.
             let status = self.statuses.get(&node.id);
@@ -360,7 +365,11 @@ impl StatusInputs {
     /// Returns the maintenance record if `region` is in maintenance.
     fn maintenance_of(&self, region: &str) -> Option<&MaintenanceRecord> {
         let running = self.maintenance.as_ref();
-        running.filter(|maintenance| maintenance.region == region)
+        // A turn without a drain leaves the region in service.
+        let is_serving = |it: &MaintenanceRecord| {
+            it.aside() == Aside::Not && turn_revision(&it.id, region).is_some()
+        };
+        running.filter(|it| it.region == region && !is_serving(it))
     }
 
     /// Returns the number of voters that responded, and the number that a quorum requires.

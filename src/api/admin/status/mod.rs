@@ -14,6 +14,7 @@ mod links;
 mod logs;
 mod object_storage;
 mod outage;
+mod own_region;
 mod replicas;
 mod rivals;
 mod round_trips;

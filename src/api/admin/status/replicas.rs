@@ -7,6 +7,7 @@ use crate::model::lineage::RESTORE_ACTOR;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::{RepairProgress, ScrubStatus};
 use crate::model::proto::state::v1::MaintenanceRecord;
+use crate::model::rollout::turn_revision;
 use crate::state::query::GcPause;
 use crate::util::durability::{is_too_full_for_blobs, is_too_full_for_manifests};
 
@@ -130,6 +131,9 @@ pub fn metadata_volume_warning(region: &Region) -> Option<String> {
 pub fn out_of_service_warning(maintenance: &MaintenanceRecord) -> String {
     let (region, kind, actor) = (&maintenance.region, &maintenance.what, &maintenance.actor);
     let hint = match kind.as_str() {
+        _ if turn_revision(&maintenance.id, region).is_some() => {
+            "; this is its turn in a rollout, which ends by itself"
+        }
         "maintenance" => "; return it to service with `roadstead maintenance end`",
         _ => "; if its command is no longer running, end it with `roadstead drill abort`",
     };

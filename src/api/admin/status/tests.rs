@@ -109,6 +109,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         denied_reports: 0,
         warm_regions: Default::default(),
         notices: Default::default(),
+        rollouts: Vec::new(),
         consumers: Vec::new(),
         linearizable_prefixes: Default::default(),
         is_stale: false,

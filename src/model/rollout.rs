@@ -1,0 +1,342 @@
+//! Decides whether a rollout of the Helm chart has left a region worse than before. Performs no I/O.
+//!
+//! A *revision* identifies a region's Pod template and network resources. A *turn* is a short maintenance
+//! that lets one region change to a revision. Times are seconds since the Unix epoch.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// How long new Pods must pass their checks.
+const POD_SETTLE_SECONDS: u64 = 10;
+/// Gateways and load balancers apply a change with a delay.
+const NETWORK_SETTLE_SECONDS: u64 = 30;
+/// A revision that has not been accepted after this time has failed, until it is accepted.
+const VERIFY_SECONDS: u64 = 45;
+/// A check that has failed for this long before a rollout does not count against it.
+const EXCUSE_SECONDS: u64 = 30;
+/// After this many turns without an update, Kubernetes is taken to reject the revision.
+pub const MAX_UNUSED_TURNS: u32 = 3;
+pub const REJECTION_SECONDS: u64 = 600;
+
+/// Joins the hashes of the Pod template and of the network resources, as the chart does.
+pub fn revision(pods: &str, network: &str) -> String {
+    format!("{pods:.8}-{network:.8}")
+}
+
+/// Returns the maintenance ID of a turn.
+pub fn turn_id(region: &str, revision: &str) -> String {
+    format!("turn/{region}/{revision}")
+}
+
+/// Returns the revision of the maintenance `id`, if that is a turn of `region`.
+pub fn turn_revision<'a>(id: &'a str, region: &str) -> Option<&'a str> {
+    id.strip_prefix(&turn_id(region, ""))
+}
+
+/// An aspect of a region's health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Check {
+    Quorum,
+    Links,
+    Blobs,
+    Volumes,
+    Url,
+    Certificate,
+}
+
+/// The failing checks, with their reasons.
+pub type Problems = BTreeMap<Check, String>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "RolloutPhase")]
+pub enum Phase {
+    #[default]
+    Verifying,
+    Accepted,
+    Failed,
+}
+
+/// The result of the last Helm rollout on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Rollout {
+    pub region: String,
+    pub revision: String,
+    pub phase: Phase,
+    /// The problems that the region did not have before.
+    pub regressions: Vec<String>,
+}
+
+impl Rollout {
+    pub fn failure(&self) -> Option<String> {
+        let Rollout {
+            region, revision, ..
+        } = self;
+        (self.phase == Phase::Failed && !self.regressions.is_empty()).then(|| {
+            let reasons = self.regressions.join("; ");
+            format!("the rollout of {region}@{revision} failed: {reasons}")
+        })
+    }
+}
+
+/// A node's report to its region's hook, which needs neither a quorum nor a working route to read it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    pub rollout: Rollout,
+    /// Whether a regression affects more than the connections between regions.
+    pub harms_clients: bool,
+    pub seconds_without_writes: u64,
+    /// The revision whose turns keep going unused.
+    pub rejected: Option<String>,
+    pub regions: BTreeMap<String, Endpoint>,
+    /// Whether the region's own URL does not respond to the node, so that routes cannot be checked.
+    pub lacks_url: bool,
+    pub has_tls: bool,
+}
+
+impl NodeReport {
+    /// Returns whether the next region may change in a cluster without writes.
+    pub fn lets_others_proceed(&self) -> bool {
+        !self.harms_clients && self.rollout.phase != Phase::Verifying
+    }
+}
+
+/// How clients reach a region.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Endpoint {
+    Url(String),
+    Witness,
+    Unknown,
+}
+
+/// The part of a [`Verifier`] that survives a restart.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    revision: String,
+    /// When the revision appeared, until it is accepted.
+    changed_at: Option<u64>,
+    settle_seconds: u64,
+    /// The checks that the next revision must pass too.
+    passing: BTreeSet<Check>,
+    is_skipped: bool,
+    pub regions: BTreeMap<String, Endpoint>,
+}
+
+/// Follows the revisions and the health of one node.
+#[derive(Default)]
+pub struct Verifier {
+    pub baseline: Baseline,
+    regressions: Problems,
+    failing_since: BTreeMap<Check, u64>,
+    passing_since: Option<u64>,
+    /// The revision and the expiry of the region's current turn.
+    turn: Option<(String, u64)>,
+    has_changed_in_turn: bool,
+    /// A revision that has not arrived, the number of its turns, and the time of the last one.
+    unused: (String, u32, u64),
+}
+
+impl Verifier {
+    pub fn new(baseline: Baseline) -> Verifier {
+        Verifier {
+            baseline,
+            ..Verifier::default()
+        }
+    }
+
+    fn begin(&mut self, settle_seconds: u64, now: u64) {
+        self.baseline.changed_at = Some(now);
+        self.baseline.settle_seconds = settle_seconds;
+        self.passing_since = None;
+    }
+
+    /// Records the revision and the expiry of the region's turn, if it has one.
+    pub fn see_turn(&mut self, turn: Option<(String, u64)>, now: u64) {
+        if turn == self.turn {
+            return;
+        }
+        // An interrupted update can deliver its revision long before its routes.
+        if self.has_turn() && !self.has_changed_in_turn && self.is_accepted() {
+            self.begin(NETWORK_SETTLE_SECONDS, now);
+        }
+        if let Some((revision, _)) = &turn {
+            let earlier = if *revision == self.unused.0 {
+                self.unused.1
+            } else {
+                0
+            };
+            self.unused = (revision.clone(), earlier + 1, now);
+        }
+        (self.turn, self.has_changed_in_turn) = (turn, false);
+    }
+
+    /// Records the running revision. An operator accepts a failed one by skipping its turn afterward.
+    pub fn see_revision(&mut self, revision: &str, is_skipped: bool, now: u64) {
+        let previous = std::mem::replace(&mut self.baseline.revision, revision.to_owned());
+        if previous != revision {
+            let is_same_network = previous.split('-').nth(1) == revision.split('-').nth(1);
+            self.begin(
+                if is_same_network {
+                    POD_SETTLE_SECONDS
+                } else {
+                    NETWORK_SETTLE_SECONDS
+                },
+                now,
+            );
+            self.has_changed_in_turn = true;
+        } else if is_skipped && !self.baseline.is_skipped {
+            self.baseline
+                .passing
+                .retain(|check| !self.regressions.contains_key(check));
+        }
+        self.baseline.is_skipped = is_skipped;
+        if self.unused.0 == revision {
+            self.unused = Default::default();
+        }
+    }
+
+    /// Records the results of the checks, of which `passed` are known to pass.
+    pub fn see_health(
+        &mut self,
+        passed: &[Check],
+        mut problems: Problems,
+        is_in_maintenance: bool,
+        now: u64,
+    ) {
+        self.failing_since
+            .retain(|check, _| problems.contains_key(check));
+        if !self.is_accepted() {
+            problems.retain(|check, _| self.baseline.passing.contains(check));
+            self.passing_since = self
+                .passing_since
+                .or(Some(now))
+                .filter(|_| problems.is_empty());
+            self.regressions = problems;
+            if self
+                .passing_since
+                .is_none_or(|since| now < since + self.baseline.settle_seconds)
+            {
+                return;
+            }
+            self.baseline.changed_at = None;
+        } else if !is_in_maintenance {
+            // During a turn, a route can break before the node learns of the new revision.
+            for check in problems.into_keys() {
+                if now >= *self.failing_since.entry(check).or_insert(now) + EXCUSE_SECONDS {
+                    self.baseline.passing.remove(&check);
+                }
+            }
+        }
+        self.baseline.passing.extend(passed);
+    }
+
+    pub fn is_accepted(&self) -> bool {
+        self.baseline.changed_at.is_none()
+    }
+
+    fn has_turn(&self) -> bool {
+        self.turn
+            .as_ref()
+            .is_some_and(|(revision, _)| *revision == self.baseline.revision)
+    }
+
+    /// Returns whether the current turn has delivered its revision to this node, with success.
+    pub fn has_finished_turn(&self) -> bool {
+        self.has_turn() && self.has_changed_in_turn && self.is_accepted()
+    }
+
+    pub fn report(&self, region: &str, seconds_without_writes: u64, now: u64) -> NodeReport {
+        let (unused, turns, last_turn_at) = &self.unused;
+        NodeReport {
+            rollout: Rollout {
+                region: region.to_owned(),
+                revision: self.baseline.revision.clone(),
+                phase: match self.baseline.changed_at {
+                    None => Phase::Accepted,
+                    Some(at) if now < at + VERIFY_SECONDS => Phase::Verifying,
+                    Some(_) => Phase::Failed,
+                },
+                regressions: self.regressions.values().cloned().collect(),
+            },
+            harms_clients: self
+                .regressions
+                .keys()
+                .any(|check| !matches!(check, Check::Quorum | Check::Links)),
+            seconds_without_writes,
+            rejected: (*turns >= MAX_UNUSED_TURNS && now < last_turn_at + REJECTION_SECONDS)
+                .then(|| unused.clone()),
+            regions: self.baseline.regions.clone(),
+            lacks_url: !self.baseline.passing.contains(&Check::Url),
+            has_tls: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs `revision` for a minute from `start`, and returns its phase.
+    fn run(
+        node: &mut Verifier,
+        revision: &str,
+        url_works: bool,
+        is_skipped: bool,
+        start: u64,
+    ) -> Phase {
+        for now in start..start + 60 {
+            node.see_revision(revision, is_skipped, now);
+            let problems = Problems::from_iter((!url_works).then(|| (Check::Url, "404".into())));
+            node.see_health(
+                url_works.then_some(Check::Url).as_slice(),
+                problems,
+                node.turn.is_some(),
+                now,
+            );
+        }
+        node.report("r1", 0, start + 60).rollout.phase
+    }
+
+    #[test]
+    fn only_a_new_problem_fails_a_rollout() {
+        let node = &mut Verifier::default();
+        run(node, "a-a", true, false, 0);
+        assert_eq!(run(node, "a-a", false, false, 60), Phase::Accepted);
+        assert_eq!(run(node, "a-b", false, false, 120), Phase::Accepted);
+        run(node, "a-b", true, false, 180);
+        node.see_turn(Some(("a-c".into(), 1)), 240);
+        run(node, "a-b", false, false, 240);
+        assert_eq!(run(node, "a-c", false, false, 300), Phase::Failed);
+        assert!(!node.has_finished_turn());
+        let node = &mut Verifier::new(node.baseline.clone());
+        assert_eq!(run(node, "a-d", false, true, 360), Phase::Failed);
+        assert_eq!(run(node, "a-d", false, false, 420), Phase::Failed);
+        assert_eq!(run(node, "a-d", false, true, 480), Phase::Accepted);
+    }
+
+    #[test]
+    fn routes_that_arrive_after_their_revision_are_verified() {
+        let node = &mut Verifier::default();
+        run(node, "a-b", true, false, 0);
+        node.see_turn(Some(("a-b".into(), 1)), 60);
+        run(node, "a-b", false, false, 60);
+        assert!(!node.has_finished_turn());
+        node.see_turn(None, 120);
+        assert_eq!(run(node, "a-b", false, false, 120), Phase::Failed);
+    }
+
+    #[test]
+    fn a_revision_that_never_arrives_is_rejected_for_a_while() {
+        let node = &mut Verifier::default();
+        for until in 0..3 {
+            assert_eq!(node.report("r1", 0, 0).rejected, None);
+            node.see_turn(Some(("b-b".into(), until)), 0);
+        }
+        assert_eq!(node.report("r1", 0, 599).rejected.as_deref(), Some("b-b"));
+        assert_eq!(node.report("r1", 0, 600).rejected, None);
+    }
+}

@@ -1,0 +1,279 @@
+//! Verifies the rollouts of the Helm chart on this node, and ends the region's turn after a good one.
+//!
+//! The baseline is local, so the verdict needs no quorum and no particular cluster version.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::api::admin::{Api, StatusInputs, gather};
+use crate::db::decode::decode_json;
+use crate::model::proto::state::v1 as pb;
+use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Verifier};
+use crate::util::budget::Budget;
+use crate::util::clock::wall_ms;
+use crate::util::disk_io::may_block;
+use crate::util::http_client::{self, SystemRoots};
+use crate::util::telemetry::Metrics;
+
+const POD_REVISION_VARIABLE: &str = "CHART_POD_REVISION";
+const FILE_VARIABLE: &str = "CHART_ROLLOUT_FILE";
+const BASELINE_KEY: &[u8] = b"rollout";
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval of the health checks between rollouts.
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+const URL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The part of a release that changes without a restart. The file exists only if the release takes turns.
+#[derive(Deserialize)]
+struct RolloutFile {
+    network: String,
+    /// The value of `restarts.skipTurn`.
+    skip: String,
+}
+
+struct Monitor {
+    api: Api,
+    metrics: Metrics,
+    region: String,
+    pod_revision: String,
+    file: PathBuf,
+    verifier: Verifier,
+    saved: Baseline,
+    checked_at: Option<Instant>,
+    /// The log time, which stands still while no write is possible, and when it last changed.
+    log_time: (u64, Instant),
+}
+
+/// Starts the monitor, if the chart runs this node.
+pub(super) fn start(api: &Api, metrics: &Metrics) -> std::io::Result<()> {
+    let (Ok(pod_revision), Some(file)) = (
+        std::env::var(POD_REVISION_VARIABLE),
+        std::env::var_os(FILE_VARIABLE),
+    ) else {
+        return Ok(());
+    };
+    let stored = api.metadata.local().get(BASELINE_KEY)?;
+    let saved: Baseline = stored
+        .and_then(|json| decode_json(&json).ok())
+        .unwrap_or_default();
+    let mut monitor = Monitor {
+        api: api.clone(),
+        metrics: metrics.clone(),
+        region: api.metadata.identity().region().to_string(),
+        pod_revision,
+        file: file.into(),
+        verifier: Verifier::new(saved.clone()),
+        saved,
+        checked_at: None,
+        log_time: (0, Instant::now()),
+    };
+    api.tasks.spawn_until_stop(async move {
+        let mut last_error = None;
+        loop {
+            let error = monitor.poll().await.err().map(|error| format!("{error:#}"));
+            if error.is_some() && error != last_error {
+                tracing::warn!(error, "failed to verify the rollout");
+            }
+            last_error = error;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    });
+    Ok(())
+}
+
+fn now() -> u64 {
+    wall_ms() / 1000
+}
+
+impl Monitor {
+    async fn poll(&mut self) -> anyhow::Result<()> {
+        let file: RolloutFile = match may_block(|| std::fs::read(&self.file)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                self.verifier = Verifier::default();
+                self.publish(None);
+                return self.save().await;
+            }
+            json => decode_json(&json?)?,
+        };
+        let view = self.api.metadata.view();
+        let log_time = view.log_time_ms()?;
+        if log_time != self.log_time.0 {
+            self.log_time = (log_time, Instant::now());
+        }
+        let maintenance = view
+            .maintenance()?
+            .map(|(record, _)| record)
+            .filter(|it| it.region == self.region);
+        let turn = maintenance.as_ref().and_then(|it| {
+            Some((
+                rollout::turn_revision(&it.id, &self.region)?.to_owned(),
+                it.until_ms,
+            ))
+        });
+        let is_idle = turn.is_none()
+            && self
+                .checked_at
+                .is_some_and(|at| at.elapsed() < IDLE_INTERVAL);
+        let revision = rollout::revision(&self.pod_revision, &file.network);
+        self.verifier.see_turn(turn, now());
+        self.verifier.see_revision(
+            &revision,
+            file.skip == format!("{}@{revision}", self.region),
+            now(),
+        );
+        self.publish(Some(self.report()));
+
+        let is_stopping = self
+            .api
+            .registry
+            .as_ref()
+            .is_some_and(|it| it.is_stopping());
+        if is_stopping || is_idle && self.verifier.is_accepted() || view.cluster()?.is_none() {
+            return Ok(());
+        }
+        // The reasons are published without authentication, so they must be redacted.
+        let inputs = Box::pin(gather(&self.api, false)).await?;
+        self.check(&inputs, maintenance.is_some()).await?;
+        self.publish(Some(self.report()));
+        self.save().await?;
+
+        let nodes = inputs.outage_of(&self.region).nodes.len();
+        let finished = inputs.rollouts.iter().filter(|it| {
+            it.region == self.region && it.revision == revision && it.phase == Phase::Accepted
+        });
+        if self.verifier.has_finished_turn() && finished.count() == nodes {
+            // An operator's maintenance has another ID, so this command cannot end it.
+            let end = pb::command::Body::EndMaintenance(pb::EndMaintenance {
+                id: rollout::turn_id(&self.region, &revision),
+                ..Default::default()
+            });
+            self.api.metadata.commit(end, Budget::default()).await?;
+            tracing::info!(revision, "the rollout succeeded; ended the region's turn");
+        }
+        Ok(())
+    }
+
+    async fn check(
+        &mut self,
+        inputs: &StatusInputs,
+        is_in_maintenance: bool,
+    ) -> anyhow::Result<()> {
+        self.checked_at = Some(Instant::now());
+        let status = inputs.evaluate();
+        let own = status.regions.iter().find(|it| it.name == self.region);
+        let mut results =
+            inputs.check_own_region(&status, own.context("the region is not a member")?);
+        let urls = self
+            .api
+            .registry
+            .as_ref()
+            .map(|it| it.urls())
+            .unwrap_or_default();
+        if let Some(url) = regional_url(&urls, &self.region) {
+            results.extend(check_url(url).await);
+        }
+        let passed = Vec::from_iter(
+            results
+                .iter()
+                .filter(|(_, problem)| problem.is_none())
+                .map(|(check, _)| *check),
+        );
+        let problems = results
+            .into_iter()
+            .filter_map(|(check, problem)| Some((check, problem?)));
+        self.verifier
+            .see_health(&passed, problems.collect(), is_in_maintenance, now());
+
+        // The URLs are needed when the other regions can no longer report them.
+        let known = &mut self.verifier.baseline.regions;
+        known.retain(|name, _| status.regions.iter().any(|it| it.name == *name));
+        for node in &inputs.nodes {
+            let endpoint = known
+                .entry(node.region.to_string())
+                .or_insert(Endpoint::Unknown);
+            let reported = inputs.statuses.get(&node.id);
+            if !node.role.serves_registry() {
+                *endpoint = Endpoint::Witness;
+            } else if let Some(url) =
+                reported.and_then(|it| regional_url(&it.registry_urls, node.region.as_str()))
+            {
+                *endpoint = Endpoint::Url(url.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn report(&self) -> NodeReport {
+        // Unlike the log time's age, the staleness includes the time before a restart.
+        let staleness = self.api.metadata.staleness().unwrap_or_default();
+        let without_writes = staleness.max(self.log_time.1.elapsed());
+        NodeReport {
+            has_tls: self.api.has_registry_tls,
+            ..self
+                .verifier
+                .report(&self.region, without_writes.as_secs(), now())
+        }
+    }
+
+    fn publish(&self, report: Option<NodeReport>) {
+        let has_failed = report
+            .as_ref()
+            .is_some_and(|it| it.rollout.failure().is_some());
+        self.metrics.rollout_failed.set(has_failed.into());
+        self.api.peers.set_rollout(report);
+    }
+
+    async fn save(&mut self) -> anyhow::Result<()> {
+        if self.verifier.baseline != self.saved {
+            let json = serde_json::to_vec(&self.verifier.baseline)?;
+            may_block(|| self.api.metadata.local().put(BASELINE_KEY, json))?;
+            self.api.metadata.sync().await?;
+            self.saved = self.verifier.baseline.clone();
+        }
+        Ok(())
+    }
+}
+
+/// Returns the last of `urls` that has the region's name, or else the last one.
+fn regional_url<'a>(urls: &'a [String], region: &str) -> Option<&'a str> {
+    let named = urls.iter().rfind(|url| url.contains(region));
+    named.or(urls.last()).map(|url| url.trim_end_matches('/'))
+}
+
+/// Checks that Roadstead responds at `url`. The certificate is a separate check, because the node may
+/// not know the CA that clients trust.
+async fn check_url(url: &str) -> Vec<(Check, Option<String>)> {
+    let Err(strict) = probe(url, true).await else {
+        return vec![(Check::Url, None), (Check::Certificate, None)];
+    };
+    let describe = |error: String| format!("{url} does not reach the registry: {error}");
+    match probe(url, false).await {
+        Ok(()) => vec![
+            (Check::Url, None),
+            (Check::Certificate, Some(describe(strict))),
+        ],
+        Err(error) => vec![(Check::Url, Some(describe(error)))],
+    }
+}
+
+/// Sends a request without credentials, on a new connection.
+async fn probe(url: &str, verifies: bool) -> Result<(), String> {
+    let request = async {
+        let builder = http_client::external("", SystemRoots::Kept)?;
+        let client = may_block(|| builder.tls_danger_accept_invalid_certs(!verifies).build())?;
+        client
+            .get(format!("{url}/v2/"))
+            .timeout(URL_TIMEOUT)
+            .send()
+            .await
+    };
+    let response = request.await.map_err(http_client::describe_error)?;
+    if response.headers().contains_key("roadstead-region") && !response.status().is_server_error() {
+        return Ok(());
+    }
+    Err(format!("status {}", response.status()))
+}
