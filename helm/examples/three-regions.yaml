@@ -49,6 +49,8 @@ networkPolicy:
     # The networks of their peer load balancers.
     - ipBlock: {cidr: 198.51.100.0/24}
     - ipBlock: {cidr: 203.0.113.0/24}
+  # After a change, the nodes check that their region's URL still responds.
+  egress: [{to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: gateways}}}]}]
 metrics:
   serviceMonitor: {enabled: true}
   prometheusRule: {enabled: true}

@@ -305,9 +305,11 @@ backup:
   storageClass: null
 
 restarts:
-  # -- Wait for this region's [turn](../../docs/install/kubernetes.md#upgrade-one-region-at-a-time) before its Pods are replaced.
+  # -- Wait for this region's [turn](../../docs/install/kubernetes.md#upgrade-one-region-at-a-time) before its Pods or routes change.
   # `auto` waits if `cluster.adminTokenSecret` is set. `true` also works with a `jobs.tokenSecret` that has `*:admin`.
   takeTurns: auto
+  # -- Apply one change in one region without a turn. Use the `REGION@REVISION` from the hook's error. Later changes take turns again.
+  skipTurn: ""
 
 recovery:
   # -- Stop the nodes, and keep their Pods and volumes available for `roadstead backup restore` and `roadstead recover`. See

@@ -11,7 +11,7 @@ use crate::cli::accounts::{ci, group, key, provider, token, user};
 use crate::cli::backup::recover;
 use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
-use crate::cli::kubernetes::{credential_provider, in_use, restart};
+use crate::cli::kubernetes::{credential_provider, in_use, rollout_hook};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
@@ -370,7 +370,14 @@ pub fn main() -> ExitCode {
         Err(error) => return report_usage_error(&error, &arguments),
     };
     let format = cli.output;
-    match run(cli) {
+    let result = match std::env::var(rollout_hook::VARIABLE) {
+        // A variable selects the hook, because an older image would reject an unknown command.
+        Ok(release) => {
+            block_on_current_thread(Box::pin(rollout_hook::run(release, cli.connection)))
+        }
+        Err(_) => run(cli),
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report(&failure, format),
     }
@@ -415,10 +422,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Logout => return login::logout(&connection),
         Command::Config(command) => return config::run(command, format),
-        Command::Version => match std::env::var(restart::VARIABLE) {
-            Ok(turn) => Box::pin(restart::run(turn, connection)),
-            Err(_) => return version(format),
-        },
+        Command::Version => return version(format),
         Command::Completions { shell } => return print_completions(shell),
         Command::Manual(args) => return manual::run(&args, Cli::command()),
         Command::Dev(mut args) => {

@@ -10,6 +10,7 @@ use rustix::process::{
 };
 
 use crate::cli::config::invalid_config;
+use crate::cli::kubernetes::pod_config;
 use crate::cli::output::{Failure, error_chain};
 use crate::cli::restart::restart;
 use crate::model::topology::{RegionName, Role};
@@ -167,7 +168,7 @@ fn configure(
             );
             Failure::refused(message, "check that the file exists and is readable")
         })?;
-        problems.extend(draft.add_file(path, &content));
+        problems.extend(draft.add_file(path, &pod_config::resolve(&content)));
     }
     problems.extend(draft.add_environment(environment));
     let no_auth = args.no_auth;

@@ -217,6 +217,13 @@ alerts:
     annotations:
       summary: A Kubernetes cluster has no working fallback region
       description: Its pulls stop if one region fails. Run `roadstead in-use list` to find the cluster and the failing addresses.
+  - alert: RoadsteadRolloutFailed
+    expr: roadstead_rollout_failed > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: A rollout has left a region worse than before
+      description: The other regions keep their old version. Run `roadstead status` for the reason, and correct or revert the change.
   - alert: RoadsteadBackupOld
     expr: (0 < roadstead_backup_last_success_timestamp_seconds < time() - 172800) or (0 < roadstead_backup_last_metadata_timestamp_seconds < time() - 172800)
     for: 15m

@@ -9,3 +9,6 @@ metadata:
 data:
   roadstead.toml: |
     {{- include "roadstead.config" . | trim | nindent 4 }}
+  {{- if include "roadstead.takesTurns" . }}
+  rollout.json: {{ dict "network" (include "roadstead.networkRevision" .) "skip" (.Values.restarts.skipTurn | default "") | toJson | quote }}
+  {{- end }}

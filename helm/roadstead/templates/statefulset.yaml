@@ -6,6 +6,7 @@ metadata:
   name: {{ $full | quote }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "roadstead.labels" . | nindent 4 }}
+  annotations: {checksum/network: {{ include "roadstead.networkRevision" . | quote }}}
 spec:
   serviceName: {{ include "roadstead.members" . | quote }}
   replicas: {{ .Values.replicas }}
@@ -51,8 +52,13 @@ spec:
     metadata:
       labels: {{- include "roadstead.strings" (list .Values.podLabels $backupLabels (include "roadstead.selector" . | fromYaml)) | nindent 8 }}
       {{- /* All regions share the list, so a change of it must not restart them. Only a waiting node needs it, and rereads it. */}}
-      {{- $checksum := regexReplaceAll "(?m)^regions = .*$" (include "roadstead.config" .) "" | sha256sum }}
-      annotations: {{- include "roadstead.strings" (list (dict "checksum/config" $checksum) .Values.podAnnotations .checksums) | nindent 8 }}
+      {{- $config := regexReplaceAll "(?m)^regions = .*$" (include "roadstead.config" .) "# regions" | trim }}
+      {{- $own := dict "checksum/config" (sha256sum $config) "roadstead/config" $config }}
+      {{- /* A cloud identity takes effect at the next start, which must be in a turn. */}}
+      {{- if and .Values.serviceAccount.annotations (or .Values.cluster.adminTokenSecret (eq (toString .Values.restarts.takeTurns) "true")) }}
+      {{- $_ := set $own "checksum/identity" (toJson .Values.serviceAccount.annotations | sha256sum) }}
+      {{- end }}
+      annotations: {{- include "roadstead.strings" (list $own .Values.podAnnotations .checksums) | nindent 8 }}
     spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -227,6 +233,12 @@ spec:
 
 {{- define "roadstead.nodeEnv" -}}
 {{- $cluster := .Values.cluster }}
+{{- /* The Pod keeps its own settings if Kubernetes accepts a new ConfigMap but rejects the StatefulSet. */}}
+- name: CHART_CONFIG
+  valueFrom: {fieldRef: {fieldPath: "metadata.annotations['roadstead/config']"}}
+- name: CHART_POD_REVISION
+  valueFrom: {fieldRef: {fieldPath: "metadata.annotations['checksum/pod']"}}
+- {name: CHART_ROLLOUT_FILE, value: /etc/roadstead/config/rollout.json}
 {{- if gt (int .Values.replicas) 1 }}
 - name: POD_INDEX
   valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}

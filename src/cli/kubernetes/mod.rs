@@ -4,6 +4,7 @@ pub mod credential_provider;
 pub mod in_use;
 mod install;
 mod paths;
+pub mod pod_config;
 mod pull_secrets;
-pub mod restart;
+pub mod rollout_hook;
 mod setup;

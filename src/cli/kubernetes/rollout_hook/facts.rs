@@ -1,0 +1,181 @@
+//! Reads the state of a region from Kubernetes, from its nodes and from the admin API.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use futures_util::future::join_all;
+use reqwest::Method;
+use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::agent::api_server::ApiServer;
+use crate::api::types::StatusReport;
+use crate::cli::connection::{Client, Connection};
+use crate::cli::kubernetes::rollout_hook::rule::{Cluster, Release, Workload};
+use crate::cli::output::Failure;
+use crate::model::rollout::{Endpoint, NodeReport};
+use crate::util::http_client;
+
+pub const MAINTENANCE: &str = "/api/v1/maintenance";
+const REGISTRY_PORT: u16 = 5000;
+const OPS_PORT: u16 = 5020;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// No Pod becomes ready and then fails this soon after its StatefulSet is created.
+const CREATION_SECONDS: u64 = 10;
+
+pub fn reason(failure: Failure) -> anyhow::Error {
+    anyhow!("{}", failure.message())
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn seconds(time: &Value) -> Option<u64> {
+    OffsetDateTime::parse(time.as_str()?, &Rfc3339)
+        .ok()?
+        .unix_timestamp()
+        .try_into()
+        .ok()
+}
+
+fn parse_workload(set: &Value, now: u64) -> Workload {
+    let (metadata, template, status) = (&set["metadata"], &set["spec"]["template"], &set["status"]);
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    // Unlike a Pod's conditions, the time of the last status change also covers a missing Pod.
+    let writers = items(&metadata["managedFields"]).filter(|it| it["subresource"] == "status");
+    let changed_at = writers.filter_map(|it| seconds(&it["time"])).max();
+    let down_since = changed_at.filter(|_| status["readyReplicas"].as_u64() < Some(1));
+    let was_never_ready = down_since
+        .zip(seconds(&metadata["creationTimestamp"]))
+        .is_some_and(|(down, created)| down <= created + CREATION_SECONDS);
+    Workload {
+        pods: text(&template["metadata"]["annotations"]["checksum/pod"]),
+        network: text(&metadata["annotations"]["checksum/network"]),
+        is_unfinished: was_never_ready || status["currentRevision"] != status["updateRevision"],
+        down_seconds: down_since.map(|since| now.saturating_sub(since)),
+        is_in_recovery: template["spec"]["containers"][0]["command"][0] == "/tools/sh",
+        lacks_installer: !items(&template["spec"]["volumes"]).any(|it| it["name"] == "admin-token"),
+    }
+}
+
+pub async fn workload(release: &Release, now: u64) -> anyhow::Result<Option<Workload>> {
+    let server = ApiServer::in_cluster()
+        .map_err(anyhow::Error::msg)?
+        .context("this is not a Pod")?;
+    let path = format!(
+        "apis/apps/v1/namespaces/{}/statefulsets/{}",
+        release.namespace, release.stateful_set
+    );
+    let set = server.call(Method::GET, &path, &Value::Null).await?;
+    Ok((!set.is_null()).then(|| parse_workload(&set, now)))
+}
+
+/// Returns the headless Service, whose name and ports no value changes.
+fn members(release: &Release) -> String {
+    format!("{}-members.{}.svc", release.stateful_set, release.namespace)
+}
+
+/// Returns the reports of the region's nodes that respond and verify rollouts.
+pub async fn nodes(release: &Release) -> anyhow::Result<Vec<NodeReport>> {
+    let http = &http_client::direct().timeout(REQUEST_TIMEOUT).build()?;
+    let addresses = tokio::net::lookup_host((members(release), OPS_PORT)).await;
+    let reports = addresses.into_iter().flatten().map(|address| async move {
+        let response = http
+            .get(format!("http://{address}/rollout"))
+            .send()
+            .await
+            .ok()?;
+        response.json::<NodeReport>().await.ok()
+    });
+    Ok(join_all(reports).await.into_iter().flatten().collect())
+}
+
+/// Reads the cluster's state, and returns the client that could. The configured server comes from the
+/// new values, so it may not exist yet. The running nodes' addresses are the fallback.
+pub async fn cluster(
+    release: &Release,
+    connection: &Connection,
+    nodes: &[NodeReport],
+) -> anyhow::Result<(Cluster, Client)> {
+    let read = async |server: Vec<String>| {
+        let mut connection = connection.clone();
+        connection.server = server;
+        let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
+        let report: StatusReport = client.get("/api/v1/status").await?;
+        let cluster = Cluster {
+            regions: report.status.regions,
+            rollouts: report.rollouts,
+            maintenance: client.get(MAINTENANCE).await?,
+        };
+        Ok::<_, Failure>((cluster, client))
+    };
+    let result = read(connection.server.clone()).await;
+    let (Err(_), Some(node)) = (&result, nodes.first()) else {
+        return result.map_err(reason);
+    };
+    let is_direct = !node.has_tls && node.regions.get(&release.region) != Some(&Endpoint::Witness);
+    let mut servers =
+        Vec::from_iter(is_direct.then(|| format!("http://{}:{REGISTRY_PORT}", members(release))));
+    servers.extend(node.regions.values().filter_map(|endpoint| match endpoint {
+        Endpoint::Url(url) if !is_direct && url.starts_with("https:") => Some(url.clone()),
+        _ => None,
+    }));
+    if servers.is_empty() {
+        return result.map_err(reason);
+    }
+    read(servers).await.or(result).map_err(reason)
+}
+
+/// Fails unless every other data region serves pulls at its own URL.
+pub async fn check_others_serve(
+    region: &str,
+    connection: &Connection,
+    node: &NodeReport,
+) -> anyhow::Result<()> {
+    let http = connection.runtime_http().map_err(reason)?;
+    ensure!(
+        node.regions.contains_key(region),
+        "the regions are not known yet"
+    );
+    for (name, endpoint) in node.regions.iter().filter(|(name, _)| *name != region) {
+        let url = match endpoint {
+            Endpoint::Url(url) => url,
+            Endpoint::Witness => continue,
+            Endpoint::Unknown => bail!("the URL of region {name} is unknown"),
+        };
+        let failure =
+            format!("region {name} does not serve pulls at {url}, or its rollout has failed");
+        let request = http
+            .get(format!("{url}/healthz?for=rollout"))
+            .timeout(REQUEST_TIMEOUT);
+        let response = request.send().await.context(failure.clone())?;
+        let is_own = response
+            .headers()
+            .get("roadstead-region")
+            .is_some_and(|it| it == name);
+        ensure!(is_own && response.status().is_success(), failure);
+    }
+    Ok(())
+}
+
+#[test]
+fn an_eviction_is_not_an_unfinished_rollout() {
+    for (ready, update, changed, expected) in [
+        (1, "a", "00:02", (false, None)),
+        (0, "a", "15:00", (false, Some(100))),
+        (0, "b", "15:00", (true, Some(100))),
+        (0, "a", "00:02", (true, Some(998))),
+    ] {
+        let set = serde_json::json!({
+            "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z", "managedFields": [
+                {"time": "1970-01-01T00:16:00Z"},
+                {"time": format!("1970-01-01T00:{changed}Z"), "subresource": "status"},
+            ]},
+            "status": {"readyReplicas": ready, "currentRevision": "a", "updateRevision": update},
+        });
+        let workload = parse_workload(&set, 1000);
+        assert_eq!((workload.is_unfinished, workload.down_seconds), expected);
+    }
+}

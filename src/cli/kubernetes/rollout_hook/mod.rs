@@ -1,0 +1,12 @@
+//! The chart's hook, which lets one region at a time change its release.
+//!
+//! `facts` observes the region, `rule` decides, and `program` waits for the turn. The region's nodes
+//! verify the result and end the turn (`node/rollout.rs`).
+
+mod facts;
+#[cfg(test)]
+mod model_tests;
+mod program;
+mod rule;
+
+pub use program::{VARIABLE, run};

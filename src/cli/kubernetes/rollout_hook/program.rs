@@ -1,0 +1,200 @@
+//! Waits for the region's turn, and fails with the reason if it does not come.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use reqwest::Method;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::api::types::{Maintenance, MaintenanceRequest};
+use crate::cli::connection::{Client, Connection};
+use crate::cli::kubernetes::rollout_hook::facts::{self, MAINTENANCE, reason};
+use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release};
+use crate::cli::output::{self, Failure};
+use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
+use crate::util::clock::wall_ms;
+use crate::util::terminal::escape_line;
+
+/// Has the [`Release`] as JSON.
+pub const VARIABLE: &str = "RESTART_TURN";
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// With the drain, less than Helm's timeout, so that no turn starts after Helm has given up.
+const MAX_WAIT: Duration = Duration::from_secs(215);
+
+enum Outcome {
+    Proceed(&'static str),
+    Refuse(String),
+}
+
+struct Hook {
+    release: Release,
+    connection: Connection,
+}
+
+impl Hook {
+    /// Makes one attempt, and fails with the reason to wait.
+    async fn attempt(&self) -> anyhow::Result<Outcome> {
+        let (release, region) = (&self.release, &self.release.region);
+        let workload = facts::workload(release, wall_ms() / 1000).await?;
+        let mut nodes = facts::nodes(release).await?;
+        if let Some(exemption) = rule::exemption(release, workload.as_ref(), &nodes) {
+            if !nodes.is_empty()
+                && let Ok((cluster, client)) = self.cluster(&nodes).await
+            {
+                self.end_turn(&cluster, &client, |it| it != release.revision())
+                    .await;
+            }
+            return Ok(Outcome::Proceed(exemption));
+        }
+        if rule::has_lost_writes(&nodes) {
+            let slot = self.check_slot(&nodes[0]).await;
+            slot.context("no write has been possible for ten minutes")?;
+            return Ok(Outcome::Proceed(
+                "no write is possible, and this region is next in the fixed order",
+            ));
+        }
+        let (cluster, client) = self
+            .cluster(&nodes)
+            .await
+            .context("failed to read the cluster's status")?;
+        if matches!(&cluster.regions[..], [only] if only.name == *region) {
+            return Ok(Outcome::Proceed("there is no other region"));
+        }
+        // Deleting the StatefulSet is the remedy for a rejected change of an immutable field.
+        for node in nodes.iter_mut().filter(|_| workload.is_none()) {
+            node.rejected = None;
+        }
+        if let Some(refusal) = rule::refusal(release, &cluster, &nodes) {
+            self.end_turn(&cluster, &client, |_| true).await;
+            return Ok(Outcome::Refuse(refusal));
+        }
+        if let Some(obstacle) = rule::obstacle(region, &cluster) {
+            bail!(obstacle);
+        }
+        let restarts = workload.is_none_or(|live| live.pods != release.pods);
+        self.take_turn(cluster, &client, &nodes, restarts).await?;
+        Ok(Outcome::Proceed("it is this region's turn"))
+    }
+
+    async fn cluster(&self, nodes: &[NodeReport]) -> anyhow::Result<(Cluster, Client)> {
+        facts::cluster(&self.release, &self.connection, nodes).await
+    }
+
+    async fn check_slot(&self, node: &NodeReport) -> anyhow::Result<()> {
+        facts::check_others_serve(&self.release.region, &self.connection, node).await?;
+        let minutes =
+            rule::seconds_until_slot(&self.release.region, node, wall_ms() / 1000).div_ceil(60);
+        ensure!(
+            minutes == 0,
+            "the regions go in a fixed order, and this one is next in {minutes} min"
+        );
+        Ok(())
+    }
+
+    /// Starts the turn, lets the clients move, and checks that nothing has gone wrong meanwhile.
+    async fn take_turn(
+        &self,
+        cluster: Cluster,
+        client: &Client,
+        nodes: &[NodeReport],
+        restarts: bool,
+    ) -> anyhow::Result<()> {
+        let region = &self.release.region;
+        let (wait, length) = rule::turn_seconds(restarts, nodes);
+        let held: Option<Maintenance> = match cluster.maintenance {
+            // An operator's maintenance keeps the other regions waiting too, and is left as it is.
+            Some(own) if turn_revision(&own.id, region).is_none() => {
+                ensure!(
+                    own.seconds_left >= length,
+                    "this region's maintenance is about to end"
+                );
+                Some(own)
+            }
+            _ => {
+                let path = format!(
+                    "{MAINTENANCE}?turn={}&drain={restarts}",
+                    self.release.revision()
+                );
+                let request = MaintenanceRequest {
+                    region: region.clone(),
+                    seconds: Some(length),
+                };
+                client
+                    .send(Method::PUT, &path, &request)
+                    .await
+                    .map_err(reason)?
+            }
+        };
+        if nodes
+            .iter()
+            .any(|it| it.lacks_url && it.regions.get(region) != Some(&Endpoint::Witness))
+        {
+            output::print("warning: the nodes cannot reach the region's own external URL, so a broken route will not stop this rollout\n").map_err(reason)?;
+        }
+        output::print(&format!("waiting: the change starts in {wait} s\n")).map_err(reason)?;
+        sleep(Duration::from_secs(wait)).await;
+        let (cluster, client) = self.cluster(nodes).await?;
+        let is_held = held
+            .zip(cluster.maintenance.as_ref())
+            .is_some_and(|(held, current)| held.id == current.id);
+        ensure!(is_held, "the region's turn was ended");
+        if let Some(obstacle) = rule::obstacle(region, &cluster) {
+            self.end_turn(&cluster, &client, |_| true).await;
+            bail!(obstacle);
+        }
+        Ok(())
+    }
+
+    /// Ends the region's turn if its revision is not going to be applied.
+    async fn end_turn(
+        &self,
+        cluster: &Cluster,
+        client: &Client,
+        is_obsolete: impl Fn(&str) -> bool,
+    ) {
+        if let Some(Maintenance { id, .. }) = &cluster.maintenance
+            && turn_revision(id, &self.release.region).is_some_and(is_obsolete)
+        {
+            // After a failure, the turn lapses.
+            let _ = client
+                .call::<Value>(Method::DELETE, &format!("{MAINTENANCE}?id={id}"))
+                .await;
+        }
+    }
+}
+
+pub async fn run(release: String, connection: Connection) -> Result<(), Failure> {
+    let release: Release = serde_json::from_str(&release)
+        .map_err(|error| Failure::failed(&format!("parse {VARIABLE}"), &error))?;
+    if release.is_end {
+        return output::print("done: the turn ends by itself\n");
+    }
+    let hook = Hook {
+        release,
+        connection,
+    };
+    let (deadline, mut last) = (Instant::now() + MAX_WAIT, String::new());
+    while Instant::now() < deadline {
+        let obstacle = match hook.attempt().await {
+            Ok(Outcome::Proceed(result)) => return output::print(&format!("done: {result}\n")),
+            Ok(Outcome::Refuse(refusal)) => {
+                last = refusal;
+                break;
+            }
+            Err(obstacle) => format!("{obstacle:#}"),
+        };
+        if obstacle != last {
+            output::print(&format!("waiting: {}\n", escape_line(&obstacle)))?;
+        }
+        last = obstacle;
+        sleep(POLL_INTERVAL).await;
+    }
+    let (region, revision) = (&hook.release.region, hook.release.revision());
+    Err(Failure::other(
+        format!("region {region} keeps its old version: {last}"),
+        format!(
+            "resolve that and sync again; to change only this region without a turn, set the chart value restarts.skipTurn={region}@{revision}"
+        ),
+    ))
+}

@@ -1,0 +1,184 @@
+//! Decides whether a region may change its release now. Performs no I/O.
+//!
+//! Invariant: a working region changes only in its turn. No momentary state exempts it.
+
+use serde::Deserialize;
+
+use crate::api::types::{Maintenance, Region};
+use crate::model::fault::Fault;
+use crate::model::rollout::{
+    self, MAX_UNUSED_TURNS, NodeReport, Phase, REJECTION_SECONDS, Rollout,
+};
+
+/// After this time, a region that is down or a cluster without writes is not in a momentary state.
+pub const OUTAGE_SECONDS: u64 = 600;
+/// Without writes, the regions get time slots of this length in the order of their names.
+const SLOT_SECONDS: u64 = 240;
+/// The part of a slot in which a change may start. It outlasts the pause between a GitOps tool's
+/// attempts. The rest of the slot lets the change take effect.
+const SLOT_START_SECONDS: u64 = 150;
+
+/// The release that is about to be applied. The chart and the image of 0.5.0 use this format too.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    /// Marks the Job with which the chart of 0.5.0 ends a turn.
+    pub is_end: bool,
+    pub region: String,
+    pub namespace: String,
+    pub stateful_set: String,
+    /// The hash of the Pod template.
+    #[serde(rename = "revision")]
+    pub pods: String,
+    /// The hash of the resources that change without a restart.
+    pub network: String,
+    /// Whether the hook's token works only if the running Pods have mounted it.
+    pub uses_installer: bool,
+}
+
+impl Release {
+    pub fn revision(&self) -> String {
+        rollout::revision(&self.pods, &self.network)
+    }
+}
+
+/// The region's StatefulSet.
+#[derive(Debug, Default)]
+pub struct Workload {
+    pub pods: String,
+    pub network: String,
+    /// Whether the Pods of the current template have never all been ready.
+    pub is_unfinished: bool,
+    /// A lower bound of the time for which no Pod has been ready.
+    pub down_seconds: Option<u64>,
+    pub is_in_recovery: bool,
+    pub lacks_installer: bool,
+}
+
+/// The cluster, as the admin API reports it.
+pub struct Cluster {
+    pub regions: Vec<Region>,
+    pub rollouts: Vec<Rollout>,
+    pub maintenance: Option<Maintenance>,
+}
+
+/// Returns why the region needs no turn. `nodes` are the reports of its running nodes.
+pub fn exemption(
+    release: &Release,
+    workload: Option<&Workload>,
+    nodes: &[NodeReport],
+) -> Option<&'static str> {
+    let Some(live) = workload else {
+        // Pods can outlive their StatefulSet.
+        return nodes.is_empty().then_some("this is the first install");
+    };
+    let is_down =
+        |seconds: u64| seconds >= OUTAGE_SECONDS || Fault::EvictionSkipsTurn.is_injected();
+    if (&live.pods, &live.network) == (&release.pods, &release.network) {
+        Some("the release is unchanged")
+    } else if live.is_in_recovery {
+        Some("the region is in recovery mode")
+    } else if release.uses_installer && live.lacks_installer {
+        Some("the running Pods have no administrator token")
+    } else if live.is_unfinished || nodes.iter().any(|it| it.rollout.phase == Phase::Failed) {
+        Some("the region's last rollout is unfinished or has failed")
+    } else if live.down_seconds.is_some_and(is_down) {
+        Some("the region has been down for ten minutes")
+    } else {
+        None
+    }
+}
+
+pub fn has_lost_writes(nodes: &[NodeReport]) -> bool {
+    nodes.iter().map(|it| it.seconds_without_writes).min() >= Some(OUTAGE_SECONDS)
+}
+
+/// Returns the time until `region` may start a change in a cluster without writes.
+pub fn seconds_until_slot(region: &str, node: &NodeReport, now: u64) -> u64 {
+    let position = node
+        .regions
+        .keys()
+        .take_while(|name| *name != region)
+        .count() as u64;
+    let cycle = SLOT_SECONDS * (node.regions.len() as u64).max(position + 1);
+    let elapsed = (now + cycle - position * SLOT_SECONDS) % cycle;
+    if elapsed < SLOT_START_SECONDS {
+        0
+    } else {
+        cycle - elapsed
+    }
+}
+
+/// Returns a reason that waiting would not remove. A hook that waited for another region's repair
+/// would then apply the commit that broke it.
+pub fn refusal(release: &Release, cluster: &Cluster, nodes: &[NodeReport]) -> Option<String> {
+    if nodes
+        .iter()
+        .any(|it| it.rejected == Some(release.revision()))
+    {
+        return Some(format!(
+            "{MAX_UNUSED_TURNS} turns ended without this update, so Kubernetes probably rejects it; the same update gets its next turn within {} minutes",
+            REJECTION_SECONDS / 60
+        ));
+    }
+    cluster
+        .rollouts
+        .iter()
+        .filter(|it| it.region != release.region)
+        .find_map(Rollout::failure)
+}
+
+/// Returns why `region` cannot have its turn now.
+pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
+    if let Some(it) = cluster
+        .maintenance
+        .as_ref()
+        .filter(|it| it.region != region || it.what != "maintenance")
+    {
+        return Some(match rollout::turn_revision(&it.id, &it.region) {
+            Some(_) => format!("it is the turn of region {}", it.region),
+            None => format!(
+                "region {} is out of service ({}, started by {})",
+                it.region, it.what, it.by
+            ),
+        });
+    }
+    for node in &cluster.rollouts {
+        let differs = |it: &Rollout| it.region == node.region && it.revision != node.revision;
+        if node.phase != Phase::Accepted || cluster.rollouts.iter().any(differs) {
+            return Some(format!(
+                "region {} has not finished its rollout",
+                node.region
+            ));
+        }
+    }
+    // Degraded regions go first, so that one repair can reach them all.
+    let is_degraded = |it: &Region| it.has_unproven_bucket() || it.has_stalled_disk();
+    let is_repair = cluster
+        .regions
+        .iter()
+        .any(|it| it.name == region && is_degraded(it));
+    cluster
+        .regions
+        .iter()
+        .filter(|it| it.name != region)
+        .find_map(|other| {
+            if !other.is_complete() {
+                return Some(format!(
+                    "region {} is down or has not caught up",
+                    other.name
+                ));
+            }
+            (is_degraded(other) && !is_repair)
+                .then(|| format!("the storage of region {} is failing", other.name))
+        })
+}
+
+/// Returns how long the hook waits after it takes the turn, and how long the turn lasts in all.
+pub fn turn_seconds(restarts: bool, nodes: &[NodeReport]) -> (u64, u64) {
+    // Load balancers and DNS caches need a minute to move the clients. Even without a drain, a
+    // repair that another region has started without a turn needs time to show.
+    let wait = if restarts { 60 } else { 15 };
+    // A node of an earlier release cannot end its turn, which need only last until the node stops.
+    (wait, wait + if nodes.is_empty() { 45 } else { 180 })
+}
