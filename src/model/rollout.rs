@@ -12,10 +12,14 @@ use serde::{Deserialize, Serialize};
 const POD_SETTLE_SECONDS: u64 = 10;
 /// Gateways and load balancers apply a change with a delay.
 const NETWORK_SETTLE_SECONDS: u64 = 30;
-/// A revision that has not been accepted after this time has failed, until it is accepted.
+/// A revision that has a regression after this time has failed, until it is accepted.
 const VERIFY_SECONDS: u64 = 45;
+/// So has one that is not accepted after this time, because its node keeps restarting.
+const MAX_VERIFY_SECONDS: u64 = 180;
 /// A check that has failed for this long before a rollout does not count against it.
 const EXCUSE_SECONDS: u64 = 30;
+/// Longer than the kubelet needs to deliver the revision of a route that has changed without a turn.
+const URL_EXCUSE_SECONDS: u64 = 150;
 /// After this many turns without an update, Kubernetes is taken to reject the revision.
 pub const MAX_UNUSED_TURNS: u32 = 3;
 pub const REJECTION_SECONDS: u64 = 600;
@@ -76,7 +80,7 @@ impl Rollout {
         } = self;
         (self.phase == Phase::Failed && !self.regressions.is_empty()).then(|| {
             let reasons = self.regressions.join("; ");
-            format!("the rollout of {region}@{revision} failed: {reasons}")
+            format!("the rollout of {region}@{revision} failed: {reasons}; correct or revert that change")
         })
     }
 }
@@ -226,7 +230,12 @@ impl Verifier {
         } else if !is_in_maintenance {
             // During a turn, a route can break before the node learns of the new revision.
             for check in problems.into_keys() {
-                if now >= *self.failing_since.entry(check).or_insert(now) + EXCUSE_SECONDS {
+                let delay = if matches!(check, Check::Url | Check::Certificate) {
+                    URL_EXCUSE_SECONDS
+                } else {
+                    EXCUSE_SECONDS
+                };
+                if now >= *self.failing_since.entry(check).or_insert(now) + delay {
                     self.baseline.passing.remove(&check);
                 }
             }
@@ -258,6 +267,9 @@ impl Verifier {
                 phase: match self.baseline.changed_at {
                     None => Phase::Accepted,
                     Some(at) if now < at + VERIFY_SECONDS => Phase::Verifying,
+                    Some(at) if now < at + MAX_VERIFY_SECONDS && self.regressions.is_empty() => {
+                        Phase::Verifying
+                    }
                     Some(_) => Phase::Failed,
                 },
                 regressions: self.regressions.values().cloned().collect(),
@@ -280,7 +292,7 @@ impl Verifier {
 mod tests {
     use super::*;
 
-    /// Runs `revision` for a minute from `start`, and returns its phase.
+    /// Runs `revision` for 200 seconds from `start`, and returns its phase.
     fn run(
         node: &mut Verifier,
         revision: &str,
@@ -288,7 +300,7 @@ mod tests {
         is_skipped: bool,
         start: u64,
     ) -> Phase {
-        for now in start..start + 60 {
+        for now in start..start + 200 {
             node.see_revision(revision, is_skipped, now);
             let problems = Problems::from_iter((!url_works).then(|| (Check::Url, "404".into())));
             node.see_health(
@@ -298,35 +310,45 @@ mod tests {
                 now,
             );
         }
-        node.report("r1", 0, start + 60).rollout.phase
+        node.report("r1", 0, start + 200).rollout.phase
     }
 
     #[test]
     fn only_a_new_problem_fails_a_rollout() {
         let node = &mut Verifier::default();
         run(node, "a-a", true, false, 0);
-        assert_eq!(run(node, "a-a", false, false, 60), Phase::Accepted);
-        assert_eq!(run(node, "a-b", false, false, 120), Phase::Accepted);
-        run(node, "a-b", true, false, 180);
-        node.see_turn(Some(("a-c".into(), 1)), 240);
-        run(node, "a-b", false, false, 240);
-        assert_eq!(run(node, "a-c", false, false, 300), Phase::Failed);
+        assert_eq!(run(node, "a-a", false, false, 200), Phase::Accepted);
+        assert_eq!(run(node, "a-b", false, false, 400), Phase::Accepted);
+        run(node, "a-b", true, false, 600);
+        node.see_turn(Some(("a-c".into(), 1)), 800);
+        run(node, "a-b", false, false, 800);
+        assert_eq!(run(node, "a-c", false, false, 1000), Phase::Failed);
         assert!(!node.has_finished_turn());
         let node = &mut Verifier::new(node.baseline.clone());
-        assert_eq!(run(node, "a-d", false, true, 360), Phase::Failed);
-        assert_eq!(run(node, "a-d", false, false, 420), Phase::Failed);
-        assert_eq!(run(node, "a-d", false, true, 480), Phase::Accepted);
+        assert_eq!(run(node, "a-d", false, true, 1200), Phase::Failed);
+        assert_eq!(run(node, "a-d", false, false, 1400), Phase::Failed);
+        assert_eq!(run(node, "a-d", false, true, 1600), Phase::Accepted);
     }
 
     #[test]
     fn routes_that_arrive_after_their_revision_are_verified() {
         let node = &mut Verifier::default();
         run(node, "a-b", true, false, 0);
-        node.see_turn(Some(("a-b".into(), 1)), 60);
-        run(node, "a-b", false, false, 60);
+        node.see_turn(Some(("a-b".into(), 1)), 200);
+        run(node, "a-b", false, false, 200);
         assert!(!node.has_finished_turn());
-        node.see_turn(None, 120);
-        assert_eq!(run(node, "a-b", false, false, 120), Phase::Failed);
+        node.see_turn(None, 400);
+        assert_eq!(run(node, "a-b", false, false, 400), Phase::Failed);
+    }
+
+    #[test]
+    fn a_route_that_breaks_before_its_revision_arrives_is_not_excused() {
+        let node = &mut Verifier::default();
+        run(node, "a-a", true, false, 0);
+        for now in 200..300 {
+            node.see_health(&[], [(Check::Url, "404".into())].into(), false, now);
+        }
+        assert_eq!(run(node, "a-b", false, true, 300), Phase::Failed);
     }
 
     #[test]

@@ -105,6 +105,7 @@ pub async fn cluster(
         let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
         let report: StatusReport = client.get("/api/v1/status").await?;
         let cluster = Cluster {
+            has_leader: report.status.leader.is_some(),
             regions: report.status.regions,
             rollouts: report.rollouts,
             maintenance: client.get(MAINTENANCE).await?,

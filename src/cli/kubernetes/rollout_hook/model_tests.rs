@@ -120,6 +120,7 @@ impl World {
         }
         let reachable = (0..3).filter(|j| self.reaches(i, *j));
         Cluster {
+            has_leader: self.has_quorum(i),
             regions,
             rollouts: reachable.map(|j| self.report(j).unwrap().rollout).collect(),
             maintenance: self.turn.as_ref().map(|(j, revision, _)| Maintenance {
@@ -215,7 +216,8 @@ impl World {
         let nodes = Vec::from_iter(self.report(i));
         // The rules do not know the previous release, so the model injects that fault.
         let is_revert = commit == site.previous && self.exempts_reverts;
-        if is_revert || rule::exemption(&release, Some(&workload), &nodes).is_some() {
+        let is_exempt = rule::exemption(&release, Some(&workload), &nodes).is_some();
+        if is_revert || is_exempt && !self.cluster(i).is_one_of_several_failed(NAMES[i]) {
             return Some(true);
         }
         let own = nodes.first()?;
@@ -377,4 +379,29 @@ fn a_revert_without_a_turn_stops_two_regions() {
     for seed in 0..100 {
         simulate(seed, true);
     }
+}
+
+#[test]
+fn two_failed_regions_are_repaired_in_turn() {
+    let (mut rng, mut world) = (fastrand::Rng::with_seed(1), World::default());
+    world.regions = sample_status().regions;
+    (0..20).for_each(|_| world.step(&mut rng));
+    world.head = Commit {
+        pods: 1,
+        network: 0,
+        flaw: Flaw::Route,
+    };
+    (world.sites[0].applied, world.sites[1].applied) = (world.head, world.head);
+    (0..20).for_each(|_| world.step(&mut rng));
+    world.head = Commit::default();
+    for _ in 0..200 {
+        world.step(&mut rng);
+        assert!((0..3).any(|i| world.has_quorum(i)));
+    }
+    assert!(
+        world
+            .sites
+            .iter()
+            .all(|it| it.applied == world.head && it.node.is_accepted())
+    );
 }

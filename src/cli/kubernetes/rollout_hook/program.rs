@@ -30,22 +30,31 @@ enum Outcome {
 struct Hook {
     release: Release,
     connection: Connection,
+    /// The last turn of another region that this hook has waited for.
+    awaited: Option<Maintenance>,
 }
 
 impl Hook {
     /// Makes one attempt, and fails with the reason to wait.
-    async fn attempt(&self) -> anyhow::Result<Outcome> {
+    async fn attempt(&mut self) -> anyhow::Result<Outcome> {
         let (release, region) = (&self.release, &self.release.region);
         let workload = facts::workload(release, wall_ms() / 1000).await?;
         let mut nodes = facts::nodes(release).await?;
         if let Some(exemption) = rule::exemption(release, workload.as_ref(), &nodes) {
-            if !nodes.is_empty()
-                && let Ok((cluster, client)) = self.cluster(&nodes).await
-            {
+            let is_change = workload.as_ref().is_some_and(|live| !live.has(release));
+            let seen = if nodes.is_empty() {
+                None
+            } else {
+                self.cluster(&nodes).await.ok()
+            };
+            let Some((cluster, client)) = seen else {
+                return Ok(Outcome::Proceed(exemption));
+            };
+            if !is_change || !cluster.is_one_of_several_failed(region) {
                 self.end_turn(&cluster, &client, |it| it != release.revision())
                     .await;
+                return Ok(Outcome::Proceed(exemption));
             }
-            return Ok(Outcome::Proceed(exemption));
         }
         if rule::has_lost_writes(&nodes) {
             let slot = self.check_slot(&nodes[0]).await;
@@ -57,7 +66,12 @@ impl Hook {
         let (cluster, client) = self
             .cluster(&nodes)
             .await
-            .context("failed to read the cluster's status")?;
+            .context(
+if workload.as_ref().is_some_and(|live| live.down_seconds.is_some()) {
+"this region is down, and needs a turn until it has been down for ten minutes"
+} else {
+"failed to read the cluster's status with the token in cluster.adminTokenSecret or jobs.tokenSecret"
+})?;
         if matches!(&cluster.regions[..], [only] if only.name == *region) {
             return Ok(Outcome::Proceed("there is no other region"));
         }
@@ -70,7 +84,21 @@ impl Hook {
             return Ok(Outcome::Refuse(refusal));
         }
         if let Some(obstacle) = rule::obstacle(region, &cluster) {
+            self.awaited = cluster
+                .maintenance
+                .filter(|it| it.region != *region)
+                .or(self.awaited.take());
             bail!(obstacle);
+        }
+        if let Some(turn) = self
+            .awaited
+            .as_ref()
+            .filter(|it| rule::was_withdrawn(it, &cluster))
+        {
+            return Ok(Outcome::Refuse(format!(
+                "the turn of region {} ended without its change, so this change may be outdated",
+                turn.region
+            )));
         }
         let restarts = workload.is_none_or(|live| live.pods != release.pods);
         self.take_turn(cluster, &client, &nodes, restarts).await?;
@@ -170,7 +198,8 @@ pub async fn run(release: String, connection: Connection) -> Result<(), Failure>
     if release.is_end {
         return output::print("done: the turn ends by itself\n");
     }
-    let hook = Hook {
+    let mut hook = Hook {
+        awaited: None,
         release,
         connection,
     };

@@ -55,11 +55,44 @@ pub struct Workload {
     pub lacks_installer: bool,
 }
 
+impl Workload {
+    pub fn has(&self, release: &Release) -> bool {
+        (&self.pods, &self.network) == (&release.pods, &release.network)
+    }
+}
+
 /// The cluster, as the admin API reports it.
 pub struct Cluster {
+    pub has_leader: bool,
     pub regions: Vec<Region>,
     pub rollouts: Vec<Rollout>,
     pub maintenance: Option<Maintenance>,
+}
+
+impl Cluster {
+    fn has_failed(&self, region: &str) -> bool {
+        self.rollouts
+            .iter()
+            .any(|it| it.region == region && it.phase == Phase::Failed)
+    }
+
+    /// Returns whether `region` is one of several failed regions, as after a skipped turn. They still
+    /// vote, so their repairs take turns.
+    pub fn is_one_of_several_failed(&self, region: &str) -> bool {
+        let is_in_turn = |name: &str| {
+            self.maintenance
+                .iter()
+                .any(|it| rollout::turn_revision(&it.id, name).is_some())
+        };
+        let mut others = self
+            .regions
+            .iter()
+            .map(|it| it.name.as_str())
+            .filter(|name| *name != region);
+        self.has_leader
+            && self.has_failed(region)
+            && others.any(|name| self.has_failed(name) || is_in_turn(name))
+    }
 }
 
 /// Returns why the region needs no turn. `nodes` are the reports of its running nodes.
@@ -74,11 +107,11 @@ pub fn exemption(
     };
     let is_down =
         |seconds: u64| seconds >= OUTAGE_SECONDS || Fault::EvictionSkipsTurn.is_injected();
-    if (&live.pods, &live.network) == (&release.pods, &release.network) {
+    if live.has(release) {
         Some("the release is unchanged")
     } else if live.is_in_recovery {
         Some("the region is in recovery mode")
-    } else if release.uses_installer && live.lacks_installer {
+    } else if release.uses_installer && live.lacks_installer && nodes.is_empty() {
         Some("the running Pods have no administrator token")
     } else if live.is_unfinished || nodes.iter().any(|it| it.rollout.phase == Phase::Failed) {
         Some("the region's last rollout is unfinished or has failed")
@@ -124,8 +157,18 @@ pub fn refusal(release: &Release, cluster: &Cluster, nodes: &[NodeReport]) -> Op
     cluster
         .rollouts
         .iter()
-        .filter(|it| it.region != release.region)
+        .filter(|_| !cluster.has_failed(&release.region))
         .find_map(Rollout::failure)
+}
+
+/// Returns whether `turn` has ended without its change, which was then corrected or rejected.
+pub fn was_withdrawn(turn: &Maintenance, cluster: &Cluster) -> bool {
+    let revision = rollout::turn_revision(&turn.id, &turn.region);
+    let mut nodes = cluster
+        .rollouts
+        .iter()
+        .filter(|it| it.region == turn.region);
+    revision.is_some_and(|revision| nodes.any(|it| it.revision != revision))
 }
 
 /// Returns why `region` cannot have its turn now.
@@ -143,7 +186,12 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
             ),
         });
     }
-    for node in &cluster.rollouts {
+    let is_repair = cluster.has_failed(region);
+    for node in cluster
+        .rollouts
+        .iter()
+        .filter(|it| !is_repair || it.phase != Phase::Failed)
+    {
         let differs = |it: &Rollout| it.region == node.region && it.revision != node.revision;
         if node.phase != Phase::Accepted || cluster.rollouts.iter().any(differs) {
             return Some(format!(
@@ -154,10 +202,11 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
     }
     // Degraded regions go first, so that one repair can reach them all.
     let is_degraded = |it: &Region| it.has_unproven_bucket() || it.has_stalled_disk();
-    let is_repair = cluster
-        .regions
-        .iter()
-        .any(|it| it.name == region && is_degraded(it));
+    let is_repair = is_repair
+        || cluster
+            .regions
+            .iter()
+            .any(|it| it.name == region && is_degraded(it));
     cluster
         .regions
         .iter()
