@@ -10,7 +10,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::net::peers::Peers;
+use crate::model::rollout::NodeReport;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::Volume;
 
@@ -30,8 +30,8 @@ struct Inner {
     /// What a node without a cluster is waiting for.
     waiting: Mutex<Option<String>>,
     stopping: AtomicBool,
-    /// Has the report that `/rollout` returns.
-    peers: OnceLock<Peers>,
+    /// Returns the response of `/rollout`.
+    rollout: OnceLock<Box<dyn Fn() -> Option<NodeReport> + Send + Sync>>,
 }
 
 /// Fails with the reason if the node cannot serve the given kind of request, based on local state.
@@ -77,8 +77,11 @@ impl Health {
         *self.inner.waiting.lock().expect("no panic while held") = reason;
     }
 
-    pub(crate) fn set_peers(&self, peers: Peers) {
-        self.inner.peers.get_or_init(|| peers);
+    pub(crate) fn set_rollout(
+        &self,
+        report: impl Fn() -> Option<NodeReport> + Send + Sync + 'static,
+    ) {
+        self.inner.rollout.get_or_init(|| Box::new(report));
     }
 
     fn not_started_reason(&self) -> String {
@@ -124,7 +127,7 @@ pub fn router(health: Health, metrics: Metrics) -> axum::Router {
         )
     };
     let rollout = |State(health): State<Health>| async move {
-        axum::Json(health.inner.peers.get().and_then(Peers::rollout))
+        axum::Json(health.inner.rollout.get().and_then(|report| report()))
     };
     axum::Router::new()
         .route("/livez", live)

@@ -263,7 +263,8 @@ impl Node {
                 // Limits the number of long-running metadata queries.
                 walks: Walks::default(),
             };
-            health.set_peers(peers.clone());
+            let reporter = peers.clone();
+            health.set_rollout(move || reporter.rollout());
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {
