@@ -172,6 +172,14 @@ impl StatusInputs {
         warnings.extend(self.learner_warnings());
         warnings.extend(self.fallback_warnings());
         warnings.extend(self.notices.iter().cloned());
+        let verifying = self.rollouts.iter().filter(|it| it.failure().is_none());
+        warnings.extend(verifying.filter_map(|it| {
+            Some(format!(
+                "region {} is verifying its rollout: {}",
+                it.region,
+                it.regressions.first()?
+            ))
+        }));
         warnings.extend(
             logs::of_nodes(&self.nodes, &self.statuses)
                 .iter()
