@@ -119,7 +119,8 @@ impl StatusInputs {
     /// Computes the cluster status.
     pub fn evaluate(&self) -> Status {
         let regions = self.regions();
-        let is_live = |id: &NodeId| self.statuses.contains_key(id);
+        // A new cluster can elect its leader after the members were read.
+        let is_live = |id: &NodeId| self.statuses.contains_key(id) && self.region_of(*id).is_some();
         let leader = self.raft.leader.filter(is_live);
         // Raft notices a lost quorum only some seconds after the leader's own requests fail.
         let (reachable, needed) = self.voter_counts();

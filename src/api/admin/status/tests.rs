@@ -834,3 +834,11 @@ fn warns_about_pending_joins_and_failing_rules() {
     );
     assert_line(&status.warnings, "2 replication rule(s) failed");
 }
+
+#[test]
+fn a_cluster_without_known_members_is_not_healthy() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.nodes.clear();
+    let status = inputs.evaluate();
+    assert!(!status.writable && status.reasons[0].starts_with("no leader"));
+}
