@@ -212,3 +212,18 @@ fn three_nodes_keep_promises_to_clients() {
         assert_safe_up_to_limit(links);
     }
 }
+
+#[test]
+fn early_collection_loses_no_referenced_blob() {
+    let budgets = [(Uploads, UNLIMITED), (EarlySweeps, UNLIMITED)];
+    let setup = Setup::two_nodes("early collection", &budgets);
+    assert_safe_exhaustively(&bounded(setup, (2, 1), (3, 2)));
+    let budgets = [
+        budgets[0],
+        budgets[1],
+        (Crashes, 1),
+        (Snapshots, 1),
+        (Holds, UNLIMITED),
+    ];
+    assert_safe_up_to_limit(Setup::two_nodes("early collection, faults", &budgets).with_links());
+}

@@ -282,3 +282,12 @@ fn faults_that_cause_no_violation() {
         );
     }
 }
+
+#[test]
+fn g4_early_collection_respects_pins() {
+    let setup = one_push(
+        "G4, early",
+        &[(Uploads, UNLIMITED), (EarlySweeps, UNLIMITED)],
+    );
+    assert_finds(Violation::TooFewFiles, setup, &[SweepIgnoresPins]);
+}

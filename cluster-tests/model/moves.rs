@@ -190,6 +190,12 @@ impl Moves<'_> {
         }
         if node::may_sweep(&replica, id, &local, setup) {
             self.add(Step::Sweep(id), None, |world| world.nodes[id].unlink());
+        } else if node::may_sweep_early(&replica, id, &local, setup) {
+            self.add(Step::Sweep(id), Some(Action::EarlySweeps), |world| {
+                world.nodes[id].unlink();
+                // The exception to I12: an unfinished push may have to upload the blob again.
+                world.promised_until = NEVER;
+            });
         }
         if node::may_evict(self.world, &replica, &head, id, setup) {
             self.add(Step::Evict(id), Some(Action::Evictions), |world| {

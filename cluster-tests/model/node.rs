@@ -19,13 +19,18 @@ fn has_valid_link(replica: &Replicated, local: &Node) -> bool {
 /// Returns whether garbage collection may delete the file: the blob is unreferenced and past its
 /// grace period, and no pin or link protects it (G4, A8).
 pub fn may_sweep(replica: &Replicated, node: usize, local: &Node, setup: &Setup) -> bool {
+    may_sweep_early(replica, node, local, setup)
+        && replica.now > replica.grace_until.max(local.grace_until)
+        && !(setup.links && has_valid_link(replica, local))
+}
+
+/// Like [`may_sweep`], without the grace and link periods. Disk pressure deletes a subset of these files.
+pub fn may_sweep_early(replica: &Replicated, node: usize, local: &Node, setup: &Setup) -> bool {
     let is_pinned = replica.now <= local.pinned_until && !setup.has_fault(Fault::SweepIgnoresPins);
     local.has_file
         && is_announced(replica, node, local, setup)
         && !replica.is_referenced()
         && !is_pinned
-        && replica.now > replica.grace_until.max(local.grace_until)
-        && !(setup.links && has_valid_link(replica, local))
 }
 
 /// Returns whether the node's state is recent enough that a blob which was deleted since then

@@ -13,6 +13,8 @@ pub enum Action {
     /// A node fetches a cached copy from a peer, without issuing a receipt.
     Fetches,
     Evictions,
+    /// A node deletes a file before its grace period and links end: `gc run --now`, or disk pressure.
+    EarlySweeps,
     /// A node proposes to turn its cached copy into a replica.
     Holds,
     /// A node proposes to release its replica.
