@@ -38,6 +38,7 @@ use crate::blobs::incoming::staging::Staging;
 use crate::blobs::incoming::upload::Staged;
 use crate::blobs::migration::location::{Migration, MigrationDirection, StorageLocation};
 use crate::blobs::object_storage::bucket::Bucket;
+use crate::blobs::object_storage::writes::ObjectWrites;
 use crate::blobs::prefix_owner::claim::{BucketState, Claim, Startup, claim, is_migrating_to_disk};
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
@@ -96,6 +97,7 @@ pub(super) struct Inner {
     /// Orders the renames that store and quarantine a blob. A quarantine cannot use `locks`,
     /// because only some of its callers hold that lock already.
     rename_locks: DigestLocks,
+    object_writes: ObjectWrites,
     pub(super) metrics: Metrics,
     pub(super) bad_copies: mpsc::Sender<BadCopy>,
 }
@@ -194,6 +196,7 @@ impl BlobStore {
             arrivals: Feed::default(),
             locks: DigestLocks::default(),
             rename_locks: DigestLocks::default(),
+            object_writes: ObjectWrites::default(),
             metrics,
             bad_copies,
         };
@@ -498,10 +501,12 @@ impl BlobStore {
             };
             // The upload can take minutes, so it runs without the digest's lock. A concurrent
             // delete may therefore remove the new object, which the counter detects.
-            let delete_count = self.delete_count();
             let (digest, size) = (staged.digest().clone(), staged.size());
-            let (file, sums) = (staged.file()?, staged.checksums());
-            let put = bucket.put(&digest, file, size, sums);
+            let writes = &self.inner.object_writes;
+            let _only_writer = self.volume().guard(writes.locks.lock(&digest)).await?;
+            let delete_count = self.delete_count();
+            let is_known = self.stat(&digest).await? == Some(size);
+            let put = Box::pin(writes.put(&bucket, &staged, is_known));
             self.volume().guard(put).await??;
             let lock = self.lock_unless_stalled(&digest).await?;
             let current = self.location().bucket();
@@ -572,7 +577,10 @@ impl BlobStore {
             return Ok(());
         };
         self.inner.delete_count.fetch_add(1, Ordering::AcqRel);
-        bucket.delete(digest).await
+        let deleted = bucket.delete(digest).await;
+        // Counted again for an upload that started while the request was in flight.
+        self.inner.delete_count.fetch_add(1, Ordering::AcqRel);
+        deleted
     }
 
     /// Returns the number of blobs and their total size in bytes.

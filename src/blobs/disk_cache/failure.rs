@@ -28,6 +28,6 @@ impl Failure {
 
 /// Returns an error that is classified as [`Failure::Unreachable`], and that clients receive as
 /// status 503.
-pub(super) fn unreachable(reason: impl Display) -> io::Error {
+pub(in crate::blobs) fn unreachable(reason: impl Display) -> io::Error {
     io::Error::new(io::ErrorKind::HostUnreachable, reason.to_string())
 }

@@ -18,16 +18,16 @@ use rustix::io::Errno;
 
 use crate::blobs::disk::blob::Blob;
 use crate::blobs::disk::checksums;
-use crate::blobs::disk::checksums::Checksums;
 use crate::blobs::disk::files;
 use crate::blobs::disk::files::{StoredBlob, if_exists};
 use crate::blobs::disk::lookup;
 use crate::blobs::disk_cache::cache::MIN_FETCH_BYTES;
 use crate::blobs::disk_cache::failure::{Failure, unreachable};
 use crate::blobs::object_storage::bucket::Bucket;
+use crate::blobs::object_storage::verify::verify_object;
 use crate::blobs::store::BlobStore;
 use crate::model::fault::Fault;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::Digest;
 use crate::util::backoff::Backoff;
 use crate::util::tasks::blocking;
 
@@ -58,26 +58,6 @@ pub(in crate::blobs) async fn list_shard(
     shard: usize,
 ) -> io::Result<Vec<StoredBlob>> {
     bucket.list_shard(shard).await.map_err(unreachable)
-}
-
-/// Downloads an object and returns its block checksums, or None if it has the wrong digest.
-pub(super) async fn verify_object(
-    bucket: &Bucket,
-    digest: &Digest,
-    size: u64,
-) -> io::Result<Option<Vec<u8>>> {
-    let (mut hasher, mut sums) = (Digester::new(digest.algorithm()), Checksums::default());
-    for start in (0..size).step_by(MIN_FETCH_BYTES as usize) {
-        let bytes = bucket
-            .read(digest, start..size.min(start + MIN_FETCH_BYTES))
-            .await;
-        // The object had this size a moment ago, so it is being replaced or the store is
-        // inconsistent.
-        let bytes = bytes.map_err(unreachable)?;
-        hasher.update(&bytes);
-        sums.update(&bytes);
-    }
-    Ok((hasher.finish() == *digest).then(|| sums.encode(size)))
 }
 
 /// A local file that has the right digest.

@@ -516,6 +516,15 @@ impl Bucket {
         Ok(())
     }
 
+    /// Returns the size and ETag of a blob's object, or `None` after any failure.
+    pub(super) async fn version(&self, digest: &Digest) -> Option<(u64, Option<String>)> {
+        let key = self.blob_key(digest);
+        let meta = with_timeout(REQUEST_TIMEOUT, self.objects.head(&key))
+            .await
+            .ok()?;
+        Some((meta.size, meta.e_tag))
+    }
+
     /// Lists the blobs in one of the [`SHARD_COUNT`] shards, in no particular order.
     pub async fn list_shard(&self, shard: usize) -> io::Result<Vec<StoredBlob>> {
         debug_assert!(shard < SHARD_COUNT);

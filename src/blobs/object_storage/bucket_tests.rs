@@ -323,3 +323,29 @@ async fn standby_reads_bucket_but_deletes_only_after_failover() {
     assert!(second.store.delete(&digest).await.unwrap());
     assert!(!first.has_object(&digest).await);
 }
+
+#[tokio::test]
+async fn repeated_upload_writes_only_a_missing_or_corrupt_object() {
+    let (region, bytes) = (Region::new().await, random(100_000));
+    let digest = region.put(&bytes).await;
+    let key = object_key(&digest);
+    let etag = async || region.objects.head(&key).await.unwrap().e_tag.unwrap();
+    let first = etag().await;
+    tokio::join!(region.put(&bytes), region.put(&bytes));
+    assert_eq!(etag().await, first);
+    for damaged in [None, Some(random(100_000)), Some(bytes.slice(1..))] {
+        set_object(&region, &digest, damaged).await;
+        region.put(&bytes).await;
+        assert!(
+            region
+                .objects
+                .get(&key)
+                .await
+                .unwrap()
+                .bytes()
+                .await
+                .unwrap()
+                == bytes
+        );
+    }
+}

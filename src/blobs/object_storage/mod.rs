@@ -14,3 +14,5 @@ pub(super) mod health;
 mod health_tests;
 pub(super) mod probe;
 pub(super) mod store_error;
+pub(super) mod verify;
+pub(super) mod writes;
