@@ -588,6 +588,19 @@ impl BlobStore {
         self.read_directory(files::count).await
     }
 
+    /// Returns the space of the blobs, of the staging files and of the quarantine.
+    pub(crate) async fn allocated_bytes(&self) -> io::Result<[u64; 3]> {
+        self.read_directory(|root| {
+            let of = |name: &str| files::directory_bytes(&root.join(name));
+            Ok([
+                of("sha256")? + of("sha512")?,
+                of("staging")?,
+                of("quarantine")?,
+            ])
+        })
+        .await
+    }
+
     pub async fn list(&self) -> io::Result<Vec<StoredBlob>> {
         self.read_directory(files::list).await
     }

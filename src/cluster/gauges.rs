@@ -13,6 +13,7 @@ use crate::net::certs::{ListenerTls, PeerTls};
 use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::query::Serving;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::{Metrics, Region, VolumeName};
 
@@ -75,6 +76,28 @@ pub(crate) fn start_registry_certificate(tls: ListenerTls, metrics: &Metrics, ta
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
             refresh();
+        }
+    });
+}
+
+/// Exports the usage of the largest top-level prefixes.
+pub(crate) fn start_usage(metadata: Metadata, metrics: &Metrics, tasks: &Tasks) {
+    const MAX_PREFIXES: usize = 1000;
+    const INTERVAL: Duration = Duration::from_secs(30);
+    let family = metrics.prefix_usage_bytes.clone();
+    tasks.spawn_until_stop(async move {
+        loop {
+            let mut usages =
+                may_block(|| metadata.view().usages(None, usize::MAX)).unwrap_or_default();
+            usages.retain(|(prefix, _)| !prefix.contains(['/', '*']));
+            usages.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
+            family.clear();
+            for (prefix, usage) in usages.into_iter().take(MAX_PREFIXES) {
+                family
+                    .get_or_create(&vec![("prefix", prefix)])
+                    .set(gauge_value(usage.bytes));
+            }
+            tokio::time::sleep(INTERVAL).await;
         }
     });
 }

@@ -16,6 +16,7 @@ pub(crate) mod pulls;
 pub(crate) mod rollout;
 pub mod scanner;
 pub(crate) mod secret;
+pub(crate) mod space;
 pub mod spelling;
 pub mod sync;
 pub mod topology;

@@ -263,6 +263,9 @@ impl Node {
                 // Limits the number of long-running metadata queries.
                 walks: Walks::default(),
             };
+            if extended.usage_metrics == Some(true) {
+                gauges::start_usage(metadata.clone(), &metrics, &tasks);
+            }
             let reporter = peers.clone();
             health.set_rollout(move || reporter.rollout());
             rollout::start(&api, &metrics).map_err(NodeError::State)?;

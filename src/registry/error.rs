@@ -9,6 +9,7 @@ use crate::consensus;
 use crate::model::access::Action;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
+use crate::model::space;
 use crate::util::durability;
 use crate::util::volume::Stalled;
 
@@ -61,8 +62,8 @@ pub enum Error {
     #[error("the request body ended early")]
     ClientGone(#[source] io::Error),
     #[error(
-        "a disk in this cluster is nearly full; delete unused images, expand the volume, or push \
-         to another region"
+        "a disk in this cluster is nearly full; ask an administrator to {}",
+        space::ADVICE
     )]
     DiskFull,
     #[error("internal error")]

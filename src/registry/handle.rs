@@ -2,6 +2,7 @@
 //!
 //! Components never hold a `Registry`, so they can call only the components that they were given.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use crate::consensus::{Metadata, Read};
@@ -58,6 +59,8 @@ pub(super) struct Inner {
     pub uploads: Arc<Uploads>,
     pub upstream_cache: Arc<UpstreamCache>,
     pub gc: Arc<GarbageCollector>,
+    /// Whether this node is full while another region has room.
+    pub diverts_pushes: AtomicBool,
     pub scrubber: Arc<Scrubber>,
     pub repairer: Arc<Repairer>,
     pub drain: Arc<Drain>,

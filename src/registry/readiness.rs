@@ -3,6 +3,8 @@
 //! The checks use only local state. Their reasons are served without authentication, so they name
 //! no path or address.
 
+use std::sync::atomic::Ordering;
+
 use tokio::time::Instant;
 
 use crate::registry::error::Error;
@@ -72,6 +74,8 @@ impl Registry {
             Err("this node has not registered its startup with the cluster yet")
         } else if !self.storage().accepts_pushes() {
             Err("this region's bucket is failing")
+        } else if self.inner.diverts_pushes.load(Ordering::Relaxed) {
+            Err("this region's disk is full, and another region has room")
         } else if matches!(self.node().drain_record(), Ok(Some(own)) if own.is_leaving()) {
             Err(DRAINING)
         } else {

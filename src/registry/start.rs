@@ -32,6 +32,7 @@ use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::scrub::scrubber::Scrubber;
 use crate::registry::scrub::state::ScrubState;
+use crate::registry::space::reclaim::{Reclaimer, restore_unfinished};
 use crate::registry::storage::backend::StorageBackend;
 use crate::registry::uploads::service::Uploads;
 use crate::registry::uploads::table::Sessions;
@@ -186,6 +187,7 @@ impl Registry {
             admission,
             audit: parts.audit,
             has_accounts: parts.has_accounts,
+            diverts_pushes: Default::default(),
             urls: OnceLock::new(),
             tls: OnceLock::new(),
             closes_at: OnceLock::new(),
@@ -213,6 +215,17 @@ impl Registry {
         let links = inner.links.clone();
         tasks.spawn_until_stop(async move { links.presence.watch().await });
         node.spawn_after_boot(inner.gc.clone().run());
+        let reclaimer = Reclaimer {
+            parts: inner.clone(),
+            evictor: evictor.clone(),
+            next_scan: tokio::time::Instant::now(),
+        };
+        tasks.spawn_until_stop(reclaimer.run());
+        node.spawn_after_boot(restore_unfinished(inner.clone()));
+        let registry = Registry {
+            inner: inner.clone(),
+        };
+        tasks.spawn_until_stop(registry.clone().watch_space(evictor.clone()));
         node.spawn_after_boot(evictor.evict_cached_copies(parts.cache_bytes));
         node.spawn_after_boot(scrubber.clone().run());
         node.spawn_after_boot(scrubber.clone().resolve_findings());
@@ -229,7 +242,7 @@ impl Registry {
                 .register_replicas_in_batches(queues.replicated),
         );
         tasks.spawn_until_stop(repairer.clone().register_cached_copies(queues.cached));
-        Ok(Registry { inner })
+        Ok(registry)
     }
 }
 

@@ -22,6 +22,7 @@ use crate::util::log_writer;
 const MAX_RESERVE_BYTES: u64 = 256 << 20;
 /// Limits the reserve of a small volume to its size divided by this number.
 const RESERVE_DIVISOR: u64 = 20;
+const MAX_RESERVE_INODES: u64 = 1000;
 
 /// The test override that replaces the reserve.
 static RESERVE_OVERRIDE_BYTES: OnceLock<u64> = OnceLock::new();
@@ -42,10 +43,19 @@ pub fn volume_space(path: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(path)?;
     let (volume, bytes) = *SNAPSHOT_RESERVATION.lock().expect("no panic while held");
     let reserved = if volume == stat.f_fsid { bytes } else { 0 };
+    let free = (stat.f_bavail * stat.f_frsize).saturating_sub(reserved);
+    // No space can be used without inodes. A file system without a limit reports a total of 0.
+    let has_inodes = stat.f_favail >= MAX_RESERVE_INODES.min(stat.f_files / RESERVE_DIVISOR);
     Ok((
         stat.f_blocks * stat.f_frsize,
-        (stat.f_bavail * stat.f_frsize).saturating_sub(reserved),
+        if has_inodes { free } else { 0 },
     ))
+}
+
+/// Returns the percentage of free inodes on the volume of `path`, if their number is limited.
+pub(crate) fn free_inode_percent(path: &Path) -> io::Result<Option<u64>> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok(stat.f_favail.checked_div(stat.f_files.div_ceil(100)))
 }
 
 /// Reserves `bytes` on the volume of `dir` for the next metadata snapshot, in place of the previous

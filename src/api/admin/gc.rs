@@ -1,6 +1,6 @@
 //! Routes that preview, start, pause and resume garbage collection.
 //!
-//! Each region selects the blobs to delete by itself. No request can add to that selection.
+//! Each region selects the blobs to delete by itself. A request can only waive the grace and link periods.
 //!
 //! In the API and peer messages, `things` are unreferenced blobs, `goes` totals those that would be
 //! deleted, `stays` gives the reason for keeping a blob, and `obstacle` is why collection is
@@ -18,19 +18,21 @@ use crate::api::admin::call::{
     parse_query,
 };
 use crate::api::types::{
-    GarbageCount, GarbagePause, GarbagePaused, GarbagePlan, GarbageRun, GarbageRuns, GarbageStays,
-    GarbageThing, RegionGarbage,
+    GarbageCount, GarbagePause, GarbagePaused, GarbagePlan, GarbageReport, GarbageRun, GarbageRuns,
+    GarbageStays, GarbageThing, RegionGarbage,
 };
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{NodeId, RegionName};
+use crate::net::peers::extension::{PlanEarlyCollection, StartEarlyCollection, VolumeQuery};
 use crate::state::query::NodeInfo;
 use crate::util::audit::Outcome;
 
 const PLAN_PATH: &str = "/api/v1/garbage";
 const RUN_PATH: &str = "/api/v1/garbage/run";
+const NOW_PATH: &str = "/api/v1/garbage/now";
 const PAUSE_PATH: &str = "/api/v1/garbage/pause";
 
 pub fn routes() -> Vec<Route> {
@@ -40,7 +42,7 @@ pub fn routes() -> Vec<Route> {
                 "Preview garbage collection in each region, with the reasons for keeping \
                  unreferenced blobs; may take minutes",
             )
-            .response::<GarbagePlan>()
+            .response::<GarbageReport>()
             .query_param("region", "Limit the request to this region")
             .query_param(
                 "after",
@@ -57,6 +59,12 @@ pub fn routes() -> Vec<Route> {
         Route::post(RUN_PATH, run, Access::GlobalAdmin("gc-run"))
             .summary("Start garbage collection in every region; the grace period still applies")
             .response::<GarbageRuns>(),
+Route::get(NOW_PATH, plan_now, Access::GlobalAdmin("gc-plan"))
+    .summary("Preview garbage collection without the grace and link periods")
+    .response::<GarbagePlan>(),
+Route::post(NOW_PATH, run_now, Access::GlobalAdmin("gc-run-now"))
+    .summary("Start one pass without the grace and link periods; running backups and unfinished pushes may fail")
+    .response::<GarbageRuns>(),
         Route::put(PAUSE_PATH, pause, Access::GlobalAdmin("gc-pause"))
             .summary("Pause garbage collection in all regions")
             .response::<GarbagePaused>()
@@ -99,7 +107,7 @@ fn current_pause(api: &Api) -> Result<Option<GarbagePause>, ApiError> {
     }))
 }
 
-async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResult<GarbagePlan> {
+async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResult<GarbageReport> {
     let query = parse_query(query, HINT)?;
     let only: Option<RegionName> = parse_optional(query.region, HINT)?;
     let after: Option<Digest> = parse_optional(query.after, HINT)?;
@@ -115,6 +123,53 @@ async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResul
     let regions = nodes.iter().map(|node| async {
         let planned = node_plan(&api, node.id, request.clone()).await;
         region_garbage(node, planned, has_totals)
+    });
+    let plan = GarbagePlan {
+        regions: join_all(regions).await,
+        paused: current_pause(&api)?,
+    };
+    let volumes = nodes.iter().zip(&plan.regions).map(|(node, region)| async {
+        let volume = match api.local_registry(node.id) {
+            _ if !has_totals || region.error.is_some() => None,
+            Some(registry) => registry.volume_use().await.ok(),
+            None => api
+                .peers
+                .call_json(node.id, &VolumeQuery {}, PLAN_TIMEOUT)
+                .await
+                .ok(),
+        };
+        Some((region.node.clone(), volume?))
+    });
+    let volumes = join_all(volumes).await.into_iter().flatten().collect();
+    Ok(Json(GarbageReport { plan, volumes }))
+}
+
+async fn plan_now(State(api): State<Api>) -> ApiResult<GarbagePlan> {
+    let nodes = data_nodes(&api, None)?;
+    let regions = nodes.iter().map(|node| async {
+        let plan = match api.local_registry(node.id) {
+            Some(registry) => registry
+                .gc()
+                .plan_early()
+                .await
+                .map_err(|error| error.to_string()),
+            None => api
+                .peers
+                .call_json(node.id, &PlanEarlyCollection {}, PLAN_TIMEOUT)
+                .await
+                .map_err(|error| error.to_string()),
+        };
+        let count = |(stays, blobs, bytes)| peer::GarbageCount {
+            stays,
+            blobs,
+            bytes,
+        };
+        let plan = plan.map(|plan| peer::PlanCollectionResponse {
+            obstacle: plan.obstacle,
+            counts: plan.counts.into_iter().map(count).collect(),
+            ..Default::default()
+        });
+        region_garbage(node, plan, true)
     });
     Ok(Json(GarbagePlan {
         regions: join_all(regions).await,
@@ -187,24 +242,58 @@ fn describe_blob(blob: peer::GarbageThing) -> GarbageThing {
 }
 
 async fn progress(State(api): State<Api>) -> ApiResult<GarbageRuns> {
-    Ok(Json(query_regions(&api, false).await?))
+    Ok(Json(query_regions(&api, Start::Nothing).await?))
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Start {
+    Nothing,
+    Pass,
+    EarlyPass,
+}
+
+async fn run_now(State(api): State<Api>, caller: Caller) -> ApiResult<GarbageRuns> {
+    start(&api, &caller, Start::EarlyPass, "gc-run-now").await
 }
 
 async fn run(State(api): State<Api>, caller: Caller) -> ApiResult<GarbageRuns> {
-    let started = query_regions(&api, true).await?;
+    start(&api, &caller, Start::Pass, "gc-run").await
+}
+
+async fn start(
+    api: &Api,
+    caller: &Caller,
+    pass: Start,
+    action: &'static str,
+) -> ApiResult<GarbageRuns> {
+    let started = caller
+        .audit_if_canceled(action, "", query_regions(api, pass))
+        .await?;
     let running = started
         .regions
         .iter()
         .filter(|region| region.error.is_none());
     let running: Vec<&str> = running.map(|region| region.name.as_str()).collect();
-    caller.audit(caller.event("gc-run", running.join(" "), Outcome::Done));
+    caller.audit(caller.event(action, running.join(" "), Outcome::Done));
     Ok(Json(started))
 }
 
-/// Gets the progress of every data node, and also starts a pass on each if `start` is set.
-async fn query_regions(api: &Api, start: bool) -> Result<GarbageRuns, ApiError> {
+/// Gets the progress of every data node, after starting `pass` on each.
+async fn query_regions(api: &Api, pass: Start) -> Result<GarbageRuns, ApiError> {
     let nodes = data_nodes(api, None)?;
     let regions = nodes.iter().map(|node| async move {
+        if pass == Start::EarlyPass {
+            if let Some(registry) = api.local_registry(node.id) {
+                registry.gc().start_early();
+            } else if let Err(error) = api
+                .peers
+                .call_json(node.id, &StartEarlyCollection {}, PEER_TIMEOUT)
+                .await
+            {
+                return region_run(node, Err(error.to_string()));
+            }
+        }
+        let start = pass == Start::Pass;
         let response = match api.local_registry(node.id) {
             Some(registry) => Ok(registry.gc().progress(start)),
             None => {

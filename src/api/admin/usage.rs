@@ -1,5 +1,6 @@
 //! Storage and quota usage, for the prefixes that the caller administers.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use axum::Json;
@@ -9,7 +10,7 @@ use crate::api::admin::call::{
     Access, Api, ApiResult, Caller, PREFIX_PARAM, Page, PathParam, QueryParams, Route,
     invalid_image,
 };
-use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage};
+use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage, UsageReport};
 use crate::model::access::Pattern;
 use crate::model::policy::Prefix;
 use crate::state::View;
@@ -18,7 +19,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/usage", list, Access::Authenticated)
             .summary("List storage and quota usage by prefix")
-            .response::<Usage>()
+            .response::<UsageReport>()
             .query_param("last", "The `last` value of the previous page")
             .query_param("limit", "Maximum number of prefixes per page (up to 1000)"),
         Route::get(
@@ -33,12 +34,14 @@ pub fn routes() -> Vec<Route> {
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
+/// The number of blobs and tags for which one page measures the untagged images.
+const MAX_MEASURED_ITEMS: u64 = 50_000;
 
 async fn list(
     State(api): State<Api>,
     caller: Caller,
     query: QueryParams<Page>,
-) -> ApiResult<Usage> {
+) -> ApiResult<UsageReport> {
     let page = Page::parse(query)?;
     let limit = page.limit(MAX_PAGE_SIZE);
     let administered = caller.administers;
@@ -48,11 +51,30 @@ async fn list(
         let has_more = prefixes.len() > limit;
         prefixes.truncate(limit);
         let last = prefixes.last().filter(|_| has_more);
-        Ok(Usage {
+        let (mut rows, mut untagged, mut budget) = (
+            Vec::from_iter(&prefixes),
+            BTreeMap::new(),
+            MAX_MEASURED_ITEMS,
+        );
+        rows.sort_by_key(|row| {
+            (
+                row.quota_bytes.is_none(),
+                row.prefix.contains('/'),
+                row.blobs,
+            )
+        });
+        for row in rows {
+            untagged.extend(
+                view.untagged_use(&row.prefix, &mut budget)?
+                    .map(|it| (row.prefix.clone(), it)),
+            );
+        }
+        let usage = Usage {
             last: last.map(|row| row.prefix.clone()),
             prefixes,
             is_counting: view.is_backfilling_usage()?,
-        })
+        };
+        Ok(UsageReport { usage, untagged })
     });
     Ok(Json(walk.await?))
 }

@@ -178,7 +178,7 @@ async fn handle_repository_route(
             Ok(upload_response(StatusCode::NO_CONTENT, name, id, offset))
         }
         Route::AppendUpload(name, id) => {
-            let append = Step::Append(chunk_from_headers(&repository, request)?, body.stream());
+            let append = Step::Append(chunk_from_headers(request)?, body.stream());
             let offset = Box::pin(run_step(&repository, id, append)).await?;
             Ok(upload_response(StatusCode::ACCEPTED, name, id, offset))
         }

@@ -109,27 +109,24 @@ pub(super) async fn start_upload(
             .await?;
         return Ok(upload_response(StatusCode::ACCEPTED, &name, &id, 0));
     }
-    check_quota(&repository, request)?;
+    repository.check_room_for(content_length(request).unwrap_or(0))?;
     repository.put_blob(&digest, bytes).await?;
     Ok(blob_created(&name, &digest))
 }
 
-/// Rejects a body that cannot fit the quota before reading it. The registry checks again once it
-/// has the digest.
-fn check_quota(repository: &Repository, request: &Parts) -> Result<(), Failure> {
-    let length = headers::text(&request.headers, header::CONTENT_LENGTH);
-    let length = length.and_then(|length| length.parse().ok());
-    Ok(repository.check_room_for(length.unwrap_or(0))?)
+fn content_length(request: &Parts) -> Option<u64> {
+    headers::text(&request.headers, header::CONTENT_LENGTH)?
+        .parse()
+        .ok()
 }
 
-/// Returns the offset and length of the body of a PATCH or final PUT, and checks the quota.
-pub(super) fn chunk_from_headers(
-    repository: &Repository,
-    request: &Parts,
-) -> Result<Chunk, Failure> {
-    check_quota(repository, request)?;
+/// Returns the offset and length of the body of a PATCH or final PUT.
+pub(super) fn chunk_from_headers(request: &Parts) -> Result<Chunk, Failure> {
     let Some(text) = headers::text(&request.headers, header::CONTENT_RANGE) else {
-        return Ok(Chunk::default());
+        return Ok(Chunk {
+            at: None,
+            length: content_length(request),
+        });
     };
     let range = parse_chunk(text).ok_or_else(|| {
         let message = format!("invalid Content-Range {text:?}: expected <first>-<last>");
@@ -183,7 +180,7 @@ pub(super) async fn finish_upload(
         .first("digest")
         .ok_or_else(missing)?
         .parse()?;
-    let chunk = chunk_from_headers(&repository, request)?;
+    let chunk = chunk_from_headers(request)?;
     let finish = Step::Finish(chunk, body.stream(), digest.clone());
     run_step(&repository, id, finish).await?;
     Ok(blob_created(repository.name(), &digest))

@@ -1,6 +1,7 @@
 //! Serves the peer calls that have no gRPC method. Only members may make them.
 
 use std::fmt::Display;
+use std::io;
 
 use axum::extract::State;
 use axum::routing::post;
@@ -9,11 +10,26 @@ use http::StatusCode;
 
 use crate::api::peer::gate::Caller;
 use crate::model::pulls::PullQuery;
-use crate::net::peers::extension::JsonCall;
+use crate::net::peers::extension::{
+    ActivityQuery, JsonCall, PlanEarlyCollection, StartEarlyCollection, VolumeQuery,
+};
 use crate::registry::Registry;
 
 pub fn routes(registry: Registry) -> Router {
     route(|registry, query: PullQuery| async move { registry.pull_records().query(query).await })
+        .merge(route(|registry, _: VolumeQuery| async move {
+            registry.volume_use().await
+        }))
+        .merge(route(|registry, _: ActivityQuery| async move {
+            io::Result::Ok(registry.active_repositories())
+        }))
+        .merge(route(|registry, _: PlanEarlyCollection| async move {
+            registry.gc().plan_early().await
+        }))
+        .merge(route(|registry, _: StartEarlyCollection| async move {
+            registry.gc().start_early();
+            io::Result::Ok(())
+        }))
         .with_state(registry)
 }
 

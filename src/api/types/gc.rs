@@ -4,8 +4,12 @@
 //! grace period, while a repository has a link to it (permission to use it in a push), while a
 //! receipt (the node's promise to keep it for a push) is valid, or while it is in use.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::model::space::VolumeUse;
 
 /// A preview of garbage collection in each region. Response of `GET /api/v1/garbage`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -102,4 +106,14 @@ pub struct GarbageRun {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GarbagePaused {
     pub paused: Option<GarbagePause>,
+}
+
+/// Response of `GET /api/v1/garbage`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct GarbageReport {
+    #[serde(flatten)]
+    pub plan: GarbagePlan,
+    /// The blob volume of each node that reports it, by node ID. Empty if the request used `after`.
+    #[serde(default)]
+    pub volumes: BTreeMap<String, VolumeUse>,
 }

@@ -1,10 +1,13 @@
 //! API types for the image lifecycle: tag history, the recycle bin, retention, storage usage and
 //! legal holds.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::images::AllowedActions;
+use crate::model::space::UntaggedUse;
 
 /// Response of `GET /api/v1/history/REPOSITORY:TAG`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -221,4 +224,42 @@ pub struct Hold {
     pub digest: String,
     pub until_ms: u64,
     pub by: String,
+}
+
+/// Response of `GET /api/v1/usage`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Usage")]
+pub(crate) struct UsageReport {
+    #[serde(flatten)]
+    pub usage: Usage,
+    /// The untagged images by prefix. A prefix that is too large to measure is absent.
+    #[serde(default)]
+    pub untagged: BTreeMap<String, UntaggedUse>,
+}
+
+/// Response of `GET /api/v1/retention/PREFIX`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RetentionPlan")]
+pub(crate) struct RetentionPreview {
+    #[serde(flatten)]
+    pub plan: RetentionPlan,
+    /// Up to 100,000 untagged images, ordered by repository.
+    #[serde(default)]
+    pub untagged: Vec<UntaggedImage>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UntaggedImage {
+    pub repository: String,
+    pub digest: String,
+    /// Time until the `untagged` policy deletes the image; 0 if it is due, and null if it is protected or no policy applies.
+    pub seconds_left: Option<u64>,
+}
+
+/// Request body of `POST /api/v1/untagged/REPOSITORY`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExpireImages {
+    /// The untagged images to delete. Those that are not due are kept.
+    pub digests: Vec<String>,
 }

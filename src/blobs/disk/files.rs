@@ -297,6 +297,23 @@ pub fn count(root: &Path) -> io::Result<(u64, u64)> {
     Ok((files, bytes))
 }
 
+/// Returns the space that the files below `dir` occupy. A file that disappears meanwhile counts as empty.
+pub(crate) fn directory_bytes(dir: &Path) -> io::Result<u64> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    let mut bytes = 0;
+    for entry in entries {
+        let entry = entry?;
+        bytes += match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path())?,
+            metadata => metadata.map_or(0, |it| it.blocks() * 512),
+        };
+    }
+    Ok(bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::FileTimes;

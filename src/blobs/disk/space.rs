@@ -1,33 +1,46 @@
-//! Checks the free space for uploads. If the volume caches a bucket, cached data is evicted to free
-//! more.
+//! Checks the free space for uploads. To free more, it evicts the cached data of a bucket, and then asks
+//! the registry to reclaim space.
 
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::volume::Volume;
 
 /// Eviction starts this early, because an upload writes a few batches between two checks.
-pub(in crate::blobs) const HEADROOM_BYTES: u64 = 4 << 20;
+pub(crate) const HEADROOM_BYTES: u64 = 4 << 20;
+
+/// How long a write waits for the registry to reclaim space.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The bytes that a write needs, and a sender that is dropped after the attempt to free them.
+pub(crate) type SpaceRequest = (u64, oneshot::Sender<()>);
 
 /// Tries to free space for the given number of bytes.
 type Evict = Box<dyn Fn(u64) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Checks free space, and holds the eviction callback that the blob store registers.
 #[derive(Clone)]
-pub(in crate::blobs) struct SpaceManager {
+pub(crate) struct SpaceManager {
     volume: Volume,
     evict: Arc<OnceLock<Evict>>,
+    requests: Arc<OnceLock<mpsc::Sender<SpaceRequest>>>,
 }
 
 impl SpaceManager {
     pub fn new(volume: &Volume) -> SpaceManager {
         let (volume, evict) = (volume.clone(), Arc::default());
-        SpaceManager { volume, evict }
+        SpaceManager {
+            volume,
+            evict,
+            requests: Arc::default(),
+        }
     }
 
     pub fn volume(&self) -> &Volume {
@@ -48,7 +61,30 @@ impl SpaceManager {
         if let Some(evict) = self.evict.get() {
             self.volume.guard(evict(wanted)).await?;
         }
+        if self
+            .check(path, wanted)
+            .await
+            .is_err_and(|error| durability::is_full(&error))
+        {
+            self.reclaim(wanted).await;
+        }
         self.check(path, bytes).await
+    }
+
+    pub fn set_reclaimer(&self, requests: mpsc::Sender<SpaceRequest>) {
+        self.requests.get_or_init(|| requests);
+    }
+
+    /// Waits for one attempt of the registry to make room for `bytes`.
+    pub async fn reclaim(&self, bytes: u64) {
+        let (done, attempt) = oneshot::channel();
+        if self
+            .requests
+            .get()
+            .is_some_and(|it| it.try_send((bytes, done)).is_ok())
+        {
+            let _ = tokio::time::timeout(RECLAIM_TIMEOUT, attempt).await;
+        }
     }
 
     /// Like [`Self::ensure`], without eviction.

@@ -52,7 +52,7 @@ impl Staging {
         }
     }
 
-    pub(in crate::blobs) fn space(&self) -> &SpaceManager {
+    pub(crate) fn space(&self) -> &SpaceManager {
         &self.space
     }
 
@@ -148,6 +148,13 @@ impl Staging {
     pub(crate) async fn look_up_parked_len(&self, name: &str) -> io::Result<Option<u64>> {
         let file = lookup::metadata(&self.dir.join(name)).await?;
         Ok(file.map(|file| file.len()))
+    }
+
+    /// Frees the space of a parked file at once, even if it is still open.
+    pub(crate) async fn truncate(&self, name: &str) -> io::Result<()> {
+        let path = self.dir.join(name);
+        let truncate = move || File::options().write(true).open(path)?.set_len(0);
+        self.space.volume().guarded_write(truncate).await
     }
 
     /// Removes a parked file in the background.

@@ -14,10 +14,15 @@ use crate::cli::output::{Failure, Format};
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::{output, passes};
 
-const GC_RUN_PATH: &str = "/api/v1/garbage/run";
+pub const GC_RUN_PATH: &str = "/api/v1/garbage/run";
 
-pub async fn run(client: &Client, timeout: Duration, format: Format) -> Result<(), Failure> {
-    let initial: GarbageRuns = client.call(Method::POST, GC_RUN_PATH).await?;
+pub async fn run(
+    client: &Client,
+    path: &str,
+    timeout: Duration,
+    format: Format,
+) -> Result<(), Failure> {
+    let initial: GarbageRuns = client.call(Method::POST, path).await?;
     let regions = passes::wait(client, GC_RUN_PATH, initial.regions, timeout).await?;
     let runs = GarbageRuns { regions };
     format.show(&runs, render)?;

@@ -14,19 +14,25 @@ use crate::cli::output::{Failure, Format};
 pub enum Command {
     /// Preview garbage collection
     ///
-    /// Shows what each region would delete and why other unreferenced blobs are kept. Changes nothing.
+    /// Shows what each region would delete, why other unreferenced blobs are kept, and what else uses its volume. Changes nothing.
     #[command(after_help = "Examples:\n  \
         roadstead gc plan\n  \
         roadstead gc plan --region r1 --list")]
     Plan(plan::Args),
     /// Run garbage collection in all regions now
     ///
-    /// Blobs that were added or referenced within the grace period are kept.
-    #[command(after_help = "Examples:\n  roadstead gc run --timeout 2h")]
+    /// Blobs that were added or referenced within the grace period are kept, unless you pass --now.
+    #[command(after_help = "Examples:\n  roadstead gc run --timeout 2h\n  roadstead gc run --now")]
     Run {
         /// Stop waiting after this time; garbage collection continues in the background
         #[arg(long, value_parser = output::duration, default_value = "1h", value_name = "TIME")]
         timeout: Duration,
+        /// Free the space of deleted images without the grace period; shows a preview and asks first
+        #[arg(long)]
+        now: bool,
+        /// Skip the confirmation prompt of --now
+        #[arg(long, requires = "now")]
+        yes: bool,
     },
     /// Pause garbage collection, retention, recycle bin expiry and cache eviction in all regions
     Pause,
@@ -37,7 +43,17 @@ pub enum Command {
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     match command {
         Command::Plan(args) => plan::run(args, client, format).await,
-        Command::Run { timeout } => collect::run(&client, timeout, format).await,
+        Command::Run { timeout, now, yes } => {
+            if now && !plan::confirm_now(client.clone(), yes, format).await? {
+                return Ok(());
+            }
+            let path = if now {
+                plan::GC_NOW_PATH
+            } else {
+                collect::GC_RUN_PATH
+            };
+            collect::run(&client, path, timeout, format).await
+        }
         Command::Pause => set_paused(Method::PUT, &client, format).await,
         Command::Resume => set_paused(Method::DELETE, &client, format).await,
     }

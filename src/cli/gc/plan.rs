@@ -4,7 +4,7 @@
 //! deleted, and `stays` totals those that are kept, by reason (`why`). `obstacle` is the reason why
 //! garbage collection is blocked.
 
-use crate::api::types::{GarbageCount, GarbagePlan, GarbageThing, RegionGarbage};
+use crate::api::types::{GarbageCount, GarbagePlan, GarbageReport, GarbageThing, RegionGarbage};
 use crate::cli::connection::{Client, FILE_SCAN_TIMEOUT};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -12,6 +12,7 @@ use crate::cli::passes::ensure_all_responded;
 use crate::model::topology::RegionName;
 
 const GC_PLAN_PATH: &str = "/api/v1/garbage";
+pub const GC_NOW_PATH: &str = "/api/v1/garbage/now";
 /// The number of blobs requested per page with `--list`.
 const PAGE_SIZE: usize = 1000;
 
@@ -32,16 +33,103 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     if let Some(region) = &args.region {
         path += &format!("&region={region}");
     }
-    let mut plan: GarbagePlan = client.get(&path).await?;
+    let mut report: GarbageReport = client.get(&path).await?;
     if args.list {
-        for region in &mut plan.regions {
+        for region in &mut report.plan.regions {
             fetch_remaining_pages(&client, region).await?;
         }
     }
-    format.show(&plan, |plan| render(plan, args.list))?;
-    let unresponsive = plan.regions.iter().filter(|region| region.error.is_some());
+    format.show(&report, |report| {
+        render_volumes(report) + &render(&report.plan, args.list)
+    })?;
+    let unresponsive = report
+        .plan
+        .regions
+        .iter()
+        .filter(|region| region.error.is_some());
     let unresponsive: Vec<&str> = unresponsive.map(|region| region.name.as_str()).collect();
     ensure_all_responded(&unresponsive)
+}
+
+/// Shows what `gc run --now` would delete, and asks for confirmation.
+pub async fn confirm_now(client: Client, yes: bool, format: Format) -> Result<bool, Failure> {
+    let plan: GarbagePlan = client
+        .with_timeout(FILE_SCAN_TIMEOUT)
+        .get(GC_NOW_PATH)
+        .await?;
+    let preview = render_garbage(&plan, false).trim_end().to_owned()
+        + "\n\n\
+        warning: this is irreversible. Only the grace period protects a running backup, so let backups finish first.\n\
+        Metadata-only backups and the undo of a recovery may need these blobs too. Unfinished pushes may have to upload layers again.\n\
+        Images in the recycle bin keep their blobs until `roadstead recycle-bin empty REPO`.\n";
+    if format == Format::Table {
+        output::print(&preview)?;
+    } else if !yes {
+        return Err(Failure::refused(
+            preview,
+            "with `-o json`, confirm with `--yes`",
+        ));
+    }
+    output::confirm("Delete these blobs now?", yes)
+}
+
+fn render_volumes(report: &GarbageReport) -> String {
+    let (mut volumes, mut uploads) = (Vec::new(), Vec::new());
+    for region in &report.plan.regions {
+        let Some(it) = report.volumes.get(&region.node) else {
+            volumes.push(vec![region.name.clone(), "not reported".to_owned()]);
+            continue;
+        };
+        let parts = [
+            it.total,
+            it.blobs,
+            it.incoming,
+            it.quarantine,
+            it.other,
+            it.reserved,
+            it.free,
+        ];
+        volumes.push(
+            [region.name.clone()]
+                .into_iter()
+                .chain(parts.map(output::bytes))
+                .collect(),
+        );
+        uploads.extend(it.uploads.iter().map(|upload| {
+            let owner = upload.owner.clone();
+            vec![
+                region.name.clone(),
+                owner.repository,
+                owner.account,
+                upload.count.to_string(),
+                output::bytes(upload.bytes),
+            ]
+        }));
+    }
+    let header = [
+        "REGION",
+        "VOLUME",
+        "BLOBS",
+        "INCOMING",
+        "QUARANTINE",
+        "OTHER",
+        "RESERVED",
+        "FREE",
+    ];
+    let mut text = output::table(&header, volumes) + "\n";
+    if !uploads.is_empty() {
+        text += &(output::table(
+            &[
+                "REGION",
+                "REPOSITORY",
+                "ACCOUNT",
+                "UNFINISHED UPLOADS",
+                "BYTES",
+            ],
+            uploads,
+        ) + "\n");
+    }
+    text
 }
 
 /// Fetches the remaining pages of a node's blob list and appends them to `region`.
@@ -66,7 +154,7 @@ async fn fetch_remaining_pages(client: &Client, region: &mut RegionGarbage) -> R
     Ok(())
 }
 
-fn render(plan: &GarbagePlan, list_blobs: bool) -> String {
+fn render_garbage(plan: &GarbagePlan, list_blobs: bool) -> String {
     let row = |region: &RegionGarbage| {
         let to_delete = region.goes.unwrap_or_default();
         let mut kept = GarbageCount::default();
@@ -109,9 +197,16 @@ fn render(plan: &GarbagePlan, list_blobs: bool) -> String {
         let header = ["REGION", "BLOB", "BYTES", "KEPT", "TIME LEFT", "LINKED BY"];
         text += &format!("\n\n{}", output::table(&header, blobs.collect()));
     }
+    text
+}
+
+fn render(plan: &GarbagePlan, list_blobs: bool) -> String {
+    let text = render_garbage(plan, list_blobs);
     match &plan.paused {
         Some(_) => text + "\ngarbage collection is paused; to resume: roadstead gc resume\n",
-        None => text + "\ngarbage collection runs automatically; to run it now: roadstead gc run\n",
+        None => {
+            text + "\ngarbage collection runs automatically; to run it now: roadstead gc run\nto skip the grace period: roadstead gc run --now\n"
+        }
     }
 }
 
@@ -140,7 +235,10 @@ fn describe_keep_reason(reason: &str, grace_seconds: Option<u64>) -> String {
             "uploaded, mounted or requested by a client that may still reference them in a push"
                 .to_owned()
         }
-        "receipt" => "reserved by this region for a push that may be in progress".to_owned(),
+        "receipt" => {
+            "reserved by this region for a push that may be in progress, for up to 15 minutes"
+                .to_owned()
+        }
         "in-use" => "currently being fetched or sent".to_owned(),
         reason => reason.to_owned(),
     }

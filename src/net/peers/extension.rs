@@ -13,6 +13,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::pulls::{NodePulls, PullQuery};
 use crate::model::rollout::Rollout;
+use crate::model::space::{EarlyPlan, VolumeUse};
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::error::PeerError;
@@ -57,6 +58,42 @@ pub(crate) trait JsonCall: Serialize + DeserializeOwned + Send + Sync + 'static 
 impl JsonCall for PullQuery {
     const PATH: &'static str = "/pulls";
     type Response = NodePulls;
+}
+
+/// Asks how a node's blob volume is used.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VolumeQuery {}
+
+impl JsonCall for VolumeQuery {
+    const PATH: &'static str = "/volume";
+    type Response = VolumeUse;
+}
+
+/// Asks for the repositories with recent push activity on a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ActivityQuery {}
+
+impl JsonCall for ActivityQuery {
+    const PATH: &'static str = "/push-activity";
+    type Response = Vec<String>;
+}
+
+/// Previews `gc run --now`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PlanEarlyCollection {}
+
+impl JsonCall for PlanEarlyCollection {
+    const PATH: &'static str = "/early-collection/plan";
+    type Response = EarlyPlan;
+}
+
+/// Starts the pass of `gc run --now`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StartEarlyCollection {}
+
+impl JsonCall for StartEarlyCollection {
+    const PATH: &'static str = "/early-collection";
+    type Response = ();
 }
 
 impl Peers {

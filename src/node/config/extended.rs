@@ -9,6 +9,8 @@ use crate::node::config::values::peer_address;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extended {
+    /// Whether the metrics name the top-level prefixes.
+    pub usage_metrics: Option<bool>,
     /// The nodes in `cluster.regions`. The first one founds the cluster, and the first of each
     /// region creates that region.
     pub nodes: Vec<ListedNode>,

@@ -294,6 +294,13 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.ops_listen, listen(v)),
     ),
     key(
+        "ops",
+        "usage_metrics",
+        default("false"),
+        "Export the storage usage of each top-level prefix. Anyone who can reach the listener then sees their names.",
+        |d, v| put(&mut d.extended.usage_metrics, boolean(v)),
+    ),
+    key(
         "raft",
         "profile",
         default("\"continental\""),

@@ -20,8 +20,9 @@ use std::time::Duration;
 use crate::blobs::{BlobStore, SHARD_COUNT};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
+use crate::model::space::EarlyPlan;
 use crate::registry::error::Error;
-use crate::registry::gc::decision::{FileFacts, Reason, reason_to_keep};
+use crate::registry::gc::decision::{FileFacts, Periods, Reason, reason_to_keep};
 use crate::registry::gc::passes::Passes;
 use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
@@ -135,13 +136,18 @@ impl GarbageCollector {
         if is_stopped()? {
             return Ok(());
         }
+        let periods = if passes.is_early() {
+            Periods::Never
+        } else {
+            Periods::Always
+        };
         let mut candidates = self.candidates.begin().filter(|_| !is_waiting);
         for shard in 0..SHARD_COUNT {
             let digests = self.node.take_shard(&mut candidates, shard).await?;
             for digest in &digests {
                 passes.update(|pass| pass.scanned += 1);
                 if self.node.view().blob_references(digest)?.refs == 0
-                    && let Some(size) = self.collect(digest).await?
+                    && let Some(size) = self.collect(digest, periods).await?
                 {
                     passes.update(|pass| {
                         pass.blobs += 1;
@@ -166,7 +172,7 @@ impl GarbageCollector {
     }
 
     /// Returns the reason why this node may not delete garbage now, if any.
-    fn obstacle(&self) -> io::Result<Option<String>> {
+    pub fn obstacle(&self) -> io::Result<Option<String>> {
         if let Some(pause) = self.node.view().collection_pause()? {
             let reason = format!("garbage collection was paused by {}", pause.actor);
             return Ok(Some(reason));
@@ -234,12 +240,22 @@ impl GarbageCollector {
     }
 
     /// Decides whether a file is garbage. Retries if the log advanced while the facts were read.
-    fn evaluate(&self, digest: &Digest) -> io::Result<Evaluation> {
+    fn evaluate(&self, digest: &Digest, periods: Periods) -> io::Result<Evaluation> {
         let mut attempts = 0;
         loop {
             let index = self.node.view().applied_index()?;
             let (facts, repository) = self.gather_facts(digest)?;
-            let mut keep = reason_to_keep(&facts);
+            let has_periods = match periods {
+                Periods::Always => true,
+                // A blob's record outlasts its last reference by the grace period.
+                Periods::IfOnceReferenced => self.node.view().blob_size(digest)?.is_some(),
+                Periods::Never => false,
+            };
+            let mut keep = reason_to_keep(&if has_periods {
+                facts
+            } else {
+                facts.without_periods()
+            });
             if keep.is_none() && self.node.view().applied_index()? != index {
                 attempts += 1;
                 if attempts < MAX_EVALUATIONS {
@@ -257,12 +273,12 @@ impl GarbageCollector {
     }
 
     /// Deletes a file if it is garbage, and returns its size, or `None` if it was not deleted.
-    async fn collect(&self, digest: &Digest) -> Result<Option<u64>, Error> {
+    pub async fn collect(&self, digest: &Digest, periods: Periods) -> Result<Option<u64>, Error> {
         let _lock = self.node.blobs.lock(digest).await;
         let Some(size) = self.node.blobs.stat(digest).await? else {
             return Ok(None);
         };
-        let evaluation = self.evaluate(digest)?;
+        let evaluation = self.evaluate(digest, periods)?;
         let (facts, index) = (evaluation.facts, evaluation.index);
         if facts.stored_ms.is_none() && !facts.is_named {
             self.local.set_stored_ms(digest, facts.now_ms)?;
@@ -274,8 +290,13 @@ impl GarbageCollector {
         let event =
             |outcome| Event::new(AUDIT_ACTOR, "collect-garbage", digest, outcome).at_index(index);
         let stored_ms = facts.stored_ms.unwrap_or_default();
+        let cause = match periods {
+            Periods::Always => "",
+            Periods::IfOnceReferenced => "; reclaimed from an abandoned push",
+            Periods::Never => "; gc run --now",
+        };
         let detail = format!(
-            "{size} bytes; at log time {} ms: unreferenced since {} ms, stored since {stored_ms} ms",
+            "{size} bytes; at log time {} ms: unreferenced since {} ms, stored since {stored_ms} ms{cause}",
             facts.now_ms, facts.zero_since_ms
         );
         self.audit.write(event(Outcome::Done).with_detail(detail));
@@ -309,6 +330,32 @@ impl GarbageCollector {
         after: Option<&Digest>,
         limit: usize,
     ) -> Result<peer::PlanCollectionResponse, Error> {
+        self.plan_with(after, limit, Periods::Always).await
+    }
+
+    /// Requests one pass without the grace and link periods. If an obstacle stops it, it is not repeated.
+    pub fn start_early(&self) {
+        self.passes.request_early();
+    }
+
+    pub async fn plan_early(&self) -> Result<EarlyPlan, Error> {
+        let plan = self.plan_with(None, 0, Periods::Never).await?;
+        let counts = plan
+            .counts
+            .into_iter()
+            .map(|it| (it.stays, it.blobs, it.bytes));
+        Ok(EarlyPlan {
+            obstacle: plan.obstacle,
+            counts: counts.collect(),
+        })
+    }
+
+    async fn plan_with(
+        &self,
+        after: Option<&Digest>,
+        limit: usize,
+        periods: Periods,
+    ) -> Result<peer::PlanCollectionResponse, Error> {
         let _lock = self.local.scan_lock.lock().await;
         let mut plan = peer::PlanCollectionResponse {
             obstacle: self.obstacle()?.unwrap_or_default(),
@@ -326,7 +373,7 @@ impl GarbageCollector {
                 if scanned % PAGE_SIZE == 0 {
                     tokio::task::yield_now().await;
                 }
-                let Some((entry, keep)) = self.plan_entry(&digest).await? else {
+                let Some((entry, keep)) = self.plan_entry(&digest, periods).await? else {
                     continue;
                 };
                 let (blobs, bytes) = counts.entry(keep).or_default();
@@ -358,6 +405,7 @@ impl GarbageCollector {
     async fn plan_entry(
         &self,
         digest: &Digest,
+        periods: Periods,
     ) -> Result<Option<(peer::GarbageThing, Option<Reason>)>, Error> {
         if self.node.view().blob_references(digest)?.refs > 0 {
             return Ok(None);
@@ -365,7 +413,7 @@ impl GarbageCollector {
         let Some(size) = self.node.blobs.stat(digest).await? else {
             return Ok(None);
         };
-        let evaluation = self.evaluate(digest)?;
+        let evaluation = self.evaluate(digest, periods)?;
         let (facts, repository) = (evaluation.facts, evaluation.repository);
         let (reason, until_ms) = evaluation.keep.unzip();
         if reason == Some(Reason::Named) {

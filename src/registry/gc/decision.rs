@@ -3,6 +3,7 @@
 //! Invariant (G4): a file is deleted only if no manifest references it, no transfer uses it, no
 //! receipt pins it, no repository links it, and the grace period has passed since both its arrival
 //! and the removal of its last reference. An unknown arrival time keeps the file.
+//! [`Periods`] lists the two exceptions.
 //!
 //! A local link lets a repository use a blob that none of its manifests references yet.
 
@@ -53,6 +54,29 @@ pub struct FileFacts {
     pub pinned_until_ms: u64,
     /// When the last local link expires, or 0 if there is none.
     pub linked_until_ms: u64,
+}
+
+/// The files to which the grace and link periods apply. All other reasons always apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Periods {
+    Always,
+    /// Reclaims an abandoned push.
+    IfOnceReferenced,
+    /// `gc run --now`.
+    Never,
+}
+
+impl FileFacts {
+    /// Returns the facts as they are once the grace and link periods have ended.
+    pub(crate) fn without_periods(self) -> FileFacts {
+        FileFacts {
+            grace_ms: 0,
+            zero_since_ms: 0,
+            stored_ms: Some(0),
+            linked_until_ms: 0,
+            ..self
+        }
+    }
 }
 
 /// Returns the longest-lasting reason to keep a file and the log time until which it applies, or

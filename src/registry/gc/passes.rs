@@ -34,6 +34,8 @@ pub(crate) struct Passes {
 struct PassCounters {
     /// The number of the latest requested pass.
     requested: u64,
+    /// The number of the latest pass that `gc run --now` requested.
+    early: u64,
     started: u64,
     ended: u64,
     /// The running pass, or else the last one.
@@ -80,6 +82,20 @@ impl Passes {
         self.passes
             .send_modify(|passes| passes.requested = passes.started + 1);
         self.passes.borrow().requested
+    }
+
+    /// Requests one pass without the grace and link periods.
+    pub fn request_early(&self) {
+        self.passes.send_modify(|passes| {
+            passes.requested = passes.started + 1;
+            passes.early = passes.requested;
+        });
+    }
+
+    /// Returns whether [`Self::request_early`] requested the running pass.
+    pub fn is_early(&self) -> bool {
+        let passes = self.passes.borrow();
+        passes.early == passes.started
     }
 
     /// Waits for one interval, or until a pass is requested.

@@ -3,3 +3,4 @@
 pub(super) mod lookup;
 mod presence;
 pub(super) mod table;
+mod unfinished;

@@ -12,6 +12,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -20,6 +21,7 @@ use crate::db::kv::Batch;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::LinkRecord;
 use crate::registry::links::presence::Presence;
+use crate::registry::links::unfinished::UnfinishedPushes;
 use crate::registry::local::blobs::stored_key;
 use crate::registry::local::node::LocalNode;
 use crate::util::disk_io::may_block;
@@ -75,6 +77,7 @@ fn is_alive(link: &LinkRecord, now_ms: u64, unlinked_at: u64) -> bool {
 pub(crate) struct Links {
     pub(super) node: Arc<LocalNode>,
     pub presence: Presence,
+    pub unfinished: UnfinishedPushes,
     /// The grace period of garbage collection, from which a link's lifetime derives.
     grace_ms: u64,
 }
@@ -85,8 +88,28 @@ impl Links {
         Ok(Arc::new(Self {
             presence: Presence::new(node.metadata.clone(), grace_ms)?,
             node: node.clone(),
+            unfinished: UnfinishedPushes::default(),
             grace_ms,
         }))
+    }
+
+    /// Records a blob that a push has stored on this node.
+    pub fn record_pushed(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        size: u64,
+    ) -> io::Result<()> {
+        self.unfinished.record_activity(repository);
+        self.unfinished
+            .add(repository, digest, size, self.node.view().log_time_ms()?);
+        Ok(())
+    }
+
+    /// Returns the repositories with push activity on this node within the lifetime of a receipt.
+    pub fn active_repositories(&self) -> Vec<String> {
+        self.unfinished
+            .active_within(Duration::from_millis(self.node.blobs.pins().ttl_ms()))
     }
 
     /// Writes `batch` and a link with a full lifetime, without syncing the link or lowering its log
@@ -225,6 +248,7 @@ impl Links {
         let Some(size) = self.node.blobs.stat(digest).await? else {
             return Ok(None);
         };
+        self.unfinished.record_activity(repository);
         let renew_before_ms = self.node.view().log_time_ms()? + renewal_threshold_ms(self.grace_ms);
         if link.is_none_or(|link| link.expires_at_ms < renew_before_ms) {
             // Keep the old index, because a delete may have been applied since the check.
@@ -270,7 +294,11 @@ impl Links {
     }
 
     /// Returns up to `limit` repositories with a local link to the blob, including expired links.
-    fn locally_linked_to(&self, digest: &Digest, limit: usize) -> io::Result<Vec<RepositoryName>> {
+    pub fn locally_linked_to(
+        &self,
+        digest: &Digest,
+        limit: usize,
+    ) -> io::Result<Vec<RepositoryName>> {
         let key_prefix = prefix(digest);
         let local = self.node.metadata.local();
         let stored = local.prefix_page(&key_prefix, None, limit)?;
@@ -336,6 +364,7 @@ impl Links {
         let links = local.all(&prefix(digest))?;
         let mut batch = Batch::default();
         links.iter().for_each(|(key, _)| batch.delete(key.to_vec()));
+        self.unfinished.remove(digest);
         batch.delete(stored_key(digest));
         local.apply(batch)
     }

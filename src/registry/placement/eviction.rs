@@ -157,8 +157,7 @@ impl Evictor {
         if limit.is_none() && excess(0, None, disk) == 0 {
             return Ok(None);
         }
-        let is_pinned = self.node.view().log_time_ms()? <= self.gc.pinned_until_ms();
-        if is_pinned || !self.node.is_inventory_registered()? || !self.node.metadata.is_current() {
+        if !self.may_evict()? {
             return Ok(None);
         }
         // A round finishes only if the cache is within its limit.
@@ -166,12 +165,36 @@ impl Evictor {
             added.finish();
             return Ok(None);
         }
-        let mut candidates = self.candidates().await?;
+        let candidates = self.candidates().await?;
         let excess = excess(candidates.bytes, limit, disk);
         if excess == 0 || candidates.copies.is_empty() {
             added.finish();
             return Ok(None);
         }
+        self.evict_oldest(candidates, excess).await.map(Some)
+    }
+
+    fn may_evict(&self) -> Result<bool, Error> {
+        let is_pinned = self.node.view().log_time_ms()? <= self.gc.pinned_until_ms();
+        Ok(!is_pinned && self.node.is_inventory_registered()? && self.node.metadata.is_current())
+    }
+
+    /// Tries to evict `bytes` of cached copies now.
+    pub async fn evict_for(&self, bytes: u64) -> Result<(), Error> {
+        if self.may_evict()? {
+            let candidates = self.candidates().await?;
+            if !candidates.copies.is_empty() {
+                self.evict_oldest(candidates, bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn cached_bytes(&self) -> Result<u64, Error> {
+        Ok(self.candidates().await?.bytes)
+    }
+
+    async fn evict_oldest(&self, mut candidates: Candidates, excess: u64) -> Result<u64, Error> {
         candidates.sort();
         let (mut bytes, mut blobs, mut evicted) = (0, 0, Vec::new());
         for copy in candidates.copies {
@@ -199,7 +222,7 @@ impl Evictor {
             excess,
             "evicted cached blobs"
         );
-        Ok(Some(bytes))
+        Ok(bytes)
     }
 
     /// Collects this node's cached copies with the time of their last use.

@@ -102,8 +102,15 @@ impl IncomingReplicas {
 
     /// Drops the transfers that are idle.
     pub fn sweep(&self) {
+        self.drop_idle(IDLE_TIMEOUT);
+    }
+
+    /// Drops the transfers that have been idle for `time`, and returns their size.
+    pub fn drop_idle(&self, time: Duration) -> u64 {
         let mut replicas = self.replicas();
-        replicas.retain(|_, replica| !replica.is_idle_for(IDLE_TIMEOUT));
+        let idle = replicas.extract_if(|_, replica| replica.is_idle_for(time));
+        idle.filter_map(|(_, replica)| Some(replica.assembly.get()?.bytes()))
+            .sum()
     }
 
     pub(super) fn remove(&self, id: &str) {

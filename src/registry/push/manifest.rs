@@ -280,6 +280,7 @@ impl ManifestWriter {
         } else {
             Ack::Policy
         };
+        self.links.unfinished.record_activity(&name);
         let is_pull = is_fetched && !is_recommit;
         loop {
             let wait = if is_pull {
@@ -310,6 +311,9 @@ impl ManifestWriter {
             let commit = async move { node.metadata.commit(put, budget).await };
             match self.node.tasks.run_to_completion(commit).await {
                 Ok(index) => {
+                    present
+                        .iter()
+                        .for_each(|blob| self.links.unfinished.remove(&blob.digest));
                     let nearly_full = self.node.view().quota_warning(&name)?;
                     return Ok(ManifestPut {
                         digest,
@@ -325,6 +329,13 @@ impl ManifestWriter {
                 {
                     let absent = absent.into_iter().map(|blob| blob.digest);
                     return Err(Error::ReferencesUnknown(absent.collect()));
+                }
+                Err(WriteError::Refused(refusal, _))
+                    if refusal.reason() == pb::Reason::Quota && !is_fetched =>
+                {
+                    return Err(Error::Denied(
+                        refusal.message + &self.node.view().untagged_hint(&name)?,
+                    ));
                 }
                 Err(WriteError::Refused(refusal, _)) => return Err(refusal.into()),
                 Err(WriteError::Failed(error)) => return Err(error.into()),

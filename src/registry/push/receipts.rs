@@ -283,7 +283,9 @@ impl Replicator {
                         "no other region is reachable and has working storage; push again when \
                          `roadstead status` shows that more regions are up"
                     }
-                    _ => "replication is not making progress; push again later",
+                    _ => {
+                        "replication is not making progress; push again later, and check `roadstead status` for a full disk"
+                    }
                 };
                 return Err(Error::Unavailable(format!(
                     "{} of {} blobs are stored in fewer than {needed} regions: {reason}",

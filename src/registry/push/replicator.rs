@@ -53,7 +53,7 @@ pub(crate) struct Replicator {
     pub(super) fetcher: Arc<BlobFetcher>,
     pub(super) deltas: Arc<Deltas>,
     pub transfers: Transfers,
-    incoming: IncomingReplicas,
+    pub incoming: IncomingReplicas,
 }
 
 impl Replicator {
@@ -291,6 +291,7 @@ impl Replicator {
         let store = async move {
             replicator.local.store(upload, &digest).await?;
             replicator.links.create(&repository, &digest, index).await?;
+            replicator.links.record_pushed(&repository, &digest, size)?;
             let receipt = replicator.local.issue_receipt(&digest).await?;
             receipt.ok_or_else(|| {
                 Error::Unavailable("this node is not ready to confirm replicas yet".to_owned())

@@ -207,7 +207,7 @@ pub fn answer(result: Result<u64, Error>) -> Result<peer::UploadAnswer, Error> {
         Error::ClientGone(_) => Why::ClientGone,
         Error::DiskFull => Why::DiskFull,
         Error::Denied(_) => Why::Denied,
-        Error::Unavailable(_) => Why::Unavailable,
+        Error::Unavailable(_) | Error::TooMany(_) => Why::Unavailable,
         other => return Err(other),
     };
     refused.set_why(reason);

@@ -2,6 +2,7 @@
 
 pub(super) mod forward;
 mod known;
+mod limits;
 pub(super) mod service;
 #[cfg(test)]
 mod service_tests;

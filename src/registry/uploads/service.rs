@@ -4,7 +4,7 @@
 //! - A session's data is appended in order, by one request at a time, and is streamed to other
 //!   regions as it arrives.
 //! - An acknowledged chunk is synced, and so is its session's record. A rejected chunk leaves the
-//!   session unchanged.
+//!   session unchanged, unless the upload exceeds a limit, which ends the session.
 //! - An upload is acknowledged only after the blob is stored, synced and linked, on this node or in
 //!   a region that may store it (D2).
 //!
@@ -116,8 +116,10 @@ impl Uploads {
         if open.known.is_empty() {
             self.replicator.start_streaming(&mut open.transfers)?;
         }
+        let usage = self.sessions.add_single(name, principal);
         while let Some(bytes) = body.try_next().await.map_err(Error::ClientGone)? {
             open.append(bytes).await?;
+            self.grow(name, &usage, open.upload.len()).await?;
         }
         self.commit(open, digest).await
     }
@@ -298,8 +300,39 @@ impl Uploads {
         }
     }
 
-    /// Appends a chunk, after checking its declared offset and length.
+    /// Appends a chunk, and ends the session if its upload can never be accepted.
     async fn append(
+        &self,
+        name: &RepositoryName,
+        session: &Session,
+        state: &mut State,
+        chunk: Chunk,
+        body: ByteStream,
+    ) -> Result<(), Error> {
+        let result = self.append_chunk(name, session, state, chunk, body).await;
+        session.touch();
+        let is_interrupted = matches!(result, Err(Error::ClientGone(_) | Error::DiskFull));
+        session
+            .is_interrupted
+            .store(is_interrupted, Ordering::Relaxed);
+        let size = session
+            .length
+            .load(Ordering::Relaxed)
+            .max(chunk.length.unwrap_or(0));
+        let is_hopeless = match result {
+            Err(Error::Denied(_) | Error::TooMany(_)) => true,
+            // The file system and the metadata take some of the capacity.
+            Err(Error::DiskFull) => size >= self.capacity() / 10 * 9,
+            _ => false,
+        };
+        if is_hopeless {
+            self.abort(session, state).await?;
+        }
+        result
+    }
+
+    /// Appends a chunk, after checking its declared offset and length.
+    async fn append_chunk(
         &self,
         name: &RepositoryName,
         session: &Session,
@@ -327,6 +360,9 @@ impl Uploads {
             return Err(Error::UploadOffset { expected: start });
         }
         session.length.store(start, Ordering::Relaxed);
+        if let Some(length) = chunk.length.filter(|length| *length > 0) {
+            self.check_size(name, start.saturating_add(length))?;
+        }
         session.is_offset_known.store(false, Ordering::Relaxed);
         // Set in advance, so that it survives any failure: a disconnect, or a full or stalled disk.
         open.interrupted_at = chunk.at.is_none().then_some(start);
@@ -346,7 +382,7 @@ impl Uploads {
                         is_streaming = true;
                     }
                     open.append(bytes).await?;
-                    session.length.store(open.upload.len(), Ordering::Relaxed);
+                    self.grow(name, session, open.upload.len()).await?;
                 }
                 Some(Err(error)) => {
                     open.upload.flush().await?;
@@ -424,6 +460,7 @@ impl Uploads {
         self.replicator.finish_streaming(transfers, &digest, size)?;
         let store = async move {
             let size = uploads.store_and_link(&name, upload, &digest).await?;
+            uploads.links.record_pushed(&name, &digest, size)?;
             if let Some(layer) = &known {
                 // After a failure, the push of the manifest sends the blob where it is missing.
                 Box::pin(uploads.known.link_on_peers(&name, layer)).await;

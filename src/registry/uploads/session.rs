@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::blobs::Upload;
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
+use crate::model::space::UploadOwner;
 use crate::registry::error::Error;
 use crate::registry::push::outgoing::UploadTransfers;
 use crate::registry::uploads::known::KnownLayer;
@@ -43,6 +44,9 @@ pub(crate) struct Session {
     /// The name of the staging file.
     pub file: String,
     pub algorithm: Algorithm,
+    pub owner: UploadOwner,
+    /// Whether the last request with data failed. Most clients then start another upload.
+    pub is_interrupted: AtomicBool,
     /// The client's address. `None` if it is unknown, as it is after a restart.
     pub(super) client: Option<IpAddr>,
     /// The client's account, likewise.
@@ -116,6 +120,8 @@ impl Session {
             id,
             file,
             algorithm,
+            owner: UploadOwner::default(),
+            is_interrupted: AtomicBool::new(false),
             client: None,
             account: None,
             started_at: now,
@@ -139,9 +145,15 @@ impl Session {
         Arc::strong_count(&self.state) > 1 || last_used.elapsed() < NEXT_REQUEST_WITHIN
     }
 
+    pub(super) fn idle_time(&self) -> Duration {
+        self.last_used
+            .lock()
+            .expect("no panic while held")
+            .elapsed()
+    }
+
     pub(super) fn is_expired(&self) -> bool {
-        let last_used = *self.last_used.lock().expect("no panic while held");
-        last_used.elapsed() >= IDLE_TIMEOUT || self.started_at.elapsed() >= MAX_LIFETIME
+        self.idle_time() >= IDLE_TIMEOUT || self.started_at.elapsed() >= MAX_LIFETIME
     }
 
     /// Locks the session, waiting for any running request.

@@ -11,7 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::{constant_time, hmac};
@@ -19,16 +19,18 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::blobs::Staging;
+use crate::db::decode::decode_json;
 use crate::db::kv::{Batch, Tree};
 use crate::model::access::Principal;
 use crate::model::oci::{Algorithm, RepositoryName};
 use crate::model::proto::state::v1::UploadRecord;
+use crate::model::space::UploadOwner;
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::uploads::session::{Completed, OpenUpload, Session, SessionLookup, State};
 use crate::util::clock::wall_ms;
 
-pub(super) const MAX_SESSIONS: usize = 2000;
+pub(crate) const MAX_SESSIONS: usize = 2000;
 pub(super) const MAX_SESSIONS_PER_CLIENT: usize = 1000;
 /// Higher, because a build farm shares one account. It leaves room for all other accounts.
 pub(super) const MAX_SESSIONS_PER_ACCOUNT: usize = 1500;
@@ -37,6 +39,7 @@ pub(super) const MAX_COMPLETED: usize = 1000;
 /// The key, in the node's local tree, of the secret that signs session IDs.
 const SIGNING_KEY: &[u8] = b"upload-key";
 pub(super) const RECORD_PREFIX: &[u8] = b"upload/";
+const OWNER_PREFIX: &[u8] = b"upload-owner/";
 
 /// Creates, finds and ends the upload sessions of this node.
 pub(crate) struct Sessions {
@@ -50,6 +53,8 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 pub(super) struct Table {
     pub live: HashMap<String, Arc<Session>>,
+    /// Accounts for the running uploads that consist of one request.
+    single: Vec<Weak<Session>>,
     completed: VecDeque<(String, Completed)>,
     /// Deletes the records of completed sessions. It is written with the next session's record,
     /// which saves a journal write per upload and limits it to `MAX_SESSIONS` keys.
@@ -58,6 +63,17 @@ pub(super) struct Table {
 
 pub(super) fn record_key(id: &str) -> Vec<u8> {
     [RECORD_PREFIX, id.as_bytes()].concat()
+}
+
+fn owner_key(id: &str) -> Vec<u8> {
+    [OWNER_PREFIX, id.as_bytes()].concat()
+}
+
+fn upload_owner(repository: &RepositoryName, principal: &Principal) -> UploadOwner {
+    UploadOwner {
+        repository: repository.to_string(),
+        account: principal.as_str().to_owned(),
+    }
 }
 
 /// Returns the account that an upload counts toward. In a registry without accounts, there is none.
@@ -115,9 +131,18 @@ impl Sessions {
         for (key, value) in tree.all(RECORD_PREFIX)? {
             let id = String::from_utf8_lossy(&key[RECORD_PREFIX.len()..]).into_owned();
             let record = UploadRecord::decode(value).map_err(io::Error::other)?;
+            let owner = tree
+                .get(&owner_key(&id))?
+                .and_then(|json| decode_json(&json).ok())
+                .unwrap_or_default();
             match staging.parked_len(&record.file)? {
-                Some(length) => drop(live.insert(id.clone(), parked(id, record, length))),
+                Some(length) => drop(live.insert(id.clone(), parked(id, record, owner, length))),
                 None => orphaned.delete(key.to_vec()),
+            }
+        }
+        for (key, _) in tree.all(OWNER_PREFIX)? {
+            if !live.contains_key(&*String::from_utf8_lossy(&key[OWNER_PREFIX.len()..])) {
+                orphaned.delete(key.to_vec());
             }
         }
         tree.apply(orphaned)?;
@@ -150,6 +175,39 @@ impl Sessions {
     /// Returns the number of open sessions.
     pub fn count(&self) -> usize {
         self.table.lock().expect("no panic while held").live.len()
+    }
+
+    /// Returns every unfinished upload.
+    pub(super) fn all(&self) -> Vec<Arc<Session>> {
+        let table = self.table.lock().expect("no panic while held");
+        table
+            .live
+            .values()
+            .cloned()
+            .chain(table.single.iter().filter_map(Weak::upgrade))
+            .collect()
+    }
+
+    /// Lists an upload without a session until the result is dropped. It has no ID, and cannot be ended.
+    pub(super) fn add_single(
+        &self,
+        repository: &RepositoryName,
+        principal: &Principal,
+    ) -> Arc<Session> {
+        let mut session = Session::new(
+            String::new(),
+            String::new(),
+            Algorithm::Sha256,
+            State::Ended,
+        );
+        session.owner = upload_owner(repository, principal);
+        let (session, mut table) = (
+            Arc::new(session),
+            self.table.lock().expect("no panic while held"),
+        );
+        table.single.retain(|it| it.strong_count() > 0);
+        table.single.push(Arc::downgrade(&session));
+        session
     }
 
     pub fn any_is_active(&self) -> bool {
@@ -185,6 +243,8 @@ impl Sessions {
         };
         let encoded = record.encode_to_vec();
         let mut session = Session::new(id.clone(), record.file, algorithm, State::Open(open));
+        session.owner = upload_owner(repository, principal);
+        let owner = serde_json::json!(session.owner).to_string();
         session.client = client;
         session.account = limited_account(principal).map(str::to_owned);
         let session = Arc::new(session);
@@ -196,6 +256,7 @@ impl Sessions {
         };
         // The write can hang, so the table is not locked during it.
         batch.put(record_key(&id), encoded);
+        batch.put(owner_key(&id), owner.into_bytes());
         if let Err(error) = self.tree.apply(batch) {
             let mut table = self.table.lock().expect("no panic while held");
             table.live.remove(&id);
@@ -253,12 +314,14 @@ impl Sessions {
             }
             table.completed.push_back((session.id.clone(), done));
             table.pending_deletes.delete(record_key(&session.id));
+            table.pending_deletes.delete(owner_key(&session.id));
             return Ok(());
         }
         drop(table);
         self.staging.discard(&session.file);
         let mut batch = Batch::default();
         batch.delete(record_key(&session.id));
+        batch.delete(owner_key(&session.id));
         self.tree.apply(batch)
     }
 
@@ -282,7 +345,7 @@ impl Sessions {
 
 /// Builds the session for a stored record whose staging file has `length` bytes. The session is
 /// parked: its file stays closed until the next request.
-fn parked(id: String, record: UploadRecord, length: u64) -> Arc<Session> {
+fn parked(id: String, record: UploadRecord, owner: UploadOwner, length: u64) -> Arc<Session> {
     let algorithm = record.algorithm.parse().unwrap_or(Algorithm::Sha256);
     let age = Duration::from_millis(wall_ms().saturating_sub(record.began_ms));
     let mut session = Session::new(id, record.file, algorithm, State::Parked);
@@ -290,6 +353,7 @@ fn parked(id: String, record: UploadRecord, length: u64) -> Arc<Session> {
         .started_at
         .checked_sub(age)
         .unwrap_or(session.started_at);
+    session.owner = owner;
     session.length = AtomicU64::new(length);
     Arc::new(session)
 }

@@ -378,6 +378,7 @@ metrics! {
     in_use_reports_denied: Gauge = "Number of reports that list images which their reporter may not protect";
     in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
     in_use_clusters_without_fallback: Gauge = "Number of Kubernetes clusters whose probes reach no second region";
+    prefix_usage_bytes: Family<Vec<(&'static str, String)>, Gauge> = "Size of the blobs under each top-level prefix, if ops.usage_metrics is set";
     rollout_failed: Gauge = "Whether the last Helm rollout has left this region worse than before";
     secrets_key_missing: Gauge = "Whether secrets.key_file is unreadable or lacks the key of the cluster, so that the node could not restart";
     plain_transfers: Family<PlainReason, Counter> = "Number of blob transfers for which no delta was tried, by reason";

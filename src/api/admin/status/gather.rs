@@ -137,6 +137,12 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
             .collect(),
         notices: extras.into_values().flat_map(|own| own.notices).collect(),
     };
+    if is_for_admin {
+        let nearly_full = view.nearly_full()?;
+        inputs.notices.extend(nearly_full.iter().max_by_key(|(_, percent)| *percent).map(|(prefix, percent)| {
+            format!("the quota of {prefix} is at {percent} % (nearly full quotas: {}); see `roadstead usage`", nearly_full.len())
+        }));
+    }
     if !is_for_admin {
         redact(&mut inputs);
     }

@@ -25,6 +25,7 @@ use crate::model::policy::{CopyRules, Prefix};
 use crate::model::proto::state::v1::{Aside, EncryptionRecord, MaintenanceRecord};
 use crate::model::rollout::{Rollout, turn_revision};
 use crate::model::topology::{NodeId, RegionName, Role};
+use crate::registry::is_full;
 use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
 /// All inputs of the cluster status, as seen from one node.
@@ -155,10 +156,7 @@ impl StatusInputs {
         let writable = writable
             && !self.is_stalled(self.local_id)
             && !self.is_stopping(self.local_id)
-            && !self
-                .statuses
-                .get(&self.local_id)
-                .is_some_and(replicas::is_full)
+            && !self.statuses.get(&self.local_id).is_some_and(is_full)
             && !local.is_some_and(|local| object_storage::blocks_pushes(&regions, local));
         let broken_links = links::broken(&self.statuses, |id| self.name_of(id));
         let cluster = self.cluster.as_ref();

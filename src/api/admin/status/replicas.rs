@@ -8,6 +8,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::{RepairProgress, ScrubStatus};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::rollout::turn_revision;
+use crate::model::space::ADVICE;
 use crate::state::query::GcPause;
 use crate::util::durability::{is_too_full_for_blobs, is_too_full_for_manifests};
 
@@ -91,7 +92,7 @@ pub fn full_disk_reason(region: &Region) -> Option<String> {
         let name = &region.name;
         format!(
             "the disk of region {name} is full, so the region accepts no pushes or new replicas; \
-             expand the disk or delete images"
+             {ADVICE}"
         )
     })
 }
@@ -106,12 +107,6 @@ pub fn full_metadata_reason(region: &Region) -> Option<String> {
             region.name
         )
     })
-}
-
-/// Returns whether a node rejects pushes because one of its volumes is full.
-pub fn is_full(status: &peer::NodeStatusResponse) -> bool {
-    is_full_of_blobs(status)
-        || (status.meta_total > 0 && is_too_full_for_manifests(status.meta_total, status.meta_free))
 }
 
 pub fn is_full_of_blobs(status: &peer::NodeStatusResponse) -> bool {

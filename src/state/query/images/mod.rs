@@ -9,4 +9,5 @@ pub(super) mod referrers;
 pub(super) mod search;
 pub(super) mod search_scope;
 pub(super) mod sync_ledger;
+mod untagged_usage;
 pub(super) mod usage;

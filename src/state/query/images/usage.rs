@@ -126,10 +126,29 @@ impl View {
         digest: Option<&Digest>,
         bytes: u64,
     ) -> io::Result<Option<String>> {
-        self.exceeded_quota(repository, bytes, |prefix, used| match digest {
+        let error = self.exceeded_quota(repository, bytes, |prefix, used| match digest {
             Some(digest) => Ok(!self.is_counted(prefix, digest)?),
             None => Ok(bytes > used),
-        })
+        })?;
+        error
+            .map(|message| Ok(message + &self.untagged_hint(repository)?))
+            .transpose()
+    }
+
+    /// Returns the prefixes of a repository that limit its bytes, with their quotas.
+    pub(crate) fn byte_quotas<'a>(
+        &self,
+        repository: &'a RepositoryName,
+    ) -> io::Result<Vec<(&'a str, u64)>> {
+        let mut quotas = Vec::new();
+        for prefix in ancestors(repository.as_str()) {
+            let policy: Option<pb::PolicyRecord> = self.message(&keys::policy(prefix))?;
+            let quota = policy
+                .and_then(|policy| policy.quota_bytes)
+                .filter(|quota| *quota > 0);
+            quotas.extend(quota.map(|quota| (prefix, quota)));
+        }
+        Ok(quotas)
     }
 
     /// `is_new` receives a prefix and its usage, and returns whether the bytes add to that usage.
@@ -139,19 +158,15 @@ impl View {
         bytes: u64,
         is_new: impl Fn(&str, u64) -> io::Result<bool>,
     ) -> io::Result<Option<String>> {
-        for prefix in ancestors(repository.as_str()) {
-            let policy: Option<pb::PolicyRecord> = self.message(&keys::policy(prefix))?;
-            let quota = policy.and_then(|policy| policy.quota_bytes).unwrap_or(0);
-            if quota > 0 {
-                let used = self.usage(prefix)?.bytes;
-                if bytes > quota.saturating_sub(used) && is_new(prefix, used)? {
-                    return Ok(Some(quota_exceeded_message(
-                        prefix,
-                        Key::Quota,
-                        (used, bytes),
-                        quota,
-                    )));
-                }
+        for (prefix, quota) in self.byte_quotas(repository)? {
+            let used = self.usage(prefix)?.bytes;
+            if bytes > quota.saturating_sub(used) && is_new(prefix, used)? {
+                return Ok(Some(quota_exceeded_message(
+                    prefix,
+                    Key::Quota,
+                    (used, bytes),
+                    quota,
+                )));
             }
         }
         Ok(None)

@@ -1,0 +1,252 @@
+//! Reclaims space when a write would otherwise fail: cached copies, then idle uploads, then the blobs
+//! of abandoned pushes. The last two steps also keep each prefix within its limit for unfinished pushes.
+//!
+//! Blobs are deleted only by the evictor (A1) and the garbage collector (G4).
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::blobs::{HEADROOM_BYTES, SpaceRequest};
+use crate::model::lineage::Origin;
+use crate::model::policy::ancestors;
+use crate::net::peers::PeerError;
+use crate::net::peers::extension::ActivityQuery;
+use crate::registry::error::Error;
+use crate::registry::gc::decision::Periods;
+use crate::registry::handle::Inner;
+use crate::registry::placement::eviction::Evictor;
+use crate::util::disk_io::may_block;
+use crate::util::durability::blob_reserve;
+use crate::util::shared::Shared;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_WAITING_WRITES: usize = 4096;
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A scan frees a hundredth of the volume more than is needed, up to this size, so that it runs rarely.
+const MAX_EXTRA_BYTES: u64 = 1 << 30;
+/// After a scan that freed too little, the next one waits this many times as long as the scan took.
+const BACKOFF_FACTOR: u32 = 20;
+/// The sender of a dropped replica transfer starts it again.
+const IDLE_TRANSFER: Duration = Duration::from_secs(3);
+/// The files of dropped transfers are deleted in the background.
+const CLEANUP_DELAY: Duration = Duration::from_millis(200);
+
+pub(in crate::registry) struct Reclaimer {
+    pub parts: Shared<Inner>,
+    pub evictor: Arc<Evictor>,
+    pub next_scan: Instant,
+}
+
+impl Reclaimer {
+    /// Serves the writes that wait for space. Also runs periodically, because a full region gets no pushes.
+    pub async fn run(mut self) {
+        let (sender, mut requests) = mpsc::channel::<SpaceRequest>(MAX_WAITING_WRITES);
+        self.parts
+            .node
+            .blobs
+            .staging()
+            .space()
+            .set_reclaimer(sender);
+        let interval = CHECK_INTERVAL.min(self.parts.node.metadata.tuning().blob_eviction_interval);
+        let mut next_check = Instant::now();
+        loop {
+            let mut waiting = Vec::new();
+            let _ = timeout(
+                interval,
+                requests.recv_many(&mut waiting, MAX_WAITING_WRITES),
+            )
+            .await;
+            self.parts.node.blobs.volume().wait_until_writable().await;
+            let wanted = waiting.iter().map(|(bytes, _)| *bytes).max();
+            let mut result = self.relieve_volume(wanted).await;
+            // A request without a size comes from a prefix that is at its limit.
+            if waiting.iter().any(|(bytes, _)| *bytes == 0) || Instant::now() >= next_check {
+                result = result.and(self.limit_prefixes().await);
+                next_check = Instant::now() + interval;
+            }
+            if let Err(error) = result {
+                tracing::warn!(%error, "failed to reclaim disk space");
+            }
+        }
+    }
+
+    /// Returns how many bytes to free so that `wanted` more fit.
+    async fn shortage(&self, wanted: u64) -> Result<u64, Error> {
+        let (total, free) = self.parts.node.blobs.measure_disk().await?;
+        // Nothing is sacrificed for a blob that can never fit.
+        let wanted = if wanted > total {
+            HEADROOM_BYTES
+        } else {
+            wanted
+        };
+        let missing = blob_reserve(total)
+            .saturating_add(wanted)
+            .saturating_sub(free);
+        Ok(if missing == 0 {
+            0
+        } else {
+            missing.saturating_add(MAX_EXTRA_BYTES.min(total / 100))
+        })
+    }
+
+    async fn relieve_volume(&mut self, request: Option<u64>) -> Result<(), Error> {
+        let (wanted, started_at) = (request.unwrap_or(0).max(HEADROOM_BYTES), Instant::now());
+        let shortage = self.shortage(wanted).await?;
+        if shortage == 0 {
+            return Ok(());
+        }
+        let blobs = &self.parts.node.blobs;
+        // A bucket's blobs take only cache space, which needs no deletion.
+        let is_cache = blobs.location().is_in_bucket();
+        let scans = !is_cache && started_at >= self.next_scan;
+        if is_cache && request.is_none() {
+            blobs.evict_if_needed().await?;
+        } else if scans {
+            self.evictor.evict_for(shortage).await?;
+        }
+        self.parts
+            .uploads
+            .end_idle("*", self.shortage(wanted).await?, request.is_some())
+            .await?;
+        if self.shortage(wanted).await? > 0
+            && self.parts.replicator.incoming.drop_idle(IDLE_TRANSFER) > 0
+        {
+            sleep(CLEANUP_DELAY).await;
+        }
+        if scans
+            && self
+                .delete_unfinished("*", self.shortage(wanted).await?, true)
+                .await?
+                > 0
+        {
+            self.next_scan = Instant::now() + started_at.elapsed() * BACKOFF_FACTOR;
+        }
+        Ok(())
+    }
+
+    async fn limit_prefixes(&self) -> Result<(), Error> {
+        let (view, links, uploads) = (
+            self.parts.node.view(),
+            &self.parts.links,
+            &self.parts.uploads,
+        );
+        // Both calls drop the entries that are no longer needed.
+        links.active_repositories();
+        may_block(|| {
+            for (digest, _) in links.unfinished.oldest_first() {
+                if view.blob_size(&digest)?.is_some() {
+                    links.unfinished.remove(&digest);
+                }
+            }
+            std::io::Result::Ok(())
+        })?;
+        for (prefix, settings) in view.policies()? {
+            if let Some(quota) = settings
+                .quota_bytes
+                .filter(|quota| *quota > 0 && uploads.excess(&prefix, *quota) > 0)
+            {
+                uploads
+                    .end_idle(&prefix, uploads.excess(&prefix, quota), true)
+                    .await?;
+                // A pipeline that keeps failing also keeps its repository active.
+                let left = self
+                    .delete_unfinished(&prefix, uploads.excess(&prefix, quota), true)
+                    .await?;
+                self.delete_unfinished(&prefix, left, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest never-referenced blobs under `prefix`, and returns how many of `bytes` remain to
+    /// be freed. An active repository keeps its blobs if it is outside the prefix, or with `spares_active`.
+    async fn delete_unfinished(
+        &self,
+        prefix: &str,
+        mut bytes: u64,
+        spares_active: bool,
+    ) -> Result<u64, Error> {
+        let (gc, links) = (&self.parts.gc, &self.parts.links);
+        if bytes == 0 || links.unfinished.bytes_under(prefix) == 0 || gc.obstacle()?.is_some() {
+            return Ok(bytes);
+        }
+        let is_under = |name: &str| ancestors(name).any(|parent| parent == prefix);
+        let Some(mut spared) = self.active_repositories().await else {
+            return Ok(bytes);
+        };
+        spared.retain(|name| spares_active || !is_under(name));
+        for (digest, blob) in links.unfinished.oldest_first() {
+            if bytes > 0
+                && is_under(blob.repository.as_str())
+                && !links
+                    .locally_linked_to(&digest, usize::MAX)?
+                    .iter()
+                    .any(|it| spared.contains(it.as_str()))
+            {
+                let freed = gc.collect(&digest, Periods::IfOnceReferenced).await?;
+                bytes = bytes.saturating_sub(freed.unwrap_or(0));
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the repositories with recent push activity on the reachable nodes, or `None` if one is silent.
+    async fn active_repositories(&self) -> Option<HashSet<String>> {
+        let peers = &self.parts.node.peers;
+        let reachable = peers
+            .by_distance()
+            .into_iter()
+            .filter(|node| peers.is_reachable(*node));
+        let calls = Vec::from_iter(
+            reachable.map(|node| peers.call_json(node, &ActivityQuery {}, PEER_TIMEOUT)),
+        );
+        let mut active = HashSet::new();
+        for response in join_all(calls).await {
+            // A witness and an earlier release refuse the call.
+            if !matches!(response, Err(PeerError::Refused(..))) {
+                active.extend(response.ok()?);
+            }
+        }
+        active.extend(self.parts.links.active_repositories());
+        Some(active)
+    }
+}
+
+/// Lists the unfinished pushes from before this start. After a recovery, an undo or a restore, the blobs
+/// of lost images look the same, so none is listed.
+pub(in crate::registry) async fn restore_unfinished(parts: Shared<Inner>) {
+    let restore = async {
+        let (identity, view) = (parts.node.metadata.identity(), parts.node.view());
+        let is_original = identity
+            .cluster()
+            .is_some_and(|it| Origin::of(&it.lineage) == Origin::default());
+        let is_intact =
+            is_original && identity.decisions().reinstated == 0 && !view.may_be_restored()?;
+        let mut cursor = is_intact.then_some(None::<bytes::Bytes>);
+        while let Some(after) = cursor {
+            let (page, next) = may_block(|| parts.links.page(after.as_deref()))?;
+            for (repository, digest) in page {
+                if view.blob_size(&digest)?.is_none()
+                    && let Some(stored_ms) = parts.local_blobs.stored_ms(&digest)?
+                    && let Some(size) = parts.node.blobs.stat(&digest).await?
+                {
+                    parts
+                        .links
+                        .unfinished
+                        .add(&repository, &digest, size, stored_ms);
+                }
+            }
+            cursor = next.map(Some);
+            tokio::task::yield_now().await;
+        }
+        std::io::Result::Ok(())
+    };
+    if let Err(error) = restore.await {
+        tracing::warn!(%error, "failed to list the unfinished pushes; their blobs keep the full grace period");
+    }
+}

@@ -1,0 +1,98 @@
+//! Measures the untagged images under a prefix, which reads all of its manifests.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+
+use crate::model::oci::{Digest, RepositoryName};
+use crate::model::space::UntaggedUse;
+use crate::model::units;
+use crate::state::keys;
+use crate::state::query::view::View;
+use crate::util::disk_io::may_block;
+
+/// A quota error measures a prefix with at most this many blobs and tags.
+const MAX_ITEMS_PER_ERROR: u64 = 20_000;
+
+impl View {
+    /// Returns `roots` and their dependents at any depth.
+    fn reachable_from(
+        &self,
+        repository: &RepositoryName,
+        mut roots: Vec<Digest>,
+    ) -> io::Result<HashSet<Digest>> {
+        let mut found = HashSet::new();
+        while let Some(digest) = roots.pop() {
+            if found.insert(digest.clone()) && self.has_manifest(repository, &digest)? {
+                roots.extend(self.dependents(repository, &digest)?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Subtracts the prefix's blobs and tags from `budget`. Returns `None` if they exceed it.
+    pub(crate) fn untagged_use(
+        &self,
+        prefix: &str,
+        budget: &mut u64,
+    ) -> io::Result<Option<UntaggedUse>> {
+        let usage = self.usage(prefix)?;
+        let Some(left) = budget.checked_sub(usage.blobs + usage.tags) else {
+            return Ok(None);
+        };
+        *budget = left;
+        let (mut images, mut sizes) = (0, HashMap::<String, u64>::new());
+        for repository in self.repositories_under(&prefix.parse().map_err(io::Error::other)?)? {
+            let untagged =
+                Vec::from_iter(self.untagged(&repository)?.into_iter().map(|it| it.digest));
+            images += untagged.len() as u64;
+            let (mut unneeded, all) = (
+                self.reachable_from(&repository, untagged)?,
+                self.held_manifests(&repository)?,
+            );
+            // A part of an untagged image may have a tag, or belong to another image too.
+            let mut needed = Vec::new();
+            for (digest, _) in all.iter().filter(|_| !unneeded.is_empty()) {
+                if !unneeded.contains(digest)
+                    || self
+                        .tree
+                        .has_prefix(&keys::tags_of(repository.as_str(), digest))?
+                {
+                    needed.push(digest.clone());
+                }
+            }
+            unneeded = &unneeded - &self.reachable_from(&repository, needed)?;
+            for (digest, _) in all {
+                for blob in self.manifest_record(&digest)?.unwrap_or_default().blobs {
+                    *sizes.entry(blob.digest).or_insert(blob.size) *=
+                        u64::from(unneeded.contains(&digest));
+                }
+            }
+        }
+        Ok(Some(UntaggedUse {
+            images,
+            bytes: sizes.into_values().fold(0, u64::saturating_add),
+        }))
+    }
+
+    /// Returns the end of a quota error, about the untagged images under the quota with the least room.
+    pub(crate) fn untagged_hint(&self, repository: &RepositoryName) -> io::Result<String> {
+        let mut rooms = Vec::new();
+        for (prefix, quota) in self.byte_quotas(repository)? {
+            rooms.push((quota.saturating_sub(self.usage(prefix)?.bytes), prefix));
+        }
+        let Some((_, prefix)) = rooms.into_iter().min() else {
+            return Ok(String::new());
+        };
+        let mut budget = MAX_ITEMS_PER_ERROR;
+        let share = match may_block(|| self.untagged_use(prefix, &mut budget))? {
+            Some(UntaggedUse { bytes: 0, .. }) => return Ok(String::new()),
+            Some(UntaggedUse { images, bytes }) => {
+                format!("{images} untagged image(s) use {}", units::bytes(bytes))
+            }
+            None => "untagged images count too".to_owned(),
+        };
+        Ok(format!(
+            "; {share}: list them with `roadstead retention plan '{prefix}'`"
+        ))
+    }
+}
