@@ -262,6 +262,7 @@ all    PUT    /in-use/{name}/paths                   /in-use/prod/paths
 login  GET    /in-use
 all    DELETE /in-use/{name}                         /in-use/prod
 prefix GET    /retention/{*prefix}                   /retention/acme
+prefix POST   /untagged/{*name}                      /untagged/acme/app
 prefix POST   /retention/{*prefix}                   /retention/acme/app
 pull   GET    /sync/{*image}                         /sync/acme/app:v1
 pull   PUT    /sync/{*image}                         /sync/acme/app:v1
@@ -307,6 +308,8 @@ pull   GET    /untagged/{*name}                      /untagged/acme/app
 all    GET    /garbage
 all    GET    /garbage/run
 all    POST   /garbage/run
+all    GET    /garbage/now
+all    POST   /garbage/now
 all    PUT    /garbage/pause
 all    DELETE /garbage/pause
 all    GET    /scrub
@@ -448,6 +451,7 @@ fn body(method: &str, path: &str) -> Value {
         ("PUT", "/api/v1/in-use/prod/paths") => json!({"probes": []}),
         ("POST", "/api/v1/restore") => json!({"name": "acme/app"}),
         ("PUT", "/api/v1/holds/acme/app:v1") => json!({"until_ms": 9_999_999_999_999u64}),
+        ("POST", "/api/v1/untagged/acme/app") => json!({"digests": []}),
         ("POST", "/api/v1/retention/acme/app") => json!({"keep": "all", "tags": []}),
         ("POST", "/api/v1/transfers") => json!({"name": "import a", "report": {
             "is_running": true, "seconds": 1, "images": 1, "same": 0, "copied": 1, "bytes": 1, "different": 0, "differences": [],

@@ -7,3 +7,4 @@ mod in_use;
 pub mod policies;
 mod recycle_bin;
 mod retention;
+mod steady_traffic;

@@ -3,6 +3,8 @@
 //! The `keep` policy lists retention rules. A tag `Stays` if a rule matches it, and otherwise
 //! `Goes` (is deleted).
 
+use std::collections::HashSet;
+
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -10,13 +12,15 @@ use axum::http::StatusCode;
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, PREFIX_PARAM, PathParam, Route, authorize,
 };
-use crate::api::types::{Expire, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionTag};
-use crate::jobs::retention::plan::{
-    MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags, needs_confirmation,
+use crate::api::types::{
+    Expire, ExpireImages, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionPreview,
+    RetentionTag, UntaggedImage,
 };
+use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags};
 use crate::jobs::retention::tags::{RunError, delete_tags};
+use crate::jobs::retention::{traffic, untagged};
 use crate::model::access::Effect;
-use crate::model::oci::{RepositoryName, Tag};
+use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::{Prefix, RetentionDecision, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::util::audit::Outcome;
@@ -30,7 +34,7 @@ pub fn routes() -> Vec<Route> {
                 "Preview retention under a prefix: the tags to delete, and the rule that keeps \
                  each other tag",
             )
-            .response::<RetentionPlan>()
+            .response::<RetentionPreview>()
             .path_param("prefix", PREFIX_PARAM, "team")
             .errors(&[422]),
         Route::post(RETENTION_PATH, run, Access::RepositoryAdmin(RUN_ACTION))
@@ -39,6 +43,16 @@ pub fn routes() -> Vec<Route> {
             .path_param("prefix", "Repository name", "team/app")
             .body::<Expire>()
             .errors(&[409]),
+        Route::post(
+            "/api/v1/untagged/{*name}",
+            run_untagged,
+            Access::RepositoryAdmin(RUN_ACTION),
+        )
+        .summary("Delete untagged images that the `untagged` policy has made due")
+        .response::<Expired>()
+        .path_param("name", "Repository name", "team/app")
+        .body::<ExpireImages>()
+        .errors(&[409]),
     ]
 }
 
@@ -46,6 +60,7 @@ const RUN_ACTION: &str = "retention-run";
 const HINT: &str = "see `roadstead retention plan --help`";
 /// Limits a request so that it finishes within its time budget.
 const MAX_TAGS_PER_REQUEST: usize = 1000;
+const MAX_PLAN_IMAGES: usize = 100_000;
 
 fn invalid(message: impl ToString) -> ApiError {
     ApiError::invalid(message, HINT)
@@ -85,6 +100,17 @@ fn needs_pulls(api: &Api, prefix: &Prefix) -> Result<bool, ApiError> {
     Ok(is_set_below || view.policy(prefix)?.keep.value.has_pull_rule())
 }
 
+fn check_not_paused(api: &Api) -> Result<(), ApiError> {
+    if api.metadata.view().collection_pause()?.is_some() {
+        let message = "retention is suspended while garbage collection is paused";
+        return Err(ApiError::conflict(
+            message,
+            "run `roadstead gc resume` first",
+        ));
+    }
+    Ok(())
+}
+
 /// Rejects a run that cannot proceed, which older cluster versions would skip silently.
 async fn check_run(
     api: &Api,
@@ -97,13 +123,7 @@ async fn check_run(
     if tags.is_empty() {
         return Ok(());
     }
-    if view.collection_pause()?.is_some() {
-        let message = "retention is suspended while garbage collection is paused";
-        return Err(ApiError::conflict(
-            message,
-            "run `roadstead gc resume` first",
-        ));
-    }
+    check_not_paused(api)?;
     if keep.as_str() != planned_keep {
         let message = "the retention rules changed after the plan was made";
         return Err(ApiError::conflict(message, "review the plan again"));
@@ -119,7 +139,11 @@ async fn check_run(
     Ok(())
 }
 
-async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<RetentionPlan> {
+async fn plan(
+    State(api): State<Api>,
+    caller: Caller,
+    path: PathParam,
+) -> ApiResult<RetentionPreview> {
     let Path(text) = path.map_err(|error| invalid(error.body_text()))?;
     let prefix = Prefix::from_input(&text).map_err(invalid)?;
     let (target, now_ms) = (prefix.clone(), caller.now_ms());
@@ -146,12 +170,84 @@ async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     })?;
     let tags = plans.iter().map(|plan| plan.tags.len()).sum();
     let to_delete = plans.iter().map(|plan| plan.tags_to_delete().count()).sum();
-    Ok(Json(RetentionPlan {
-        prefix: prefix.to_string(),
-        is_much: needs_confirmation(&plans),
-        repositories: plans.into_iter().map(describe_plan).collect(),
-        tags,
-        going: to_delete,
+    let day_ms = api.metadata.tuning().day_ms;
+    let preview = api.walk(move |view| {
+        let mut untagged = Vec::new();
+        for plan in &plans {
+            let images = untagged::plan(view, &plan.repository, day_ms)?
+                .into_iter()
+                .take(MAX_PLAN_IMAGES - untagged.len());
+            untagged.extend(images.map(|(image, left_ms)| UntaggedImage {
+                repository: plan.repository.to_string(),
+                digest: image.digest.to_string(),
+                seconds_left: left_ms.map(|ms| ms.div_ceil(1000)),
+            }));
+        }
+        let plan = RetentionPlan {
+            prefix: prefix.to_string(),
+            is_much: traffic::needs_confirmation(view, &plans, now_ms)?,
+            repositories: plans.into_iter().map(describe_plan).collect(),
+            tags,
+            going: to_delete,
+        };
+        Ok(RetentionPreview { plan, untagged })
+    });
+    Ok(Json(preview.await?))
+}
+
+async fn run_untagged(
+    State(api): State<Api>,
+    caller: Caller,
+    path: PathParam,
+    Body(request): Body<ExpireImages>,
+) -> ApiResult<Expired> {
+    let Path(text) = path.map_err(|error| invalid(error.body_text()))?;
+    let repository: RepositoryName = text.parse().map_err(invalid)?;
+    authorize(
+        &api,
+        &caller,
+        &repository,
+        RUN_ACTION,
+        &repository,
+        &[Effect::Delete],
+    )?;
+    if request.digests.len() > MAX_TAGS_PER_REQUEST {
+        return Err(invalid(format!(
+            "a request can delete at most {MAX_TAGS_PER_REQUEST} images"
+        )));
+    }
+    let digests: Result<HashSet<Digest>, _> = request.digests.iter().map(|it| it.parse()).collect();
+    let digests = digests.map_err(invalid)?;
+    check_not_paused(&api)?;
+    // Read before the plan, so that the state machine notices a policy that changes in between.
+    let days = api
+        .metadata
+        .view()
+        .policy(&(&repository).into())?
+        .untagged_days
+        .value;
+    let (target, day_ms) = (repository.clone(), api.metadata.tuning().day_ms);
+    let mut planned = api
+        .walk(move |view| untagged::plan(view, &target, day_ms))
+        .await?;
+    planned.retain(|(image, left_ms)| *left_ms == Some(0) && digests.contains(&image.digest));
+    let (due, actor) = (
+        Vec::from_iter(planned.iter().map(|(image, _)| image)),
+        caller.actor(),
+    );
+    let expire = untagged::expire(&api.metadata, &repository, days, &due, &actor, |event| {
+        caller.audit(event)
+    });
+    let deleted = caller
+        .audit_if_canceled(RUN_ACTION, &repository, expire)
+        .await;
+    Ok(Json(Expired {
+        repository: repository.to_string(),
+        tags: Vec::new(),
+        left: Vec::new(),
+        manifests: deleted.map_err(|error| {
+            ApiError::service_unavailable(error.to_string(), "review the plan, and try again")
+        })?,
     }))
 }
 
@@ -211,6 +307,15 @@ async fn run(
         RunError::Metadata(error) => error.into(),
         RunError::Io(error) => error.into(),
     })?;
+    let target = repository.clone();
+    if !deleted.is_empty()
+        && let Some((prefix, run)) = api
+            .walk(move |view| traffic::completed_run(view, &target, now_ms))
+            .await?
+        && let Err(error) = traffic::record(&api.metadata, prefix, Some(run)).await
+    {
+        tracing::warn!(%error, "failed to record the retention run; the next automatic run records one");
+    }
     Ok(Json(Expired {
         repository: repository.to_string(),
         tags: deleted,

@@ -5,13 +5,15 @@
 //! deletion. In a plan, `going` counts those tags, and `is_much` means that they are too many for
 //! an automatic run.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::Method;
 
 use crate::api::types::{
-    Expire, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan, RetentionTag,
+    Expire, ExpireImages, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan,
+    RetentionPreview, RetentionTag, UntaggedImage,
 };
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format, Progress};
@@ -26,7 +28,7 @@ const TAGS_PER_REQUEST: usize = 200;
 pub enum Command {
     /// Preview tag retention
     ///
-    /// Shows which rule keeps each tag and when the tag expires. Nothing is deleted.
+    /// Shows which rule keeps each tag and when the tag expires, and lists the untagged images. Nothing is deleted.
     #[command(
         after_help = "Examples:\n  roadstead retention plan team\n  roadstead retention plan '*' --expiring"
     )]
@@ -39,7 +41,7 @@ pub enum Command {
     },
     /// Delete tags that no retention rule keeps
     ///
-    /// Lists the tags and asks for confirmation. To preview the result, use `roadstead retention plan`.
+    /// Also deletes the untagged images that an `untagged` policy has made due. Lists both and asks for confirmation. To preview the result, use `roadstead retention plan`.
     #[command(after_help = "Examples:\n  roadstead retention run team")]
     Run {
         /// Repository prefix, or '*' for all repositories
@@ -82,10 +84,13 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     ))?;
                 }
             }
-            if response.going == 0 || !output::confirm("Delete these tags?", yes)? {
+            if response.plan.going == 0 && response.untagged.is_empty()
+                || !output::confirm("Delete these tags and images?", yes)?
+            {
                 return Ok(());
             }
-            let results = apply_plan(&client, response).await?;
+            let mut results = apply_plan(&client, response.plan).await?;
+            results.extend(delete_untagged(&client, &response.untagged).await?);
             format.show(&results, |results| render_results(results, &permanent))
         }
         Command::Translate { file } => {
@@ -99,17 +104,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     }
 }
 
-async fn plan(client: &Client, prefix: &str) -> Result<RetentionPlan, Failure> {
+async fn plan(client: &Client, prefix: &str) -> Result<RetentionPreview, Failure> {
     client.get(&format!("/api/v1/retention/{prefix}")).await
 }
 
 /// Returns the plan's repositories in which deletions are permanent.
 async fn repositories_without_recycle_bin(
     client: &Client,
-    plan: &RetentionPlan,
+    RetentionPreview { plan, untagged }: &RetentionPreview,
 ) -> Result<Vec<String>, Failure> {
     let mut permanent = Vec::new();
-    for RetentionOf { repository, .. } in &plan.repositories {
+    let with_tags = plan.repositories.iter().map(|it| &it.repository);
+    for repository in BTreeSet::from_iter(with_tags.chain(untagged.iter().map(|it| &it.repository)))
+    {
         let path = format!("/api/v1/policies/{repository}");
         let policy: PolicyAt = client.get(&path).await?;
         let bin = policy.effective.get("bin");
@@ -120,8 +127,9 @@ async fn repositories_without_recycle_bin(
     Ok(permanent)
 }
 
-/// Reduces `plan` to the tags that no rule keeps.
-fn retain_expiring(plan: &mut RetentionPlan) {
+/// Reduces a preview to the tags and images that are due.
+fn retain_expiring(RetentionPreview { plan, untagged }: &mut RetentionPreview) {
+    untagged.retain(|image| image.seconds_left == Some(0));
     for repository in &mut plan.repositories {
         repository.tags.retain(|tag| tag.rule.is_none());
     }
@@ -156,7 +164,47 @@ async fn apply_plan(client: &Client, plan: RetentionPlan) -> Result<Vec<Expired>
     Ok(results)
 }
 
-fn render(plan: &RetentionPlan) -> String {
+async fn delete_untagged(
+    client: &Client,
+    images: &[UntaggedImage],
+) -> Result<Vec<Expired>, Failure> {
+    let mut results = Vec::new();
+    for batch in images
+        .chunk_by(|a, b| a.repository == b.repository)
+        .flat_map(|it| it.chunks(TAGS_PER_REQUEST))
+    {
+        let body = ExpireImages {
+            digests: batch.iter().map(|it| it.digest.clone()).collect(),
+        };
+        let path = format!("/api/v1/untagged/{}", batch[0].repository);
+        results.push(client.send(Method::POST, &path, &body).await?);
+    }
+    Ok(results)
+}
+
+fn render_untagged(images: &[UntaggedImage]) -> String {
+    let row = |image: &UntaggedImage| {
+        let expires = match image.seconds_left {
+            None => "never".to_owned(),
+            Some(0) => "now".to_owned(),
+            Some(seconds) => format!("in {}", output::approximate_duration(seconds)),
+        };
+        vec![format!("{}@{}", image.repository, image.digest), expires]
+    };
+    let mut text = format!(
+        "\n{}",
+        output::table(
+            &["UNTAGGED IMAGE", "EXPIRES"],
+            images.iter().map(row).collect()
+        )
+    );
+    if images.iter().any(|image| image.seconds_left != Some(0)) {
+        text += "\nthe `untagged` policy sets their expiry; to delete one now: roadstead image delete IMAGE\n";
+    }
+    text
+}
+
+fn render(RetentionPreview { plan, untagged }: &RetentionPreview) -> String {
     let row = |entry: &RetentionOf, tag: &RetentionTag| {
         let expires = match (&tag.rule, tag.until_ms) {
             (None, _) => "now".to_owned(),
@@ -181,6 +229,9 @@ fn render(plan: &RetentionPlan) -> String {
             plan.prefix
         );
     }
+    if !untagged.is_empty() {
+        text += &render_untagged(untagged);
+    }
     text
 }
 
@@ -197,7 +248,7 @@ fn render_results(results: &[Expired], permanent: &[String]) -> String {
     }
     if results
         .iter()
-        .any(|entry| !permanent.contains(&entry.repository))
+        .any(|entry| !entry.tags.is_empty() && !permanent.contains(&entry.repository))
     {
         text += "to restore a tag: roadstead undelete REPOSITORY:TAG\n";
     }

@@ -15,4 +15,5 @@ pub(crate) mod references;
 #[cfg(test)]
 mod safety_tests;
 pub mod tags;
+pub(crate) mod traffic;
 pub mod untagged;

@@ -87,6 +87,8 @@ pub fn needs_confirmation(plans: &[Plan]) -> bool {
 #[derive(Default)]
 pub(crate) struct Totals {
     pub deleted: usize,
+    /// The tags that were pushed since the last completed run, each of which excuses a deletion.
+    pub pushed: usize,
     counted: usize,
 }
 
@@ -101,7 +103,7 @@ impl Totals {
     }
 
     pub fn needs_confirmation(&self) -> bool {
-        exceeds_automatic_limit(self.deleted, self.counted)
+        exceeds_automatic_limit(self.deleted.saturating_sub(self.pushed), self.counted)
     }
 }
 

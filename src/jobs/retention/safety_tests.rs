@@ -14,10 +14,12 @@ use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{due_tags, needs_confirmation};
 use crate::jobs::retention::plan_tests::{DAY_MS, State, digest, put, set_policy};
 use crate::jobs::retention::tags::Pass;
+use crate::jobs::retention::traffic::{self, Conditions};
 use crate::model::oci::signature_tag;
 use crate::model::policy::RetentionDecision;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::state::machine::extension::Extension;
 
 impl State {
     fn import(&mut self, n: u8, tag: &str, built_day: u64, day: u64) {
@@ -316,4 +318,30 @@ fn urgent_pass_covers_only_nearly_full_prefixes() {
         assert_eq!(pass.covers(name), covers, "{name}");
         assert_eq!(pass.overlaps(name), overlaps, "{name}");
     }
+}
+
+#[test]
+fn only_pushes_under_unchanged_conditions_excuse_deletions() {
+    let (mut state, now_ms) = (State::new(), 100 * DAY_MS);
+    state.set_keep("*:newest=1");
+    state.push_releases(1);
+    let prefix = state.plan().from.unwrap();
+    let run = Some(
+        Conditions::read(&state.view(), now_ms)
+            .unwrap()
+            .run_of(&prefix),
+    );
+    state.write(Extension::RecordRetentionRun { prefix, run }.into());
+    let is_stopped = |state: &State, now_ms| {
+        traffic::needs_confirmation(&state.view(), &[state.plan()], now_ms).unwrap()
+    };
+    state.push_releases(20);
+    assert!(!is_stopped(&state, now_ms));
+    assert!(is_stopped(&state, now_ms + DAY_MS), "the clock");
+    state.set_upstream(&["other:v1"]);
+    assert!(is_stopped(&state, now_ms), "a protection");
+    state.set_upstream(&[]);
+    assert!(!is_stopped(&state, now_ms));
+    (30..60).for_each(|n| state.import(n, &format!("old{n}"), 1, 50));
+    assert!(is_stopped(&state, now_ms), "an import");
 }

@@ -3,7 +3,7 @@
 //!
 //! The state machine deletes a tag only if it has not changed since the plan was made.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::consensus::{Metadata, WriteError};
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{Plan, Planner, Totals, to_due_tag};
 use crate::jobs::retention::protection_delay::ProtectionDelay;
+use crate::jobs::retention::traffic::{self, Conditions};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::Immutable;
 use crate::model::policy::{Keep, PullCoverage, ancestors};
@@ -204,6 +205,7 @@ pub fn start(metadata: &Metadata, audit: &Audit, tasks: &Tasks) {
         audit: audit.clone(),
         tasks: tasks.clone(),
         last_full_pass: None,
+        examined: HashMap::new(),
     };
     Jobs::new(metadata, tasks).spawn(move || job.clone());
 }
@@ -268,6 +270,8 @@ struct Retention {
     immutable_delay: Arc<RuleDelay<Immutable>>,
     protection_delay: Arc<ProtectionDelay>,
     last_full_pass: Option<FullPass>,
+    /// The hash of the conditions under which each rule was last examined.
+    examined: HashMap<String, String>,
 }
 
 impl Job for Retention {
@@ -282,7 +286,8 @@ impl Job for Retention {
     }
 
     async fn run(&mut self) -> Result<(), JobError> {
-        if let Some(last) = &self.last_full_pass
+        traffic::forget_removed_rules(&self.metadata).await?;
+        if let Some(last) = self.last_full_pass.clone()
             && !last.is_next_due(self.metadata.tuning().retention_interval)
             && !self.delay.any_ended_since(last.started_at)
             && !self.immutable_delay.any_ended_since(last.started_at)
@@ -290,7 +295,7 @@ impl Job for Retention {
             let pass = Pass::NearlyFull(self.metadata.view().nearly_full()?);
             self.run_pass(&pass).await?;
             // A pass over a few prefixes must not hide the failure of the last full pass.
-            return last.error.clone().map_or(Ok(()), |error| Err(error.into()));
+            return last.error.map_or(Ok(()), |error| Err(error.into()));
         }
         let started_at = Instant::now();
         let result = self.run_pass(&Pass::All).await;
@@ -306,15 +311,24 @@ impl Job for Retention {
 }
 
 impl Retention {
-    async fn run_pass(&self, pass: &Pass) -> Result<(), JobError> {
+    async fn run_pass(&mut self, pass: &Pass) -> Result<(), JobError> {
         let metadata = &self.metadata;
+        let conditions = Conditions::read(&metadata.view(), metadata.wall_ms())?;
+        let examined = std::mem::take(&mut self.examined);
         let mut failures = Failures::default();
         // The period for which every node has reported its pulls. Collected at most once per pass.
         let mut coverage = None;
         for (prefix, settings) in metadata.view().policies()? {
             let view = metadata.view();
             let keep = settings.keep.unwrap_or_else(Keep::all);
-            if keep.is_all() || !pass.overlaps(&prefix) || view.collection_pause()?.is_some() {
+            if keep.is_all() || view.collection_pause()?.is_some() {
+                continue;
+            }
+            // A changed rule is examined at once, before the traffic of its delay builds up.
+            let rules = conditions.run_of(&prefix).rules;
+            let is_changed = examined.get(&prefix) != Some(&rules);
+            self.examined.insert(prefix.clone(), rules);
+            if !is_changed && !pass.overlaps(&prefix) {
                 continue;
             }
             if keep.has_pull_rule() && coverage.is_none() {
@@ -323,7 +337,15 @@ impl Retention {
             let trimmed = self
                 .trim(&prefix, pass, coverage.flatten(), &mut failures)
                 .await;
-            failures.record(&prefix, trimmed);
+            // The next full pass reports the failure of such an examination.
+            failures.record(
+                &prefix,
+                if pass.overlaps(&prefix) {
+                    trimmed
+                } else {
+                    Ok(())
+                },
+            );
         }
         failures.into_result()
     }
@@ -338,6 +360,8 @@ impl Retention {
         failures: &mut Failures,
     ) -> Result<(), JobError> {
         let (view, now_ms) = (self.metadata.view(), self.metadata.wall_ms());
+        let conditions = Conditions::read(&view, now_ms)?;
+        let (since, mut is_complete) = (conditions.approved_since(&view, prefix)?, true);
         let plan = |repository: RepositoryName| {
             let view = view.clone();
             self.tasks.spawn_blocking(move || {
@@ -365,37 +389,53 @@ impl Retention {
             if view.policy(&(&repository).into())?.keep.from.as_deref() == Some(prefix) {
                 let (plan, has_work) = plan(repository).await??;
                 totals.add(&plan);
+                let pushed = traffic::pushed_since(&view, &plan, since)?;
+                totals.pushed += pushed;
+                is_complete &= !has_work || pass.covers(plan.repository.as_str());
                 if has_work && pass.covers(plan.repository.as_str()) {
-                    pending.push((plan.tags_to_delete().count(), plan.repository));
+                    pending.push((plan.tags_to_delete().count(), pushed, plan.repository));
                 }
             }
         }
         check(&totals)?;
-        for (counted, repository) in pending {
+        for (counted, pushed, repository) in pending {
             let (plan, _) = plan(repository.clone()).await??;
             if plan.from.as_deref() == Some(prefix) {
                 // The repository may have changed since it was counted.
                 totals.deleted += plan.tags_to_delete().count().saturating_sub(counted);
+                totals.pushed += traffic::pushed_since(&view, &plan, since)?.saturating_sub(pushed);
                 check(&totals)?;
-                failures.record(repository, self.execute_if_due(plan).await);
+                let executed = self.execute_if_due(plan).await;
+                is_complete &= matches!(executed, Ok(true));
+                failures.record(repository, executed.map(drop));
             }
+        }
+        // A rule that passes the guard without excuses needs no approval.
+        if since.is_none() || is_complete && totals.pushed > 0 {
+            traffic::record(
+                &self.metadata,
+                prefix.to_owned(),
+                Some(conditions.run_of(prefix)),
+            )
+            .await?;
         }
         Ok(())
     }
 
-    async fn execute_if_due(&self, plan: Plan) -> Result<(), RunError> {
+    /// Executes `plan` unless it must wait, and returns whether it did.
+    async fn execute_if_due(&self, plan: Plan) -> Result<bool, RunError> {
         let view = self.metadata.view();
         if !self.delay.has_elapsed(&view, &plan.repository)?
             || !self.immutable_delay.has_elapsed(&view, &plan.repository)?
             || !self.protection_delay.has_elapsed(&view, &plan.repository)?
             || plan.is_outdated(&view)?
         {
-            return Ok(());
+            return Ok(false);
         }
         let job = self.clone();
         let execution = async move { job.execute(&plan).await };
         // A failover must not separate deletions from their audit events.
-        self.tasks.run_to_completion(execution).await
+        self.tasks.run_to_completion(execution).await.map(|()| true)
     }
 
     async fn execute(&self, plan: &Plan) -> Result<(), RunError> {

@@ -17,9 +17,9 @@ use crate::model::oci::RepositoryName;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::state::View;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::query::Untagged;
+use crate::state::{Cause, Deletion, View};
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::clock::milliseconds;
 use crate::util::tasks::Tasks;
@@ -151,30 +151,74 @@ impl UntaggedExpiry {
             untagged.since_ms == 0 || remaining_ms_with(untagged, days, now_ms, day_ms) == Some(0)
         };
         let due: Vec<&Untagged> = found.iter().filter(is_due).collect();
-        for batch in due.chunks(MAX_UNTAGGED_PER_ENTRY) {
-            let manifests = batch.iter().map(|untagged| pb::Untagged {
-                digest: untagged.digest.to_string(),
-                since_ms: untagged.since_ms,
-            });
-            let body = Body::ExpireUntagged(pb::ExpireUntagged {
-                repository: repository.to_string(),
-                manifests: manifests.collect(),
-                days,
-            });
-            let index = submit(metadata, body).await.map_err(io::Error::other)?;
-            for untagged in batch.iter().filter(|untagged| untagged.since_ms > 0) {
-                if !metadata.view().has_manifest(repository, &untagged.digest)? {
-                    let target = format!("{repository}@{}", untagged.digest);
-                    let event = Event::new(ACTOR, "expire-untagged", target, Outcome::Done);
-                    let reason = format!(
-                        "policy untagged={days}d: untagged and unreferenced for the retention period"
-                    );
-                    audit.write(event.at_index(index).with_detail(reason));
-                }
+        expire(metadata, repository, days, &due, ACTOR, |event| {
+            audit.write(event)
+        })
+        .await
+        .map(drop)
+    }
+}
+
+/// Deletes the `due` manifests, or starts the period of those that have none. Returns the number deleted.
+pub(crate) async fn expire(
+    metadata: &Metadata,
+    repository: &RepositoryName,
+    days: u32,
+    due: &[&Untagged],
+    actor: &str,
+    audit: impl Fn(Event),
+) -> io::Result<usize> {
+    let mut deleted = 0;
+    for batch in due.chunks(MAX_UNTAGGED_PER_ENTRY) {
+        let manifests = batch.iter().map(|untagged| pb::Untagged {
+            digest: untagged.digest.to_string(),
+            since_ms: untagged.since_ms,
+        });
+        let body = Body::ExpireUntagged(pb::ExpireUntagged {
+            repository: repository.to_string(),
+            manifests: manifests.collect(),
+            days,
+        });
+        let index = submit(metadata, body).await.map_err(io::Error::other)?;
+        for untagged in batch.iter().filter(|untagged| untagged.since_ms > 0) {
+            if !metadata.view().has_manifest(repository, &untagged.digest)? {
+                let target = format!("{repository}@{}", untagged.digest);
+                let event = Event::new(actor, "expire-untagged", target, Outcome::Done);
+                let reason = format!(
+                    "policy untagged={days}d: untagged and unreferenced for the retention period"
+                );
+                deleted += 1;
+                audit(event.at_index(index).with_detail(reason));
             }
         }
-        Ok(())
     }
+    Ok(deleted)
+}
+
+/// Returns the untagged manifests of a repository, each with the log time until it expires, if it ever does.
+pub(crate) fn plan(
+    view: &View,
+    repository: &RepositoryName,
+    day_ms: u64,
+) -> io::Result<Vec<(Untagged, Option<u64>)>> {
+    let (days, now_ms) = (
+        view.policy(&repository.into())?.untagged_days.value,
+        view.log_time_ms()?,
+    );
+    let mut planned = Vec::new();
+    for manifest in view.untagged(repository)? {
+        let left_ms = remaining_ms_with(&manifest, days, now_ms, day_ms);
+        let expires = left_ms.is_some()
+            && view
+                .check_delete(
+                    repository,
+                    Deletion::Manifest(&manifest.digest),
+                    Cause::Policy,
+                )?
+                .is_ok();
+        planned.push((manifest, left_ms.filter(|_| expires)));
+    }
+    Ok(planned)
 }
 
 #[cfg(test)]

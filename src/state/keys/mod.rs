@@ -84,6 +84,7 @@
 //! = ISSUER                     the JSON Web Key Set that was last fetched from a CI token issuer
 //! & ACCOUNT                    the networks from which the account may be used, as text
 //! ~ PREFIX                     the policy `anonymous-from`, as text. `s PREFIX` exists too
+//! : PREFIX                     RetentionRun, as JSON: the last completed run of the prefix's rule
 //! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```

@@ -147,6 +147,12 @@ pub fn pending_tag(repository: &str, tag: &str) -> Vec<u8> {
     [PENDING_TAGS, repository.as_bytes(), &[0], tag.as_bytes()].concat()
 }
 
+pub(crate) const RETENTION_RUNS: &[u8] = b":";
+
+pub(crate) fn retention_run(prefix: &str) -> Vec<u8> {
+    [RETENTION_RUNS, prefix.as_bytes()].concat()
+}
+
 /// Starts the name under which a provider's network rule is stored among those of the accounts.
 const PROVIDER_RULE: &str = "provider:";
 

@@ -90,6 +90,9 @@ impl Apply<'_> {
             } => self.record_paths(&name, &reporter, &paths),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
+            Extension::RecordRetentionRun { prefix, run } => {
+                self.record_retention_run(&prefix, run)
+            }
         }
     }
 

@@ -19,6 +19,16 @@ pub(crate) struct RegionSettings {
     pub place: Option<(i32, i32)>,
 }
 
+/// The state that a completed retention run started from. Stored as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RetentionRun {
+    pub index: u64,
+    /// A hash of the rules and protections.
+    pub rules: String,
+    /// The wall-clock time minus the log time.
+    pub clock_offset_ms: u64,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Extension {
     /// Sets or clears the settings with which `region` joins next.
@@ -49,5 +59,10 @@ pub(crate) enum Extension {
     SetSigner {
         name: String,
         signer: Option<(SignerRules, String)>,
+    },
+    /// Records the last completed run of the retention rule of `prefix`, or forgets it.
+    RecordRetentionRun {
+        prefix: String,
+        run: Option<RetentionRun>,
     },
 }

@@ -23,7 +23,7 @@ use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 const IMPLIED_CLUSTER_VERSION: u32 = 4;
 
 /// The highest command version that this release supports.
-pub const COMMAND_VERSION: u32 = 15;
+pub const COMMAND_VERSION: u32 = 16;
 
 /// The base version, which every release supports.
 const BASE_VERSION: u32 = 1;
@@ -167,6 +167,9 @@ pub(crate) const VERSION_WITH_REDACTION: u32 = 15;
 /// Adds grace periods, a share of the report names per account, and signatures in other repositories.
 pub(crate) const VERSION_WITH_LASTING_REPORTS: u32 = 15;
 
+/// Records the last completed retention run of each rule.
+pub(crate) const VERSION_WITH_RETENTION_RUNS: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -266,6 +269,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
+        Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,
     }
 }
 

@@ -18,6 +18,7 @@ use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::deletion::removal::Request;
 use crate::state::machine::deletion::untagged::MAX_BLOBS_PER_ENTRY;
+use crate::state::machine::extension::RetentionRun;
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
@@ -31,6 +32,18 @@ const MAX_REFERRERS: usize = 1000;
 const HISTORY_ACTION: &str = "expire";
 
 impl Apply<'_> {
+    pub(crate) fn record_retention_run(
+        &mut self,
+        prefix: &str,
+        run: Option<RetentionRun>,
+    ) -> Decision {
+        match run {
+            Some(run) => self.tx.put_json(keys::retention_run(prefix), &run)?,
+            None => self.tx.delete(keys::retention_run(prefix)),
+        }
+        Ok(DONE)
+    }
+
     pub fn expire_tags(&mut self, expire: &pb::ExpireTags) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
             return Err(refusal::not_a("repository name").into());

@@ -91,7 +91,12 @@ fn the_index_covers_identities_from_before_and_after_the_upgrade() {
     let add = |name| accounts::put(name, record.clone(), accounts::root_authority());
     for (body, count) in [
         (add("old"), 1),
-        (Body::RaiseVersion(pb::RaiseVersion { to: 15 }), 1),
+        (
+            Body::RaiseVersion(pb::RaiseVersion {
+                to: COMMAND_VERSION,
+            }),
+            1,
+        ),
         (add("new"), 2),
         (accounts::remove("old", accounts::root_authority()), 1),
     ] {

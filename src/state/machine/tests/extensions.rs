@@ -1,10 +1,12 @@
-//! Applies the extensions of release 0.5.0 in their stored form, as commands and as steps.
+//! Applies the extensions in their stored form, as commands and as steps.
 
 use pb::command::Body;
 use pb::configuration_step::Body as Step;
 use serde_json::{Value, json};
 
+use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::*;
+use crate::state::machine::version::of_command;
 
 fn step(json: Value, prune: bool) -> Body {
     let name = format!("+extension{json}");
@@ -69,6 +71,22 @@ fn released_extensions_keep_their_meaning() {
     });
     for body in [malformed, step(json!({"Unknown": {}}), false)] {
         assert!(!is_done(&replica.propose(1, body)));
+    }
+    replica.record_on_request();
+}
+
+#[test]
+fn retention_runs_are_recorded_from_version_16() {
+    let mut replica = Replica::with_version(16);
+    for run in [
+        json!({"index": 7, "rules": "r", "clock_offset_ms": 1}),
+        Value::Null,
+    ] {
+        let json = json!({"RecordRetentionRun": {"prefix": "a", "run": run}});
+        let body = serde_json::from_value::<Extension>(json).unwrap().into();
+        assert_eq!(of_command(&body), 16);
+        replica.propose_ok(body);
+        assert_eq!(json!(replica.view().retention_run("a").unwrap()), run);
     }
     replica.record_on_request();
 }

@@ -409,7 +409,9 @@ fn encryption_drops_the_responses_that_an_earlier_release_stored() {
         .tree
         .put(b"8hook", rejected.encode_to_vec())
         .unwrap();
-    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion { to: 15 }));
+    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion {
+        to: COMMAND_VERSION,
+    }));
     assert!(replica.view().has_unredacted_text().unwrap());
     replica.propose_ok(Body::EncryptSecrets(
         replica.view().plan_encryption("key").unwrap(),
@@ -434,7 +436,9 @@ fn an_upgrade_makes_the_erasure_pending() {
         .put(b"$", prost::Message::encode_to_vec(&record))
         .unwrap();
     assert_eq!(replica.view().encryption_progress().unwrap(), Some(record));
-    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion { to: 15 }));
+    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion {
+        to: COMMAND_VERSION,
+    }));
     assert_eq!(
         replica
             .view()

@@ -9,6 +9,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::deletion::gc;
+use crate::state::machine::extension::RetentionRun;
 use crate::state::query::view::View;
 
 /// The reference state of a blob. Both fields are zero for a blob without a record.
@@ -28,6 +29,14 @@ pub struct GcPause {
 }
 
 impl View {
+    pub(crate) fn retention_run(&self, prefix: &str) -> io::Result<Option<RetentionRun>> {
+        self.json(&keys::retention_run(prefix))
+    }
+
+    pub(crate) fn prefixes_with_retention_runs(&self) -> io::Result<Vec<String>> {
+        self.names(keys::RETENTION_RUNS, None, usize::MAX)
+    }
+
     /// Returns the reference state of a blob.
     pub fn blob_references(&self, digest: &Digest) -> io::Result<BlobReferences> {
         let record: pb::BlobRecord = self.message(&keys::blob(digest))?.unwrap_or_default();
