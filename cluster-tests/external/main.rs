@@ -29,6 +29,7 @@ mod concurrent_pushes;
 mod conformance;
 mod credentials;
 mod dev_command;
+mod disk_pressure;
 mod distance;
 mod full_disk;
 mod image;

@@ -21,6 +21,7 @@ pub mod files;
 pub mod flaky;
 pub mod fleet;
 pub mod freeze;
+pub mod gc_race;
 pub mod harbor;
 pub mod hosted;
 pub mod images;

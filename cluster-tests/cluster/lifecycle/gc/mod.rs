@@ -1,10 +1,8 @@
 //! Garbage collection deletes unreferenced blobs in every region and never a needed one (P6, G4).
 //! Covers shared layers, concurrent pushes, node failures, partitions and pausing.
 
-mod race;
+mod space;
 
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
@@ -15,6 +13,7 @@ use tokio::task::JoinSet;
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{json, output_text, roadstead};
+use crate::harness::gc_race::{self, blobs};
 use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
 use crate::lifecycle::policies::set;
@@ -40,24 +39,6 @@ async fn start(regions: usize, env: &[(&str, &str)]) -> Cluster {
 fn plan(cluster: &Cluster, args: &[&str]) -> Value {
     let output = roadstead(cluster, &[&["gc", "plan", "-o", "json"], args].concat());
     json(&output)
-}
-
-/// Returns the names of the blob files in region `i`, excluding checksum files.
-fn blobs(cluster: &Cluster, i: usize) -> BTreeSet<String> {
-    fn names(dir: &Path, found: &mut BTreeSet<String>) {
-        for entry in std::fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-            if path.is_dir() {
-                names(&path, found);
-            } else if !name.ends_with(".crc") {
-                found.insert(name);
-            }
-        }
-    }
-    let mut found = BTreeSet::new();
-    names(&cluster.data_dir(i).join("blobs/sha256"), &mut found);
-    found
 }
 
 async fn delete(client: &Client, image: &Image) -> StatusCode {
@@ -466,4 +447,10 @@ async fn partitioned_region_serves_get_but_holds_head() {
             .into_iter()
             .all(|head| head.unwrap().status() == 200)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn concurrent_pushes_survive_collection_and_faults() {
+    gc_race::run(&mut start(3, &FAST_GC_ENV).await, false).await;
 }

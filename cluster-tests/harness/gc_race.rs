@@ -2,6 +2,7 @@
 //! fail, no referenced blob may be deleted, and no garbage may remain.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,10 +14,13 @@ use reqwest::{Method, StatusCode};
 use tokio::task::JoinSet;
 
 use crate::harness::client::{Client, Image, random_bytes};
+use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, roadstead};
 use crate::harness::wait::eventually;
 use crate::harness::{is_long_run, rounds, seed};
-use crate::lifecycle::gc::{FAST_GC_ENV, REPOSITORY, TIMEOUT, assert_pulls_everywhere, blobs};
+
+const REPOSITORY: &str = "race/app";
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Size of the shared layer pool, chosen so that layers often lose and regain their last reference.
 const SHARED_LAYERS: u64 = 40;
@@ -30,6 +34,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// State shared by the pushing workers.
 #[derive(Default)]
 struct Race {
+    is_early: bool,
     next: AtomicUsize,
     is_over: AtomicBool,
     clients: Mutex<Vec<Client>>,
@@ -104,7 +109,7 @@ impl Race {
             Ok(response) if !response.status().is_server_error() => {
                 let (status, text) = (response.status(), response.text().await.unwrap_or_default());
                 // A long run has the machine to itself, so it excuses no push.
-                let is_excused = started.elapsed() > GRACE && !is_long_run();
+                let is_excused = self.is_early || started.elapsed() > GRACE && !is_long_run();
                 if text.contains("MANIFEST_BLOB_UNKNOWN") && is_excused {
                     return false;
                 }
@@ -167,13 +172,29 @@ impl Race {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
-async fn concurrent_pushes_survive_collection_and_faults() {
+/// Runs the race on three regions without a recycle bin. If collection `is_early`, `gc run --now` runs
+/// repeatedly, and a push may have to upload a layer again.
+pub async fn run(cluster: &mut Cluster, is_early: bool) {
     let (total_pushes, seed) = (rounds(40), seed("garbage"));
-    let mut cluster = crate::lifecycle::gc::start(3, &FAST_GC_ENV).await;
-    let race = Arc::new(Race::default());
+    let race = Arc::new(Race {
+        is_early,
+        ..Race::default()
+    });
     *race.clients.lock().unwrap() = (0..3).map(|i| cluster.client(i)).collect();
+    let mut collector = JoinSet::new();
+    if is_early {
+        let (race, mut rng) = (race.clone(), StdRng::seed_from_u64(seed));
+        collector.spawn(async move {
+            loop {
+                let _ = race
+                    .client(&mut rng)
+                    .request(Method::POST, "/api/v1/garbage/now")
+                    .send()
+                    .await;
+                tokio::time::sleep(Duration::from_millis(rng.random_range(..6000))).await;
+            }
+        });
+    }
     let mut workers = JoinSet::new();
     for n in 0..PUSHERS {
         let race = race.clone();
@@ -219,18 +240,24 @@ async fn concurrent_pushes_survive_collection_and_faults() {
     for i in 0..3 {
         let what = format!("{} has exactly the referenced blobs", cluster.name(i));
         eventually(&what, TIMEOUT, || async {
-            (blobs(&cluster, i) == referenced_blobs).then_some(())
+            (blobs(cluster, i) == referenced_blobs).then_some(())
         })
         .await;
     }
     // Compare the metadata between regions, and the blob files with the metadata.
     for what in ["--metadata", "--blobs"] {
-        let verified = roadstead(&cluster, &["verify", what]);
+        let verified = roadstead(cluster, &["verify", what]);
         assert!(verified.status.success(), "{}", output_text(&verified));
     }
     let live = race.live.lock().unwrap().clone();
     for (tag, image) in &live {
-        assert_pulls_everywhere(&cluster, tag, image).await;
+        for i in 0..3 {
+            cluster
+                .client(i)
+                .pull(REPOSITORY, tag, image)
+                .await
+                .unwrap();
+        }
     }
     let failures = race.failures.lock().unwrap().clone();
     println!(
@@ -241,4 +268,22 @@ async fn concurrent_pushes_survive_collection_and_faults() {
         failures.len()
     );
     assert!(failures.is_empty(), "{failures:?}");
+}
+
+/// Returns the names of the blob files in region `i`, excluding checksum files.
+pub fn blobs(cluster: &Cluster, i: usize) -> BTreeSet<String> {
+    fn names(dir: &Path, found: &mut BTreeSet<String>) {
+        for entry in std::fs::read_dir(dir).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_name().unwrap().to_str().unwrap().to_owned();
+            if path.is_dir() {
+                names(&path, found);
+            } else if !name.ends_with(".crc") {
+                found.insert(name);
+            }
+        }
+    }
+    let mut found = BTreeSet::new();
+    names(&cluster.data_dir(i).join("blobs/sha256"), &mut found);
+    found
 }
