@@ -131,7 +131,7 @@ alerts:
     labels: {severity: warning}
     annotations:
       summary: The blob volume has less than 10% free space
-      description: Pushes are rejected before the volume is full, while pulls continue. Enlarge the volume or free space.
+      description: Pushes are rejected before the volume is full, while pulls continue. Enlarge the volume, or follow the advice of `roadstead status`.
   - alert: RoadsteadMetadataDiskFull
     expr: roadstead_metadata_disk_free_bytes < 0.2 * roadstead_metadata_disk_total_bytes and roadstead_metadata_disk_free_bytes < 10 * 1024 * 1024 * 1024
     for: 10m
