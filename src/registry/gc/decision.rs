@@ -3,7 +3,7 @@
 //! Invariant (G4): a file is deleted only if no manifest references it, no transfer uses it, no
 //! receipt pins it, no repository links it, and the grace period has passed since both its arrival
 //! and the removal of its last reference. An unknown arrival time keeps the file.
-//! [`Periods`] lists the two exceptions.
+//! `Periods` lists the two exceptions.
 //!
 //! A local link lets a repository use a blob that none of its manifests references yet.
 
