@@ -54,7 +54,9 @@ The hash of everything that takes a turn without a restart. It includes the Stat
 a rejected update is a new revision.
 */}}
 {{- define "roadstead.networkRevision" -}}
-{{- $text := toJson (pick .Values "persistence" "podManagementPolicy") }}
+{{- $text := toJson (list .Values.persistence.enabled .Values.podManagementPolicy) }}
+{{- /* Helm 3 and 4 differ in whether a map keeps its null values. */}}
+{{- range list .Values.persistence.meta .Values.persistence.blobs }}{{ $text = print $text (toJson (list .size .storageClass .accessModes)) }}{{ end }}
 {{- range list "services" "routes" "ingress" "networkpolicy" "certificate" }}{{ $text = print $text (include (printf "%s/%s.yaml" $.Template.BasePath .) $) }}{{ end }}
 {{- regexReplaceAll "(?m)^ *(helm.sh/chart|app.kubernetes.io/version): .*$" $text "" | sha256sum }}
 {{- end }}
