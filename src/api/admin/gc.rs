@@ -59,12 +59,12 @@ pub fn routes() -> Vec<Route> {
         Route::post(RUN_PATH, run, Access::GlobalAdmin("gc-run"))
             .summary("Start garbage collection in every region; the grace period still applies")
             .response::<GarbageRuns>(),
-Route::get(NOW_PATH, plan_now, Access::GlobalAdmin("gc-plan"))
-    .summary("Preview garbage collection without the grace and link periods")
-    .response::<GarbagePlan>(),
-Route::post(NOW_PATH, run_now, Access::GlobalAdmin("gc-run-now"))
-    .summary("Start one pass without the grace and link periods; running backups and unfinished pushes may fail")
-    .response::<GarbageRuns>(),
+        Route::get(NOW_PATH, plan_now, Access::GlobalAdmin("gc-plan"))
+            .summary("Preview garbage collection without the grace and link periods")
+            .response::<GarbagePlan>(),
+        Route::post(NOW_PATH, run_now, Access::GlobalAdmin("gc-run-now"))
+            .summary("Start one pass without the grace and link periods; running backups and unfinished pushes may fail")
+            .response::<GarbageRuns>(),
         Route::put(PAUSE_PATH, pause, Access::GlobalAdmin("gc-pause"))
             .summary("Pause garbage collection in all regions")
             .response::<GarbagePaused>()
