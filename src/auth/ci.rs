@@ -51,6 +51,11 @@ impl Login {
         let claims = claims.ok_or(Denied::Token(
             "it is not a CI token, or its signing algorithm is not supported",
         ))?;
+        // A client that stores no refresh token presents its session as the password.
+        if claims["iss"] == self.service() {
+            let session = Some(self.by_refresh_token(token)?).filter(|it| it.until_s.is_some());
+            return self.check_network(session.ok_or(Denied::Wrong)?, client);
+        }
         let (view, now_ms) = (self.view(), self.inner.metadata.wall_ms());
         let mut rejection = Denied::Token("its issuer is not a trusted CI system");
         let (mut matches, mut has_exclusive_match, mut until_s) = (Vec::new(), false, None);

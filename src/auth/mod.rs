@@ -14,6 +14,7 @@ mod authenticate;
 mod bootstrap;
 mod ci;
 mod ci_keys;
+mod ci_sessions;
 mod claims;
 mod credentials;
 mod error;

@@ -123,14 +123,7 @@ impl Login {
         if !self.inner.has_accounts {
             return Ok(Principal::new(Who::Everyone));
         }
-        let principal = self.verify_long_lived_token(token, TokenUse::Refresh)?;
-        // Release 0.1.0 also issued refresh tokens to CI jobs.
-        match self.account_of(&principal)?.map(|account| account.kind()) {
-            Some(AccountKind::Ci) => Err(Denied::Token(
-                "CI jobs must use their CI token instead of a refresh token",
-            )),
-            _ => Ok(principal),
-        }
+        self.verify_long_lived_token(token, TokenUse::Refresh)
     }
 
     fn account_of(&self, principal: &Principal) -> io::Result<Option<Account>> {
@@ -139,8 +132,7 @@ impl Login {
     }
 
     /// Returns whether the principal may get a refresh token, which requires a user who logged in
-    /// with a password or single sign-on. Robots keep using their secret, which more tools support,
-    /// and a CI job's access must end with its CI token.
+    /// with a password or single sign-on. Robots keep using their secret, which more tools support.
     fn may_get_refresh_token(&self, principal: &Principal) -> io::Result<bool> {
         let Who::Account { credential, .. } = &principal.who else {
             return Ok(false);
@@ -161,6 +153,12 @@ impl Login {
     ) -> Result<Principal, Denied> {
         let (claims, _) = self.verify_token(token, usage)?;
         let principal = self.ensure_valid(Principal::new(subject_of(&claims)?))?;
+        if self
+            .account_of(&principal)?
+            .is_some_and(|it| it.kind() == AccountKind::Ci)
+        {
+            return self.ensure_valid(self.resume_ci_session(principal, &claims)?);
+        }
         // Tokens from earlier releases lack this claim.
         if claims.ldap_password.is_some()
             && claims.ldap_password != self.ldap_password_id(&principal)?
@@ -289,7 +287,7 @@ impl Login {
             };
             scopes.extend(scope.limited(allowed));
         }
-        // An access token must not outlive the CI token that it is issued for.
+        // An access token must not outlive the CI token or session that it is issued for.
         let seconds = principal.until_s.map_or(ACCESS_TOKEN_SECONDS, |until| {
             until
                 .saturating_sub(now_ms / 1000)
@@ -300,6 +298,8 @@ impl Login {
         let token = self.sign_token(&claims)?;
         let refresh = if offline && self.may_get_refresh_token(principal)? {
             Some(self.long_lived_token(principal, TokenUse::Refresh, REFRESH_TOKEN_SECONDS)?)
+        } else if offline {
+            self.start_ci_session(principal)?
         } else {
             None
         };

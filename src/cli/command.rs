@@ -242,7 +242,7 @@ enum Command {
     #[command(subcommand)]
     #[command(after_help = "Examples:
   roadstead ci add github --issuer https://token.actions.githubusercontent.com \\
-    --audience registry.example.com --claim repository=acme/app --grant 'acme/app:pull,push'
+    --audience registry.example.com --claim repository=acme/app --session 1h --grant 'acme/app:pull,push'
   roadstead ci list")]
     Ci(ci::Command),
     /// Manage groups of users that share permissions

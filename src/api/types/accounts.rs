@@ -90,6 +90,9 @@ pub(crate) struct NewLimitedAccount {
     /// robot account or access key gets the networks of its creator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Vec<String>>,
+    /// For a CI identity, how long a login lasts even if its CI token expires. At most six hours.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_seconds: Option<u64>,
 }
 
 /// The accounts visible to the caller. Response of `GET /api/v1/accounts`.
@@ -108,6 +111,9 @@ pub(crate) struct LimitedAccount {
     /// those of its owner.
     #[serde(default)]
     pub from: Vec<String>,
+    /// For a CI identity with sessions, how long a login lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_seconds: Option<u64>,
 }
 
 /// Request body of `PUT /api/v1/accounts/NAME/networks`.

@@ -103,6 +103,8 @@ sparse_structs! {
         claims: BTreeMap<String, String>,
         /// The issuer's public keys as a JSON Web Key Set. If omitted, they are fetched from the issuer.
         jwks: String,
+        /// How long a login lasts even if its CI token expires, such as `1h`. At most `6h`.
+        session: Option<String>,
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
         grants: Vec<String>,
         /// The expiration time in RFC 3339 format.

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::api::types::{Ci, Made, NewAccount};
 use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::input;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::{self, Failure, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -19,7 +20,7 @@ pub enum Command {
     /// Grants permissions to CI jobs whose OpenID Connect (OIDC) token matches the issuer, audience and
     /// claims. A job logs in as user `oidc` with its token as the password. No secret is stored.
     #[command(after_help = format!("{GRANTS_HELP}\n  pull-namespace\n              For a Kubernetes service account: with apps/*, pull from apps/NAMESPACE/*\n\nExamples:\n  roadstead ci add forge --issuer https://ci.example.com --audience registry.example.com \\\n    \
-        --claim repository=acme/app --grant 'acme/app:pull,push'"))]
+        --claim repository=acme/app --session 1h --grant 'acme/app:pull,push'"))]
     Add {
         /// CI identity name (a-z, A-Z, 0-9 and . _ @ + -)
         name: String,
@@ -35,6 +36,9 @@ pub enum Command {
         /// Read the issuer's keys from a JSON Web Key Set file, if they cannot be fetched from the issuer
         #[arg(long, value_name = "FILE")]
         jwks: Option<PathBuf>,
+        /// Keep a login valid for this long even if its CI token expires, for example 1h (at most 6h)
+        #[arg(long, value_name = "TIME", value_parser = output::duration)]
+        session: Option<Duration>,
         #[command(flatten)]
         new: NewAccountArgs,
     },
@@ -62,6 +66,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             audience,
             claims,
             jwks,
+            session: length,
             new,
         } => {
             let jwks = input::read_optional_file(jwks.as_deref())?;
@@ -79,7 +84,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 ci: Some(ci),
                 ..NewAccount::default()
             };
-            let body = new_account("ci", new, rest);
+            let mut body = new_account("ci", new, rest);
+            body.session_seconds = length.map(|length| length.as_secs());
             let path = account_path(&name)?;
             let message = format!(
                 "Jobs of {name} can now log in as user oidc with their token as the password."

@@ -249,12 +249,21 @@ fn render(list: &LimitedAccounts, kind: &str) -> String {
         }
     };
     let time = |at_ms: Option<u64>| at_ms.map_or("never".to_owned(), output::time);
-    let table = output::Columns::of(&list.accounts)
+    let mut table = output::Columns::of(&list.accounts)
         .column("NAME", |row| &row.account.name)
         .column("GRANTS", |row| granted(&row.account))
         .column(detail_header, |row| detail(&row.account))
         .column("EXPIRES", |row| time(row.account.expires_at_ms))
         .column("LAST USED", |row| time(row.account.used_at_ms));
+    if list
+        .accounts
+        .iter()
+        .any(|row| row.session_seconds.is_some())
+    {
+        table = table.optional("SESSION", |row| {
+            row.session_seconds.map(output::approximate_duration)
+        });
+    }
     if list.accounts.iter().all(|row| row.from.is_empty()) {
         return table.render();
     }
@@ -285,6 +294,7 @@ pub fn new_account(kind: &str, args: NewAccountArgs, rest: NewAccount) -> NewLim
     NewLimitedAccount {
         account,
         from: args.from,
+        session_seconds: None,
     }
 }
 

@@ -13,10 +13,12 @@ pub(crate) struct CiLogin {
     pub subject: Option<String>,
     /// The other identities that the token matches, each with its credential ID.
     pub others: Vec<(AccountName, CredentialId)>,
+    /// In a session, the Unix time at which the CI token expires.
+    pub token_end_s: Option<u64>,
 }
 
 impl CiLogin {
-    /// Returns `ID`, or `ID;NAMESPACE;NAME:ID…;=SUBJECT` if there is more to record.
+    /// Returns `ID`, or `ID;NAMESPACE;NAME:ID…;!END;=SUBJECT` if there is more to record.
     pub fn attach_to(&self, first: CredentialId) -> CredentialId {
         if *self == CiLogin::default() {
             return first;
@@ -26,6 +28,7 @@ impl CiLogin {
             text += &format!(";{name}:{}", credential.0);
         }
         // Earlier releases skip a part without a colon.
+        text.extend(self.token_end_s.map(|end_s| format!(";!{end_s}")));
         if let Some(subject) = &self.subject {
             text += &format!(";={}", hex::encode(subject));
         }
@@ -52,6 +55,10 @@ impl CiLogin {
             subject: subject.and_then(|bytes| String::from_utf8(bytes).ok()),
             namespace: namespace.map(str::to_owned),
             others: others.collect(),
+            token_end_s: credential
+                .0
+                .split(';')
+                .find_map(|part| part.strip_prefix('!')?.parse().ok()),
         };
         (first, login)
     }
@@ -80,6 +87,7 @@ mod tests {
             for count in 0..=2 {
                 let login = CiLogin {
                     subject: Some("a:b;=c".into()),
+                    token_end_s: (count == 1).then_some(7),
                     namespace: namespace.clone(),
                     others: others[..count].to_vec(),
                 };

@@ -36,6 +36,10 @@ pub(crate) fn issuer(account: &str, group: &str) -> Vec<u8> {
     [b"3", account.as_bytes(), &[0], group.as_bytes()].concat()
 }
 
+pub(crate) fn ci_session(account: &str) -> Vec<u8> {
+    with_name(b";", account.as_bytes())
+}
+
 pub(crate) fn combining_identity(account: &str) -> Vec<u8> {
     with_name(b"+", account.as_bytes())
 }

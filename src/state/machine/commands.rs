@@ -88,6 +88,7 @@ impl Apply<'_> {
                 reporter,
                 paths,
             } => self.record_paths(&name, &reporter, &paths),
+            Extension::SetCiSession { name, seconds } => self.set_ci_session(&name, seconds),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
             Extension::RecordRetentionRun { prefix, run } => {

@@ -65,4 +65,6 @@ pub(crate) enum Extension {
         prefix: String,
         run: Option<RetentionRun>,
     },
+    /// Lets the logins of the CI identity `name` last `seconds`, however soon their tokens expire.
+    SetCiSession { name: String, seconds: u64 },
 }

@@ -170,6 +170,9 @@ pub(crate) const VERSION_WITH_LASTING_REPORTS: u32 = 15;
 /// Records the last completed retention run of each rule.
 pub(crate) const VERSION_WITH_RETENTION_RUNS: u32 = 16;
 
+/// Adds the session length of a CI identity.
+pub(crate) const VERSION_WITH_CI_SESSIONS: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -270,6 +273,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,
+        Extension::SetCiSession { .. } => VERSION_WITH_CI_SESSIONS,
     }
 }
 

@@ -14,10 +14,10 @@ use secrecy::{ExposeSecret, SecretString};
 
 use crate::api::admin::accounts::networks;
 use crate::api::admin::accounts::records::{
-    describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
+    HINT, describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
 };
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
-use crate::api::admin::configuration::{parse_ci_trust, validate_password};
+use crate::api::admin::configuration::{ci_session, parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
     Changed, Ci, CreatedAccount, LimitedAccount, LimitedAccounts, Made, NewLimitedAccount,
@@ -152,7 +152,9 @@ fn describe_account(
         secrets: record.secrets.len(),
         ci,
     };
+    let session_seconds = api.metadata.view().ci_session(&account.name)?;
     Ok(Some(LimitedAccount {
+        session_seconds: Some(session_seconds).filter(|seconds| *seconds > 0),
         account,
         from: networks.unwrap_or_default().items(),
     }))
@@ -173,6 +175,7 @@ async fn create(
     Body(NewLimitedAccount {
         account: request,
         from,
+        session_seconds,
     }): Body<NewLimitedAccount>,
 ) -> ApiResult<CreatedAccount> {
     let name: AccountName = name.parse().map_err(invalid)?;
@@ -202,6 +205,14 @@ async fn create(
     let has_password = request.password.is_some() || request.password_hash.is_some();
     check_field(has_password, "password", AccountKind::User)?;
     check_field(request.ci.is_some(), "ci", AccountKind::Ci)?;
+    if session_seconds.is_some() {
+        check_field(true, "session_seconds", AccountKind::Ci)?;
+    }
+    let session =
+        session_seconds.map(|seconds| ci_session(&api.metadata.view(), name.as_str(), seconds));
+    let session = session
+        .transpose()
+        .map_err(|error| error.into_response(HINT))?;
     record.password = match (&request.password, request.password_hash) {
         (None, None) => String::new(),
         (Some(password), None) => hash_in_background(&api, check_password(password)?).await?,
@@ -283,6 +294,12 @@ async fn create(
     caller
         .commit(&action, &name, detail.join(" "), command)
         .await?;
+    if let Some((command, seconds)) = session.zip(session_seconds) {
+        let detail = format!("session={seconds}s");
+        caller
+            .commit("ci-update", &name, detail, command.into())
+            .await?;
+    }
     let made = Made {
         name: name.to_string(),
         secret: secret.map(|s| s.expose_secret().to_owned()),

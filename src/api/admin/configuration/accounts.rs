@@ -119,6 +119,17 @@ fn name_accounts(
 pub struct Stored {
     pub record: pb::AccountRecord,
     pub networks: Option<Networks>,
+    /// The session length of a CI identity, or 0.
+    pub session_seconds: u64,
+}
+
+impl Stored {
+    fn extent(&self) -> Extent {
+        Extent {
+            session_seconds: self.session_seconds,
+            ..Extent::of_account(&self.record, self.networks.clone())
+        }
+    }
 }
 
 pub(super) fn accounts_of(view: &View, kind: pb::AccountKind) -> io::Result<Vec<(String, Stored)>> {
@@ -129,9 +140,17 @@ pub(super) fn accounts_of(view: &View, kind: pb::AccountKind) -> io::Result<Vec<
         .filter(|account| account.kind() == kind);
     let stored = accounts.map(|account| {
         let (record, networks) = (account.record, rules.remove(account.name.as_str()));
-        (account.name.to_string(), Stored { record, networks })
+        let session_seconds = view.ci_session(account.name.as_str())?;
+        Ok((
+            account.name.to_string(),
+            Stored {
+                record,
+                networks,
+                session_seconds,
+            },
+        ))
     });
-    Ok(stored.collect())
+    stored.collect()
 }
 
 /// Parses `from`. An empty list is what a template makes of a missing variable.
@@ -152,6 +171,7 @@ pub(super) fn with_networks(
     declared: Option<&[String]>,
     old: Option<&Stored>,
     (record, mut steps): (pb::AccountRecord, Vec<Step>),
+    session_seconds: u64,
 ) -> Result<(Stored, Vec<Step>), Error> {
     let networks = match (declared, old) {
         (Some(items), _) => declared_networks(items)?,
@@ -162,14 +182,17 @@ pub(super) fn with_networks(
             .clone()
             .filter(|_| record.kind() == pb::AccountKind::Token),
     };
+    let stored = Stored {
+        record,
+        networks: networks.clone(),
+        session_seconds,
+    };
     if let Some(old) = old {
-        let mut new = Extent::of_account(&record, networks.clone());
+        let mut new = stored.extent();
         if old.record.identity.is_some() {
             new.expires_at_ms = old.record.expires_at_ms;
         }
-        object
-            .warnings
-            .extend(new.warning(&Extent::of_account(&old.record, old.networks.clone())));
+        object.warnings.extend(new.warning(&old.extent()));
     }
     if networks.is_some() || old.is_some_and(|old| old.networks.is_some()) {
         steps.push(Step::SetNetworks(pb::SetNetworks {
@@ -179,7 +202,7 @@ pub(super) fn with_networks(
             ..Default::default()
         }));
     }
-    Ok((Stored { record, networks }, steps))
+    Ok((stored, steps))
 }
 
 /// Returns the record that `update` leads to, and the step that creates or updates the account.
@@ -241,7 +264,12 @@ impl Kind for DeclaredUser {
         !record.password.is_empty()
     }
 
-    fn describe(Stored { record, networks }: &Stored, placeholders: &Placeholders) -> DeclaredUser {
+    fn describe(
+        Stored {
+            record, networks, ..
+        }: &Stored,
+        placeholders: &Placeholders,
+    ) -> DeclaredUser {
         DeclaredUser {
             password: placeholders.reference("PASSWORD", true),
             groups: sorted(record.groups.clone()),
@@ -289,7 +317,7 @@ impl Kind for DeclaredUser {
             }
         }
         let put = put_account(object.context, pb::AccountKind::User, old, update);
-        with_networks(object, self.from.as_deref(), stored, put)
+        with_networks(object, self.from.as_deref(), stored, put, 0)
     }
 
     fn remove(context: &Context, name: String, _: &Stored) -> io::Result<Vec<Step>> {
@@ -315,7 +343,9 @@ impl Kind for DeclaredRobot {
     }
 
     fn describe(
-        Stored { record, networks }: &Stored,
+        Stored {
+            record, networks, ..
+        }: &Stored,
         placeholders: &Placeholders,
     ) -> DeclaredRobot {
         DeclaredRobot {
@@ -365,10 +395,9 @@ impl Kind for DeclaredRobot {
         };
         let keeps_secret = update.secret.is_none();
         let put = put_account(object.context, pb::AccountKind::Token, old, update);
-        let (new, steps) = with_networks(object, self.from.as_deref(), stored, put)?;
+        let (new, steps) = with_networks(object, self.from.as_deref(), stored, put, 0)?;
         let (view, now_ms) = (&object.context.view, object.context.now_ms);
-        let change =
-            |extent: &mut Extent| *extent = Extent::of_account(&new.record, new.networks.clone());
+        let change = |extent: &mut Extent| *extent = new.extent();
         if keeps_secret
             && view
                 .consent_for_robot(object.name, change, now_ms)?

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, conflict, invalid,
+    Context, Error, Kind, Object, Placeholders, conflict, invalid, require_version,
 };
 use crate::api::types::BlockSpec;
 use crate::model::oci::Digest;
@@ -46,7 +46,7 @@ impl Kind for BlockSpec {
         object: &mut Object,
         old: Option<&BlockRecord>,
     ) -> Result<(BlockRecord, Vec<Step>), Error> {
-        object.require_version(VERSION_WITH_BLOCKS)?;
+        require_version(&object.context.view, VERSION_WITH_BLOCKS)?;
         let digest: Digest = object.name.parse().map_err(|error| invalid("", error))?;
         let reason = self.reason.trim();
         if reason.is_empty() || reason.len() > MAX_REASON_BYTES || reason.contains(char::is_control)

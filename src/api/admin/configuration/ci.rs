@@ -7,15 +7,31 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet};
 use crate::api::admin::configuration::accounts::{
     Stored, accounts_of, remove_account, with_networks,
 };
-use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::kind::{
+    Context, Error, Kind, Object, Placeholders, invalid, require_version,
+};
 use crate::api::admin::configuration::values::{
-    format_grants, format_time, parse_grants, parse_time,
+    format_duration, format_grants, format_time, parse_duration, parse_grants, parse_time,
 };
 use crate::api::types::{Ci, CiSpec};
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::machine::extension::Extension;
+use crate::state::machine::version::VERSION_WITH_CI_SESSIONS;
 use crate::state::{View, keys};
+
+const MAX_SESSION_SECONDS: u64 = 6 * 3600;
+
+/// Validates the session length of the CI identity `name`, and returns the command that sets it.
+pub(crate) fn ci_session(view: &View, name: &str, seconds: u64) -> Result<Extension, Error> {
+    if !(1..=MAX_SESSION_SECONDS).contains(&seconds) {
+        return Err(invalid("session", "the length must be between 1s and 6h"));
+    }
+    require_version(view, VERSION_WITH_CI_SESSIONS)?;
+    let name = name.to_owned();
+    Ok(Extension::SetCiSession { name, seconds })
+}
 
 /// Validates the trust settings of a CI account and converts them to their stored form.
 pub fn parse_ci_trust(ci: Ci) -> Result<pb::CiTrust, &'static str> {
@@ -64,13 +80,21 @@ impl Kind for CiSpec {
         keys::account(name)
     }
 
-    fn describe(Stored { record, networks }: &Stored, _: &Placeholders) -> CiSpec {
+    fn describe(
+        Stored {
+            record,
+            networks,
+            session_seconds,
+        }: &Stored,
+        _: &Placeholders,
+    ) -> CiSpec {
         let trust = record.ci.clone().unwrap_or_default();
         CiSpec {
             issuer: trust.issuer,
             audience: trust.audience,
             claims: trust.claims,
             jwks: trust.jwks,
+            session: format_duration(session_seconds.saturating_mul(1000)),
             grants: format_grants(&record.grants),
             expires: format_time(record.expires_at_ms),
             from: networks.as_ref().map(Networks::items),
@@ -111,7 +135,17 @@ impl Kind for CiSpec {
             authority: Some(context.authority.clone()),
             only_first: false,
         }));
-        with_networks(object, self.from.as_deref(), stored, (record, steps))
+        let seconds = parse_duration("session", self.session.as_deref())? / 1000;
+        if self.session.is_some() {
+            steps.push(ci_session(&context.view, object.name, seconds)?.into());
+        }
+        with_networks(
+            object,
+            self.from.as_deref(),
+            stored,
+            (record, steps),
+            seconds,
+        )
     }
 
     fn remove(context: &Context, name: String, _: &Stored) -> io::Result<Vec<Step>> {

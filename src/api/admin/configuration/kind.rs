@@ -145,6 +145,19 @@ impl Context {
     }
 }
 
+/// Fails unless the cluster version is at least `feature`.
+pub fn require_version(view: &View, feature: u32) -> Result<(), Error> {
+    if view.supports(feature)? {
+        return Ok(());
+    }
+    Err(conflict(
+        "",
+        format!(
+            "this requires cluster version {feature}; upgrade every node, then run `roadstead upgrade finalize`"
+        ),
+    ))
+}
+
 /// Returns whether the request prunes the object `name` unless it is declared.
 pub fn is_prunable<K: Kind>(context: &Context, name: &str) -> io::Result<bool> {
     Ok(context.prune && context.view.is_managed(&K::key(name))?)
@@ -165,19 +178,6 @@ pub struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// Fails unless the cluster version is at least `feature`.
-    pub fn require_version(&self, feature: u32) -> Result<(), Error> {
-        if self.context.view.supports(feature)? {
-            return Ok(());
-        }
-        Err(conflict(
-            "",
-            format!(
-                "this requires cluster version {feature}; upgrade every node, then run `roadstead upgrade finalize`"
-            ),
-        ))
-    }
-
     pub fn check_group(&self, group: &str) -> Result<(), Error> {
         if self.groups.contains(group) {
             return Ok(());

@@ -21,6 +21,7 @@ mod single;
 mod values;
 
 pub use accounts::validate_password;
+pub(crate) use ci::ci_session;
 pub use ci::parse_ci_trust;
 pub use policies::{check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step};
 pub use replication::remote;

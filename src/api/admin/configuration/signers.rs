@@ -2,7 +2,9 @@
 
 use std::io;
 
-use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::kind::{
+    Context, Error, Kind, Object, Placeholders, invalid, require_version,
+};
 use crate::api::types::SignerSpec;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, matches_glob};
@@ -111,7 +113,7 @@ impl Kind for SignerSpec {
         object: &mut Object,
         _: Option<&KeylessSigner>,
     ) -> Result<(KeylessSigner, Vec<Step>), Error> {
-        object.require_version(VERSION_WITH_KEYLESS_SIGNERS)?;
+        require_version(&object.context.view, VERSION_WITH_KEYLESS_SIGNERS)?;
         check_name(object.name).map_err(|error| invalid("", error))?;
         let prefix = Prefix::from_input(&self.prefix).map_err(|error| invalid("prefix", error))?;
         check_claims(self)?;

@@ -277,11 +277,20 @@ impl Apply<'_> {
         self.tx.delete(keys::account(name));
         self.tx.delete(keys::used(name));
         self.tx.delete(keys::combining_identity(name));
+        self.tx.delete(keys::ci_session(name));
         if let Some(trust) = &record.ci {
             self.tx.delete(keys::ci_identity(&trust.issuer, name));
         }
         self.tx.delete(keys::account_networks(name));
         Ok(())
+    }
+
+    pub(crate) fn set_ci_session(&mut self, name: &str, seconds: u64) -> Decision {
+        if self.account(name)?.is_none_or(|record| record.ci.is_none()) {
+            return Err(refusal::unknown("CI identity", name).into());
+        }
+        self.tx.put_json(keys::ci_session(name), &seconds)?;
+        Ok(DONE)
     }
 
     pub fn set_password(&mut self, set: &pb::SetPassword) -> Decision {

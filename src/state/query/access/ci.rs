@@ -114,6 +114,11 @@ impl View {
             .then(|| format!("if a token matches both {name} and {names}, {consequence}")))
     }
 
+    /// Returns the session length of a CI identity in seconds, or 0 if its logins end with their tokens.
+    pub(crate) fn ci_session(&self, name: &str) -> io::Result<u64> {
+        Ok(self.json(&keys::ci_session(name))?.unwrap_or_default())
+    }
+
     /// Returns the JSON Web Key Set that a node last fetched from `issuer`.
     pub(crate) fn issuer_keys(&self, issuer: &str) -> io::Result<Option<Bytes>> {
         self.tree.get(&keys::issuer_keys(issuer))

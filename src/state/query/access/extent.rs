@@ -16,6 +16,8 @@ pub(crate) struct Extent {
     pub expires_at_ms: u64,
     /// `None` stands for any network.
     pub networks: Option<Networks>,
+    /// How long a CI login can outlast its token.
+    pub session_seconds: u64,
 }
 
 fn outlasts(new_ms: u64, old_ms: u64) -> bool {
@@ -28,6 +30,7 @@ impl Extent {
             grants: record.grants.clone(),
             expires_at_ms: record.expires_at_ms,
             networks,
+            session_seconds: 0,
         }
     }
 
@@ -68,6 +71,9 @@ impl Extent {
                 }
                 .to_owned(),
             );
+        }
+        if self.session_seconds > old.session_seconds {
+            gains.push("longer sessions".to_owned());
         }
         match (&old.networks, &self.networks) {
             (Some(_), None) => gains.push("use from any network".to_owned()),
@@ -110,6 +116,7 @@ fn every_dimension_can_widen() {
         grants: crate::state::machine::tests::accounts::grants(grants),
         expires_at_ms,
         networks: Networks::parse_rule(from).ok(),
+        session_seconds: 0,
     };
     let old = extent(&["a/*:pull", "a/b/*:admin"], 9, "10.0.0.0/8");
     for (grant, expiry, from, expected) in [
