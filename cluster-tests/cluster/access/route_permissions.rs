@@ -339,6 +339,7 @@ prefix DELETE /policies/{*prefix}                    /policies/acme?key=visibili
 prefix GET    /accounts/{name}                       /accounts/victim
 prefix PUT    /accounts/{name}                       /accounts/made
 prefix POST   /accounts/{name}/rotate                /accounts/victim/rotate
+prefix PUT    /accounts/{name}/expiry                /accounts/victim/expiry
 prefix PUT    /accounts/{name}/networks              /accounts/victim/networks
 prefix PUT    /accounts/{name}/grants                /accounts/person/grants
 prefix DELETE /accounts/{name}/grants                /accounts/person/grants?pattern=acme/x
@@ -438,6 +439,7 @@ fn body(method: &str, path: &str) -> Value {
         ("PUT", "/api/v1/scanners/trivy") => json!({"url": "http://127.0.0.1:9"}),
         ("PUT", "/api/v1/webhooks/ci") => json!({"url": "http://127.0.0.1:9"}),
         ("POST", "/api/v1/webhooks/ci/replay") => json!({"from": 1}),
+        ("PUT", path) if path.ends_with("/expiry") => json!({"expires_in_seconds": 9_000_000}),
         ("PUT", path) if path.ends_with("/networks") => json!({"from": ["127.0.0.0/8"]}),
         ("PUT", path) if path.ends_with("/grants") => json!({"grant": "acme/x:pull"}),
         ("PUT", path) if path.ends_with("/password") => json!({"password": "another-password"}),
@@ -485,7 +487,13 @@ async fn admin_routes_enforce_permissions() {
     let admin = cluster.client(0);
     push_small_image(&cluster, "acme/app").await;
     let remote = broken_service().await;
-    token(&admin, "victim", &["acme/app:pull"]).await;
+    let victim = json!({"kind": "token", "grants": [{"grant": "acme/app:pull"}], "expires_in_seconds": 9000});
+    assert_eq!(
+        call(&admin, Method::PUT, "/api/v1/accounts/victim", &victim)
+            .await
+            .0,
+        200
+    );
     put_user(&admin, "person", PASSWORD, &[]).await;
     let devs = json!({"grants": [{"grant": "acme/*:pull"}]});
     assert_eq!(

@@ -197,6 +197,14 @@ pub struct Rotation {
     pub no_expiry: bool,
 }
 
+/// Request body of `PUT /api/v1/accounts/NAME/expiry`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewExpiry {
+    /// Time from now until the account expires.
+    pub expires_in_seconds: u64,
+}
+
 /// Response of `GET /api/v1/groups`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Groups {

@@ -22,6 +22,7 @@ use crate::cli::connection::{Client, Connection, docker_config};
 use crate::cli::login::grants;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::util::clock::wall_ms;
 
 /// The output of a list command that has no rows.
 pub const EMPTY_LIST: &str = "No entries found.\n";
@@ -253,7 +254,10 @@ fn render(list: &LimitedAccounts, kind: &str) -> String {
         .column("NAME", |row| &row.account.name)
         .column("GRANTS", |row| granted(&row.account))
         .column(detail_header, |row| detail(&row.account))
-        .column("EXPIRES", |row| time(row.account.expires_at_ms))
+        .column("EXPIRES", |row| match row.account.expires_at_ms {
+            Some(at_ms) if at_ms <= wall_ms() => format!("{} (expired)", output::time(at_ms)),
+            at_ms => time(at_ms),
+        })
         .column("LAST USED", |row| time(row.account.used_at_ms));
     if list
         .accounts

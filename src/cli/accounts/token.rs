@@ -1,13 +1,16 @@
 //! `roadstead robot`: manages robot accounts, which authenticate with a generated secret.
 
+use std::time::Duration;
+
 use reqwest::Method;
 
+use crate::api::types::{Changed, NewExpiry};
 use crate::cli::accounts::arguments::{
     GRANTS_HELP, GrantArgs, LimitArgs, NewAccountArgs, RotateArgs,
 };
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::{self, Failure, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -31,6 +34,18 @@ pub enum Command {
     /// Replace the secret of a robot account
     #[command(after_help = "Examples:\n  roadstead robot rotate ci --keep-old 24h --expires 90d")]
     Rotate(RotateArgs),
+    /// Postpone the expiry of a robot account, and keep its secret
+    #[command(after_help = "Examples:\n  roadstead robot extend ci --expires 90d")]
+    Extend {
+        /// Robot account name
+        name: String,
+        /// Set the time from now until expiry, for example 90d
+        #[arg(long, value_name = "TIME", value_parser = output::duration)]
+        expires: Duration,
+        /// Also extend a robot account whose secret came from a prefix administrator
+        #[arg(long)]
+        consent: bool,
+    },
     /// Limit a robot account to networks
     #[command(
         after_help = "Examples:\n  roadstead robot limit NAME --from 10.0.0.0/8,2001:db8::/32\n  roadstead robot limit NAME --from any"
@@ -79,6 +94,19 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 .await
         }
         Command::Rotate(rotate) => session.rotate("token", &rotate).await,
+        Command::Extend {
+            name,
+            expires,
+            consent,
+        } => {
+            let path = format!("{}/expiry?consent={consent}", account_path(&name)?);
+            let expires_in_seconds = expires.as_secs();
+            let left = output::approximate_duration(expires_in_seconds);
+            let message = format!("{name} now expires in {left}.");
+            session
+                .put::<Changed>(&path, &NewExpiry { expires_in_seconds }, &message)
+                .await
+        }
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("token").await,
         Command::Remove { name } => {

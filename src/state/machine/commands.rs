@@ -89,6 +89,11 @@ impl Apply<'_> {
                 paths,
             } => self.record_paths(&name, &reporter, &paths),
             Extension::SetCiSession { name, seconds } => self.set_ci_session(&name, seconds),
+            Extension::ExtendRobot {
+                name,
+                expires_at_ms,
+                prefix_admin,
+            } => self.extend_robot(&name, expires_at_ms, prefix_admin),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
             Extension::RecordRetentionRun { prefix, run } => {

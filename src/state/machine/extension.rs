@@ -67,4 +67,11 @@ pub(crate) enum Extension {
     },
     /// Lets the logins of the CI identity `name` last `seconds`, however soon their tokens expire.
     SetCiSession { name: String, seconds: u64 },
+    /// Postpones the expiry of the robot account `name`. 0 removes it.
+    ExtendRobot {
+        name: String,
+        expires_at_ms: u64,
+        /// The caller and the patterns that it administers, unless it administers the whole registry.
+        prefix_admin: Option<(String, Vec<String>)>,
+    },
 }

@@ -94,6 +94,8 @@ refusals! {
     secret_in_use(): Invalid "this secret is known already; make a new one" => "the secret is already in use; generate a new one";
     secret_of_other_account(): Invalid "another account has the same secret";
     not_rotatable(): Invalid "only tokens and access keys are rotated" => "only tokens and access keys can be rotated";
+    not_later(): Invalid "the account already lasts longer than that";
+    extends_temporary_secret(): Invalid "a temporary administrator issued the secret, and would gain the new expiry too; rotate it with `--expires`";
     extends_old_secret(): Invalid "extends an old secret"
         => "a temporary administrator issued the old secret, and would gain the new expiry too; keep the expiry, or rotate without \
             `--keep-old`";

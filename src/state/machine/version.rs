@@ -173,6 +173,9 @@ pub(crate) const VERSION_WITH_RETENTION_RUNS: u32 = 16;
 /// Adds the session length of a CI identity.
 pub(crate) const VERSION_WITH_CI_SESSIONS: u32 = 16;
 
+/// Postpones the expiry of a robot account without a new secret.
+pub(crate) const VERSION_WITH_ROBOT_EXTENSION: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -274,6 +277,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,
         Extension::SetCiSession { .. } => VERSION_WITH_CI_SESSIONS,
+        Extension::ExtendRobot { .. } => VERSION_WITH_ROBOT_EXTENSION,
     }
 }
 

@@ -12,22 +12,24 @@ use axum::Json;
 use axum::extract::{Path, State};
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::api::admin::accounts::networks;
 use crate::api::admin::accounts::records::{
     HINT, describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
 };
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::accounts::{consent, networks};
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route};
 use crate::api::admin::configuration::{ci_session, parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
-    Changed, Ci, CreatedAccount, LimitedAccount, LimitedAccounts, Made, NewLimitedAccount,
-    NewPassword, ProviderOfAccount, Rotation,
+    Changed, Ci, CreatedAccount, LimitedAccount, LimitedAccounts, Made, NewExpiry,
+    NewLimitedAccount, NewPassword, ProviderOfAccount, Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::AccountKind;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::machine::extension::Extension;
+use crate::state::query::View;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
 
@@ -81,6 +83,13 @@ pub fn routes() -> Vec<Route> {
             .summary("Unlink an account from its identity provider")
             .response::<Changed>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+            .errors(&[404, 409]),
+        Route::put("/api/v1/accounts/{name}/expiry", extend, MANAGE_ACCOUNT)
+            .summary("Postpone the expiry of a robot account")
+            .response::<Changed>()
+            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
+            .query_param("consent", consent::DESCRIPTION)
+            .body::<NewExpiry>()
             .errors(&[404, 409]),
         Route::post(ROTATE_PATH, rotate, MANAGE_ACCOUNT)
             .summary("Rotate an account's secret")
@@ -390,26 +399,54 @@ async fn expiry_after(
     Ok(account.record.expires_at_ms)
 }
 
+/// Fails if a new secret or expiry for the account `name` would lift a limit of the caller.
+fn guard_renewal(api: &Api, caller: &Caller, name: &str, action: &str) -> Result<(), ApiError> {
+    caller.guard_exempt_account(name, action)?;
+    let view = api.metadata.view();
+    if let Ok(parsed) = name.parse()
+        && let Some(account) = view.account(&parsed)?
+        && account.kind() == AccountKind::Token
+        && describe_account(api, caller, &account)?.is_some()
+    {
+        networks::require_within_own(caller, action, name, view.account_networks(name)?.as_ref())?;
+    }
+    Ok(())
+}
+
+async fn extend(
+    State(api): State<Api>,
+    query: QueryParams<Vec<(String, String)>>,
+    caller: Caller,
+    Path(name): Path<String>,
+    Body(request): Body<NewExpiry>,
+) -> ApiResult<Changed> {
+    guard_renewal(&api, &caller, &name, "token-extend")?;
+    let (seconds, now_ms) = (request.expires_in_seconds, caller.now_ms());
+    let expires_at_ms = expiration_ms(Some(seconds), now_ms)?;
+    let check = |view: &View| {
+        view.consent_for_robot(&name, |new| new.expires_at_ms = expires_at_ms, now_ms)
+    };
+    let consent = consent::require(&api, &caller, query, check).await?;
+    let authority = caller.authority();
+    let command = Extension::ExtendRobot {
+        name: name.clone(),
+        expires_at_ms,
+        prefix_admin: (!authority.everything).then_some((authority.actor, authority.patterns)),
+    };
+    let detail = format!("valid for {seconds} s{consent}");
+    let index = caller
+        .commit("token-extend", &name, detail, command.into())
+        .await?;
+    Ok(Json(Changed { name, index }))
+}
+
 async fn rotate(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
     Body(rotation): Body<Rotation>,
 ) -> ApiResult<Made> {
-    caller.guard_exempt_account(&name, "token-rotate")?;
-    let view = api.metadata.view();
-    if let Ok(parsed) = name.parse()
-        && let Some(account) = view.account(&parsed)?
-        && account.kind() == AccountKind::Token
-        && describe_account(&api, &caller, &account)?.is_some()
-    {
-        networks::require_within_own(
-            &caller,
-            "token-rotate",
-            &name,
-            view.account_networks(&name)?.as_ref(),
-        )?;
-    }
+    guard_renewal(&api, &caller, &name, "token-rotate")?;
     let (secret, now_ms) = (new_secret(), caller.now_ms());
     let keep_old_until_ms = match rotation.keep_old_seconds {
         // A time in the past, so the old secret stops working immediately.

@@ -18,7 +18,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::access::accounts::CallerAuthority;
 use crate::state::machine::access::administrators::AdminLevel;
-use crate::state::machine::context::{Apply, Decision, catch_refusal};
+use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version;
 
@@ -128,6 +128,45 @@ impl Apply<'_> {
             _ => {}
         }
         Ok(excess.map_or(Ok(decision), Err)?)
+    }
+
+    /// Postpones an expiry, within the bounds of a rotation that keeps the old secret.
+    pub(crate) fn extend_robot(
+        &mut self,
+        name: &str,
+        expires_at_ms: u64,
+        prefix_admin: Option<(String, Vec<String>)>,
+    ) -> Decision {
+        let everything = prefix_admin.is_none();
+        let (actor, patterns) = prefix_admin.unwrap_or_default();
+        let caller = pb::Authority {
+            actor,
+            everything,
+            patterns,
+            own: false,
+        };
+        let mut record = self.manageable_account(name, Some(&caller))?;
+        if record.kind() != pb::AccountKind::Token {
+            return Err(refusal::unknown("robot account", name).into());
+        }
+        if end_ms(expires_at_ms) < end_ms(record.expires_at_ms) {
+            return Err(refusal::not_later().into());
+        }
+        let rotation = Body::RotateSecret(pb::RotateSecret {
+            name: name.to_owned(),
+            expires_at_ms,
+            keep_old_until_ms: u64::MAX,
+            ..Default::default()
+        });
+        if !everything {
+            self.bound_of(&rotation, &caller)?;
+        }
+        if self.extension_of_old_secret(&rotation)?.is_some() {
+            return Err(refusal::extends_temporary_secret().into());
+        }
+        record.expires_at_ms = expires_at_ms;
+        self.store_account(name, &record);
+        Ok(DONE)
     }
 
     pub(super) fn run_access_change(&mut self, body: &Body) -> Decision {
