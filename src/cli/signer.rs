@@ -8,7 +8,8 @@ use crate::api::types::{Changed, SignerChange, SignerList};
 use crate::cli::accounts::path_segment;
 use crate::cli::connection::Client;
 use crate::cli::input;
-use crate::cli::output::{Columns, Failure, Format};
+use crate::cli::output::{Columns, Failure, Format, approximate_duration};
+use crate::util::clock::wall_ms;
 
 const SIGNERS_PATH: &str = "/api/v1/signers";
 
@@ -91,6 +92,10 @@ fn render(list: &SignerList) -> String {
         .column("IDENTITY", |(_, it)| &it.identity)
         .column("SOURCE REPOSITORY", |(_, it)| &it.source_repository)
         .column("PROVENANCE", |(_, it)| it.provenance)
-        .column("ROOT", |(_, it)| format!("{:.19}", it.trusted_root))
+        .column("ROOT", |(_, it)| format!("{:.19}", it.trusted_root.text()))
+        .optional("ROOT AGE", |(name, _)| {
+            let age_ms = wall_ms().saturating_sub(*list.newest_authority_ms.get(*name)?);
+            Some(approximate_duration(age_ms / 1000))
+        })
         .render()
 }

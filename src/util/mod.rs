@@ -8,6 +8,7 @@ pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;
 pub(crate) mod expiring;
+pub(crate) mod generations;
 pub(crate) mod http_client;
 pub(crate) mod input_file;
 pub(crate) mod keyring;

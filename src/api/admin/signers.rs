@@ -7,9 +7,9 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
 };
 use crate::api::admin::configuration::{Edit, MAX_ROOT_BYTES, respond, signer_summary};
-use crate::api::types::{Changed, SignerChange, SignerList, SignerSpec, WithEffects};
+use crate::api::types::{Changed, FileContent, SignerChange, SignerList, SignerSpec, WithEffects};
 use crate::model::access::Pattern;
-use crate::model::policy::Prefix;
+use crate::model::policy::{KeylessSigner, Prefix};
 use crate::state::View;
 use crate::util::budget::Budget;
 
@@ -47,11 +47,18 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<SignerList> {
     let visible = signers
         .iter()
         .filter(|it| it.rules.prefix.parse().is_ok_and(is_visible));
-    Ok(Json(SignerList {
-        signers: visible
+    Ok(Json(describe(&Vec::from_iter(visible))))
+}
+
+fn describe(signers: &[&KeylessSigner]) -> SignerList {
+    let start = |it: &&KeylessSigner| Some((it.name.clone(), it.newest_authority()?.0));
+    SignerList {
+        signers: signers
+            .iter()
             .map(|it| (it.name.clone(), signer_summary(it)))
             .collect(),
-    }))
+        newest_authority_ms: signers.iter().filter_map(start).collect(),
+    }
 }
 
 async fn open(api: &Api, caller: &Caller, name: &str) -> Result<Edit<SignerSpec>, ApiError> {
@@ -69,7 +76,10 @@ async fn set(
     let Body(change) = Body::<SignerChange>::read_up_to(body, 4 * MAX_ROOT_BYTES).await?;
     let mut edit = open(&api, &caller, &name).await?;
     update_field(&mut edit.spec.prefix, change.prefix);
-    update_field(&mut edit.spec.trusted_root, change.trusted_root);
+    update_field(
+        &mut edit.spec.trusted_root,
+        change.trusted_root.map(FileContent::Text),
+    );
     update_field(&mut edit.spec.issuer, change.issuer);
     update_field(&mut edit.spec.identity, change.identity);
     update_field(&mut edit.spec.source_repository, change.source_repository);
@@ -77,16 +87,12 @@ async fn set(
     let checked = edit
         .check(&api, "see `roadstead signer add --help`")
         .await?;
+    let list = describe(&[&checked.record]);
     let summary = signer_summary(&checked.record);
     let effects = checked
         .commit(&api, &caller, &serde_json::json!(summary).to_string())
         .await?;
-    respond(
-        SignerList {
-            signers: [(name, summary)].into(),
-        },
-        effects,
-    )
+    respond(list, effects)
 }
 
 async fn remove(

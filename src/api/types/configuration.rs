@@ -73,7 +73,7 @@ sparse_structs! {
         /// The repository prefix for which the signatures count, or `*`.
         prefix: String,
         /// The content of a `trusted_root.json`, or of several. A listing has its digest instead.
-        trusted_root: String,
+        trusted_root: FileContent,
         /// The URL of the OIDC issuer.
         issuer: String,
         /// The certificate's subject, such as a workflow URL or an email address. `*` matches any text.
@@ -543,4 +543,61 @@ pub(crate) struct WithEffects<T> {
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SignerList {
     pub signers: BTreeMap<String, SignerSpec>,
+    /// When the newest certificate authority of each signer's root started, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub newest_authority_ms: BTreeMap<String, u64>,
+}
+
+/// The content of a file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "write the content of the file, or {file: PATH}"
+)]
+pub(crate) enum FileContent {
+    Text(String),
+    /// A file that `roadstead apply` reads. A relative path is resolved from the YAML file's directory.
+    Path {
+        file: String,
+    },
+}
+
+impl JsonSchema for FileContent {
+    fn schema_name() -> Cow<'static, str> {
+        "FileContent".into()
+    }
+
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        // The CLI reads the file, so the API has only text, in responses and in its inlined requests.
+        if generator.contract().is_serialize() || generator.settings().inline_subschemas {
+            return json_schema!({"type": "string"});
+        }
+        json_schema!({
+            "type": ["string", "object"],
+            "properties": {"file": {"type": "string"}},
+            "required": ["file"],
+            "additionalProperties": false,
+        })
+    }
+}
+
+impl Default for FileContent {
+    fn default() -> FileContent {
+        FileContent::Text(String::new())
+    }
+}
+
+impl FileContent {
+    /// Returns the content, which is empty for a file that has not been read.
+    pub fn text(&self) -> &str {
+        match self {
+            FileContent::Text(text) => text,
+            FileContent::Path { .. } => "",
+        }
+    }
 }

@@ -1,15 +1,16 @@
 //! Runs `apply` and `dump`, and renders a plan. The server compares and applies the configuration.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::api::types::MAX_CONFIGURATION_BYTES;
 use crate::api::types::{
     ApplyRequest, ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
 };
+use crate::api::types::{FileContent, MAX_CONFIGURATION_BYTES};
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
 use crate::cli::connection::Client;
@@ -17,6 +18,7 @@ use crate::cli::images::blocks::confirm_regions;
 use crate::cli::input;
 use crate::cli::output::{Failure, Format, confirm, print, time};
 use crate::model::policy::Findings;
+use crate::util::input_file;
 use crate::util::terminal::escape_line;
 
 const CONFIGURATION_PATH: &str = "/api/v1/configuration";
@@ -85,13 +87,27 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         let lines: Vec<String> = problems.iter().map(|one| file.describe(one)).collect();
         invalid_file(&args.file, &lines.join("\n"))
     };
-    let secrets = file.read_secrets(args.file.parent().unwrap_or(Path::new("")));
+    let directory = args.file.parent().unwrap_or(Path::new(""));
+    let secrets = file.read_secrets(directory);
     let mut request = ApplyRequest {
         configuration: file.configuration.clone(),
         secrets: secrets.map_err(|problems| reject(&problems))?,
         prune: args.prune,
         plan: None,
     };
+    for (name, signer) in &mut request.configuration.signers {
+        if let FileContent::Path { file } = &signer.trusted_root {
+            let text = input_file::read(directory.join(file)).and_then(|bytes| {
+                decode_text(bytes).ok_or_else(|| io::Error::other("it is neither UTF-8 nor UTF-16"))
+            });
+            signer.trusted_root = FileContent::Text(text.map_err(|error| {
+                reject(&[ConfigurationProblem {
+                    path: ["signers", name, "trusted_root"].map(str::to_owned).into(),
+                    message: format!("failed to read {file}: {error}"),
+                }])
+            })?);
+        }
+    }
     if serde_json::to_vec(&request).is_ok_and(|body| body.len() > MAX_REQUEST_BYTES) {
         let problem = "the settings and secrets exceed 16 MiB; split the file, and apply the parts \
             without `--prune`";

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::model::policy::effective::Effective;
 use crate::model::policy::prefix::Prefix;
@@ -29,6 +32,29 @@ pub(crate) struct KeylessSigner {
     pub rules: SignerRules,
     /// Sigstore trusted roots, as one line of JSON each.
     pub roots: Bytes,
+}
+
+impl KeylessSigner {
+    /// Returns the start of the newest certificate authority in the roots, and its end if it has one, in Unix milliseconds.
+    pub fn newest_authority(&self) -> Option<(u64, Option<u64>)> {
+        let time_ms = |text: &Value| {
+            let time = OffsetDateTime::parse(text.as_str()?, &Rfc3339).ok()?;
+            u64::try_from(time.unix_timestamp() * 1000).ok()
+        };
+        let roots = serde_json::Deserializer::from_slice(&self.roots).into_iter::<Value>();
+        roots
+            .map_while(Result::ok)
+            .filter_map(|root| {
+                let periods = root["certificateAuthorities"]
+                    .as_array()?
+                    .iter()
+                    .map(|it| &it["validFor"]);
+                periods
+                    .filter_map(|it| Some((time_ms(&it["start"])?, time_ms(&it["end"]))))
+                    .max()
+            })
+            .max()
+    }
 }
 
 #[derive(Clone, Debug, Default)]

@@ -6,17 +6,20 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::model::oci::{Digest, Inspection, Kind, RepositoryName, Tag};
-use crate::model::policy::Trust;
+use crate::model::policy::{KeylessSigner, Trust};
 use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::admission::signature;
 use crate::registry::error::Error;
+use crate::util::generations::Cache;
 
-/// Each cache has two generations of this size.
-const GENERATION_ENTRIES: usize = 10_000;
+/// How long a root counts as outdated after the last signature that needed a newer one.
+const OUTDATED_ROOT_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// The manifests and tag that link an image to a signature. The signature counts only while all of
 /// them exist.
@@ -51,6 +54,8 @@ pub(crate) struct SignatureCache {
     /// the blob with the valid signature, if any.
     results: Cache<(Digest, Digest, Fingerprint), Verified<Digest>>,
     pub(super) searches: Cache<(RepositoryName, Digest, Fingerprint), Search>,
+    /// When a signature last needed a newer root, by signer and digest of its roots.
+    outdated_roots: Cache<(String, String), Instant>,
 }
 
 impl SignatureCache {
@@ -63,6 +68,24 @@ impl SignatureCache {
     ) -> Option<Verified<Digest>> {
         self.results
             .get(&(manifest.clone(), subject.clone(), trust.fingerprint()))
+            .inspect(|result| self.record_outdated_root(result, trust))
+    }
+
+    fn record_outdated_root(&self, result: &Verified<Digest>, trust: &Trust) {
+        if let Err(Rejection::OutdatedRoot { signer, .. }) = result
+            && let Some(signer) = trust.keyless.iter().find(|it| it.name == *signer)
+        {
+            let key = (signer.name.clone(), signer.rules.roots_digest.clone());
+            self.outdated_roots.insert(key, Instant::now());
+        }
+    }
+
+    /// Returns whether this node has recently seen a signature that needs a newer root than `signer` has.
+    pub fn has_outdated_root(&self, signer: &KeylessSigner) -> bool {
+        let key = (signer.name.clone(), signer.rules.roots_digest.clone());
+        self.outdated_roots
+            .get(&key)
+            .is_some_and(|at| at.elapsed() < OUTDATED_ROOT_PERIOD)
     }
 
     /// Verifies a signature manifest and returns its valid blob. A blob that does not exist is not
@@ -85,50 +108,8 @@ impl SignatureCache {
         };
         let key = (manifest.clone(), subject.clone(), trust.fingerprint());
         self.results.insert(key, blob.clone());
+        self.record_outdated_root(&blob, trust);
         Ok(blob)
-    }
-}
-
-/// A bounded map that drops the entries that were not used for a whole generation.
-pub(crate) struct Cache<K, V>(Mutex<Generations<K, V>>);
-
-struct Generations<K, V> {
-    current: HashMap<K, V>,
-    previous: HashMap<K, V>,
-}
-
-impl<K, V> Default for Cache<K, V> {
-    fn default() -> Self {
-        Cache(Mutex::new(Generations {
-            current: HashMap::new(),
-            previous: HashMap::new(),
-        }))
-    }
-}
-
-impl<K: Eq + Hash, V> Generations<K, V> {
-    fn insert(&mut self, key: K, value: V) {
-        if self.current.len() >= GENERATION_ENTRIES {
-            self.previous = std::mem::take(&mut self.current);
-        }
-        self.current.insert(key, value);
-    }
-}
-
-impl<K: Eq + Hash, V: Clone> Cache<K, V> {
-    pub fn get(&self, key: &K) -> Option<V> {
-        let mut generations = self.0.lock().expect("no panic while held");
-        if let Some(value) = generations.current.get(key) {
-            return Some(value.clone());
-        }
-        let (key, value) = generations.previous.remove_entry(key)?;
-        generations.insert(key, value.clone());
-        Some(value)
-    }
-
-    pub fn insert(&self, key: K, value: V) {
-        let mut generations = self.0.lock().expect("no panic while held");
-        generations.insert(key, value);
     }
 }
 
@@ -144,21 +125,4 @@ pub(crate) struct AdmissionCaches {
     pub pushes: Cache<(RepositoryName, Digest, String), tokio::time::Instant>,
     /// Manifests that meet the pull policies, with the log index and day for which that is known.
     pub(super) allowed_pulls: Cache<(RepositoryName, Digest), (u64, u64)>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cache_is_bounded_and_retains_entries_in_use() {
-        let cache = Cache::default();
-        for key in 0..3 * GENERATION_ENTRIES {
-            cache.insert(key, key);
-            assert_eq!(cache.get(&0), Some(0));
-        }
-        assert_eq!(cache.get(&1), None);
-        let generations = cache.0.lock().unwrap();
-        assert!(generations.current.len() + generations.previous.len() <= 2 * GENERATION_ENTRIES);
-    }
 }

@@ -17,6 +17,8 @@ pub(super) const PROVENANCE_PREDICATE: &str = "https://slsa.dev/provenance/v1";
 pub(super) const SIGNATURE_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 pub(super) const CERTIFICATE_ANNOTATION: &str = "dev.sigstore.cosign/certificate";
 const LOG_ENTRY_ANNOTATION: &str = "dev.sigstore.cosign/bundle";
+const TOO_NEW: &str =
+    "a signature is newer than this node's clock; try again, or correct the clock";
 
 /// Why no signature counts. Of several rejections, the greatest came closest to being accepted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -42,6 +44,11 @@ pub(crate) enum Rejection {
         "an attestation is not a signature; only provenance counts, for a signer with `--provenance`"
     )]
     Attestation,
+    #[error(
+        "the trusted root of signer {signer} may be outdated: a signature that claims its identity is from an unknown authority ({cause}); \
+         an administrator can run `roadstead signer add {signer} --trusted-root FILE` with a current root"
+    )]
+    OutdatedRoot { signer: String, cause: String },
 }
 
 /// A valid signature, or the reason why there is none.
@@ -85,29 +92,39 @@ pub(super) fn verify(
 ) -> Result<Verified<()>, Error> {
     let mut closest = Rejection::Unsigned;
     for roots in BTreeSet::from_iter(signers.iter().map(|signer| &signer.roots[..])) {
+        let mut owners = signers.iter().filter(|signer| signer.roots == roots);
+        let (mut best, mut unknown) = (Rejection::Unsigned, None);
         for root in String::from_utf8_lossy(roots).lines() {
-            match sigstore::verify(root, bundle, content) {
+            let rejection = match sigstore::verify(root, bundle, content) {
                 Ok(proof) => {
-                    for signer in signers.iter().filter(|signer| signer.roots == roots) {
+                    for signer in owners.clone() {
                         match check_signer(signer, &proof, content) {
                             Ok(()) => return Ok(Ok(())),
-                            Err(rejection) => closest = closest.max(rejection),
+                            Err(rejection) => best = best.max(rejection),
                         }
                     }
+                    continue;
                 }
                 Err(Fault::UnknownAuthority(cause)) => {
-                    closest = closest.max(Rejection::Authority(excerpt(&cause)))
+                    Rejection::Authority(unknown.insert(excerpt(&cause)).clone())
                 }
-                Err(Fault::Invalid(cause)) => {
-                    closest = closest.max(Rejection::Invalid(excerpt(&cause)))
+                Err(Fault::Unlogged) => {
+                    Rejection::Authority("it has no transparency log entry".to_owned())
                 }
-                Err(Fault::OtherContent) => closest = closest.max(Rejection::Digest),
-                Err(Fault::TooNew) => return Err(Error::Unavailable(
-                    "a signature is newer than this node's clock; try again, or correct the clock"
-                        .to_owned(),
-                )),
-            }
+                Err(Fault::Invalid(cause)) => Rejection::Invalid(excerpt(&cause)),
+                Err(Fault::OtherContent) => Rejection::Digest,
+                Err(Fault::TooNew) => return Err(Error::Unavailable(TOO_NEW.to_owned())),
+            };
+            best = best.max(rejection);
         }
+        if let (Rejection::Authority(_), Some(cause)) = (&best, unknown)
+            && let Some(claims) = sigstore::unverified_claims(bundle)
+            && let Some(owner) = owners.find(|it| check_signer(it, &claims, content).is_ok())
+        {
+            let signer = owner.name.clone();
+            best = Rejection::OutdatedRoot { signer, cause };
+        }
+        closest = closest.max(best);
     }
     Ok(Err(closest))
 }

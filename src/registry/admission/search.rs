@@ -12,13 +12,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 
-use crate::model::oci::{Digest, Tag, referrers_tag, signature_tag};
+use crate::model::oci::{Digest, Tag, referrers_tag, signature_tag, subject_of_tag};
 use crate::model::policy::{Signers, Trust};
 use crate::registry::admission::cache::{Approval, Evidence, Search};
 use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::admission::signature::MAX_BLOB_BYTES;
 use crate::registry::error::Error;
 use crate::registry::repository::handle::Repository;
+use crate::registry::types::ManifestPut;
 use crate::state::View;
 
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -150,6 +151,31 @@ impl Repository {
         match failure {
             Some(error) if keys.is_empty() => Err(error),
             _ => Ok(keys),
+        }
+    }
+
+    /// Returns a warning if `pushed` is a signature that needs a newer trusted root. Waits for no other region.
+    pub(crate) async fn check_pushed_signature(&self, pushed: &ManifestPut) -> Option<String> {
+        let tagged = || {
+            pushed
+                .tags
+                .iter()
+                .find_map(|tag| subject_of_tag(tag.as_str()))
+        };
+        let candidate = Candidate {
+            subject: pushed.subject.clone().or_else(tagged)?,
+            manifest: pushed.digest.clone(),
+            evidence: Evidence::default(),
+        };
+        let trust = self
+            .registry
+            .view()
+            .trust(&(&self.name).into())
+            .ok()
+            .filter(|it| !it.keyless.is_empty())?;
+        match self.verify(&candidate, &trust, Reach::ThisNode).await {
+            Ok(Err(outdated @ Rejection::OutdatedRoot { .. })) => Some(outdated.to_string()),
+            _ => None,
         }
     }
 

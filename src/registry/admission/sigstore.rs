@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use sigstore_verify::bundle::Error as BundleError;
+use sigstore_verify::crypto::parse_certificate_info;
 use sigstore_verify::trust_root::TrustedRoot;
 use sigstore_verify::types::{Artifact, ArtifactDigest, Bundle, HashAlgorithm, SignatureContent};
 use sigstore_verify::{
@@ -33,6 +34,8 @@ pub(super) struct Proof {
 pub(super) enum Fault {
     /// The root lacks the authority or the log that the bundle relies on.
     UnknownAuthority(String),
+    /// The bundle has no log entry, which only a root without logs allows.
+    Unlogged,
     OtherContent,
     /// The log entry is newer than this node's clock, so a later attempt may succeed.
     TooNew,
@@ -43,9 +46,11 @@ impl From<Error> for Fault {
     fn from(error: Error) -> Fault {
         match error {
             Error::ArtifactMismatch { .. } => Fault::OtherContent,
-            // Such a bundle needs a root without logs.
-            Error::Bundle(BundleError::MissingInclusionProof(_)) => {
-                Fault::UnknownAuthority("it has no transparency log entry".to_owned())
+            Error::Bundle(BundleError::MissingInclusionProof(_)) => Fault::Unlogged,
+            Error::Certificate(CertificateError::Sct(cause))
+                if cause.contains("key not found") || cause.contains("is not valid at") =>
+            {
+                Fault::UnknownAuthority(format!("certificate transparency log: {cause}"))
             }
             Error::Timestamp(TimestampError::Invalid(cause))
                 if cause.contains("GeneralizedTime") =>
@@ -63,7 +68,9 @@ impl From<Error> for Fault {
                 | TransparencyLogError::LogKeyNotValidAt { .. },
             )
             | Error::Timestamp(
-                TimestampError::Invalid(_) | TimestampError::OutsideAuthorityValidity { .. },
+                TimestampError::Invalid(_)
+                | TimestampError::NoVerifiedTimestamp(_)
+                | TimestampError::OutsideAuthorityValidity { .. },
             ) => Fault::UnknownAuthority(error.to_string()),
             error => Fault::Invalid(error.to_string()),
         }
@@ -96,7 +103,7 @@ pub(crate) fn normalize_roots(text: &str) -> anyhow::Result<String> {
 /// Verifies `bundle` against one trusted root. The caller must check who signed it.
 pub(super) fn verify(root: &str, bundle: &str, content: Content<'_>) -> Result<Proof, Fault> {
     let root = TrustedRoot::from_json(root).map_err(Error::from)?;
-    let bundle = Bundle::from_json(bundle).map_err(Error::from)?;
+    let mut bundle = Bundle::from_json(bundle).map_err(Error::from)?;
     // Only the root can waive a log. A bundle must not get around one by omitting its entry.
     let mut policy = VerificationPolicy::any_identity();
     if root.tlogs.is_empty() {
@@ -118,17 +125,34 @@ pub(super) fn verify(root: &str, bundle: &str, content: Content<'_>) -> Result<P
                 .into()
         }
     };
-    let result = Verifier::new(&root)?.verify(artifact, &bundle, &policy)?;
-    let source = result
-        .certificate()
-        .and_then(|it| it.ci_claims.source_repository_uri.clone());
-    Ok(Proof {
-        issuer: result.issuer().unwrap_or_default().to_owned(),
-        identity: result
-            .identity()
-            .map_or("", |name| name.as_str())
-            .to_owned(),
-        source_repository: source.unwrap_or_default(),
+    let verifier = Verifier::new(&root)?;
+    match verifier.verify(artifact.clone(), &bundle, &policy) {
+        // The time of the log entry suffices, if a log of the root has signed it.
+        Err(Error::Timestamp(_)) if !root.tlogs.is_empty() && bundle.has_inclusion_promise() => {
+            bundle.verification_material.timestamp_verification_data = Default::default();
+            verifier.verify(artifact, &bundle, &policy)
+        }
+        result => result,
+    }?;
+    claims(&bundle).ok_or_else(|| Fault::Invalid("it has no certificate".to_owned()))
+}
+
+/// Returns what `bundle` claims, which anyone can forge.
+pub(super) fn unverified_claims(bundle: &str) -> Option<Proof> {
+    claims(&Bundle::from_json(bundle).ok()?)
+}
+
+fn claims(bundle: &Bundle) -> Option<Proof> {
+    let certificate = parse_certificate_info(bundle.signing_certificate()?).ok()?;
+    Some(Proof {
+        issuer: certificate.issuer.unwrap_or_default(),
+        identity: certificate
+            .identity
+            .map_or(String::new(), |name| name.as_str().to_owned()),
+        source_repository: certificate
+            .ci_claims
+            .source_repository_uri
+            .unwrap_or_default(),
         statement: match &bundle.content {
             SignatureContent::DsseEnvelope(envelope) => envelope.payload.as_bytes().to_vec(),
             _ => Vec::new(),

@@ -129,7 +129,7 @@ impl Repository {
             import: self.import.filter(|_| records_provenance),
             copied_from: self.copied_from.clone(),
         };
-        let pushed = writer.push(name, actor, put, false, budget).await?;
+        let mut pushed = writer.push(name, actor, put, false, budget).await?;
         if self.registry.view().checks_pulls(&self.name)? {
             if self.copied_from.is_none() && self.import.is_none() {
                 let key = (
@@ -144,6 +144,8 @@ impl Repository {
                     .insert(key, tokio::time::Instant::now());
             }
             Box::pin(self.inspect_pushed(&pushed.digest)).await;
+            let warning = Box::pin(self.check_pushed_signature(&pushed)).await;
+            pushed.warnings.extend(warning);
         }
         Ok(pushed)
     }

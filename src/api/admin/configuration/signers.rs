@@ -5,7 +5,7 @@ use std::io;
 use crate::api::admin::configuration::kind::{
     Context, Error, Kind, Object, Placeholders, invalid, require_version,
 };
-use crate::api::types::SignerSpec;
+use crate::api::types::{FileContent, SignerSpec};
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, matches_glob};
 use crate::model::proto::state::v1::configuration_step::Body as Step;
@@ -96,10 +96,10 @@ impl Kind for SignerSpec {
     fn describe(signer: &KeylessSigner, placeholders: &Placeholders) -> SignerSpec {
         let rules = signer.rules.clone();
         SignerSpec {
-            trusted_root: match placeholders {
+            trusted_root: FileContent::Text(match placeholders {
                 Placeholders::Redacted => rules.roots_digest,
                 _ => String::from_utf8_lossy(&signer.roots).into_owned(),
-            },
+            }),
             prefix: rules.prefix,
             issuer: rules.issuer,
             identity: rules.identity,
@@ -117,10 +117,10 @@ impl Kind for SignerSpec {
         check_name(object.name).map_err(|error| invalid("", error))?;
         let prefix = Prefix::from_input(&self.prefix).map_err(|error| invalid("prefix", error))?;
         check_claims(self)?;
-        if self.trusted_root.len() > MAX_ROOT_BYTES {
+        if self.trusted_root.text().len() > MAX_ROOT_BYTES {
             return Err(invalid("trusted_root", "the file exceeds 128 KiB"));
         }
-        let roots = normalize_roots(&self.trusted_root).map_err(|error| {
+        let roots = normalize_roots(self.trusted_root.text()).map_err(|error| {
             invalid(
                 "trusted_root",
                 format!("expected the content of a trusted_root.json: {error}"),

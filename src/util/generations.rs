@@ -1,0 +1,68 @@
+//! A cache whose size is bounded by dropping a whole generation of entries at a time.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Mutex;
+
+/// Each cache has two generations of this size.
+const GENERATION_ENTRIES: usize = 10_000;
+
+/// A bounded map that drops the entries that were not used for a whole generation.
+pub(crate) struct Cache<K, V>(Mutex<Generations<K, V>>);
+
+struct Generations<K, V> {
+    current: HashMap<K, V>,
+    previous: HashMap<K, V>,
+}
+
+impl<K, V> Default for Cache<K, V> {
+    fn default() -> Self {
+        Cache(Mutex::new(Generations {
+            current: HashMap::new(),
+            previous: HashMap::new(),
+        }))
+    }
+}
+
+impl<K: Eq + Hash, V> Generations<K, V> {
+    fn insert(&mut self, key: K, value: V) {
+        if self.current.len() >= GENERATION_ENTRIES {
+            self.previous = std::mem::take(&mut self.current);
+        }
+        self.current.insert(key, value);
+    }
+}
+
+impl<K: Eq + Hash, V: Clone> Cache<K, V> {
+    pub fn get(&self, key: &K) -> Option<V> {
+        let mut generations = self.0.lock().expect("no panic while held");
+        if let Some(value) = generations.current.get(key) {
+            return Some(value.clone());
+        }
+        let (key, value) = generations.previous.remove_entry(key)?;
+        generations.insert(key, value.clone());
+        Some(value)
+    }
+
+    pub fn insert(&self, key: K, value: V) {
+        let mut generations = self.0.lock().expect("no panic while held");
+        generations.insert(key, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_is_bounded_and_retains_entries_in_use() {
+        let cache = Cache::default();
+        for key in 0..3 * GENERATION_ENTRIES {
+            cache.insert(key, key);
+            assert_eq!(cache.get(&0), Some(0));
+        }
+        assert_eq!(cache.get(&1), None);
+        let generations = cache.0.lock().unwrap();
+        assert!(generations.current.len() + generations.previous.len() <= 2 * GENERATION_ENTRIES);
+    }
+}
