@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use crate::auth::read_supplied_secret;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
+use crate::net::certs::chain::Chain;
 use crate::net::certs::{Material, certified, join_secret_material};
 use crate::node::config::{Config, Draft, Problem, Setting, sample, startup_problems};
+use crate::util::clock::wall_ms;
 use crate::util::input_file;
 use crate::util::keyring::Keyring;
 
@@ -64,7 +66,11 @@ fn check(file: &Path, format: Format) -> Result<(), Failure> {
     if let Err(error) = Keyring::open(extended.secrets_key_file.as_deref()) {
         notes.push(format!("secrets.key_file: {error}"));
     }
-    let result = serde_json::json!({"valid": true, "notes": notes});
+    let warnings = Vec::from_iter(certificate_warning(&config));
+    for warning in &warnings {
+        output::eprint(&format!("warning: {warning}\n"));
+    }
+    let result = serde_json::json!({"valid": true, "notes": notes, "warnings": warnings});
     format.show(&result, |_| {
         if notes.is_empty() {
             return format!("{}: valid\n", file.display());
@@ -78,6 +84,16 @@ fn check(file: &Path, format: Format) -> Result<(), Failure> {
         }
         text
     })
+}
+
+/// Returns why clients may reject a registry certificate with which the node starts.
+fn certificate_warning(config: &Config) -> Option<String> {
+    let chain = Chain::parse(&certified(config.registry_tls.as_ref()?).ok()?.cert)?;
+    let names = config.client_names();
+    let problem = chain
+        .fault(&names, wall_ms())
+        .or(chain.warning(&names, None))?;
+    Some(format!("registry.cert {problem}"))
 }
 
 /// Returns a message for each problem with the configured certificate and key files.

@@ -67,9 +67,9 @@ pub(crate) fn start_registry_certificate(tls: ListenerTls, metrics: &Metrics, ta
     let family = &metrics.registry_certificate_expires_timestamp_seconds;
     let gauge = family.get_or_create(&Vec::new()).clone();
     let refresh = move || {
-        let expires_at = tls.expires_at();
-        let expires_at = expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        gauge.set(gauge_value(expires_at.unwrap_or_default().as_secs()));
+        gauge.set(gauge_value(
+            tls.status().unwrap_or_default().not_after_ms / 1000,
+        ));
     };
     refresh();
     tasks.spawn_until_stop(async move {
@@ -181,11 +181,13 @@ impl Gauges {
         let (total, free) = self.metadata.volume();
         metrics.metadata_disk_total_bytes.set(gauge_value(total));
         metrics.metadata_disk_free_bytes.set(gauge_value(free));
-        let material = self.tls.as_ref().map(PeerTls::material);
-        let expires_at = material.and_then(|material| Some(material.leaf()?.not_after));
-        let expires_at = expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let certificate = self
+            .tls
+            .as_ref()
+            .and_then(PeerTls::status)
+            .unwrap_or_default();
         let expires = &metrics.certificate_expires_timestamp_seconds;
-        expires.set(gauge_value(expires_at.unwrap_or_default().as_secs()));
+        expires.set(gauge_value(certificate.not_after_ms / 1000));
 
         let this_node = self.metadata.identity().node();
         let ahead_ms = self.peers.clocks_ahead().remove(&this_node);

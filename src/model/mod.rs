@@ -5,6 +5,7 @@
 
 pub mod access;
 pub(crate) mod consumer;
+pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod fault;
 pub(crate) mod lineage;

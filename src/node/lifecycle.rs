@@ -162,7 +162,11 @@ impl Node {
         };
         // Load the certificate before waiting for peers, so that a bad file fails immediately.
         let registry_tls = match &config.registry_tls {
-            Some(files) => Some(ListenerTls::open(files.clone(), &tasks)?),
+            Some(files) => Some(ListenerTls::open_for(
+                files.clone(),
+                config.client_names(),
+                &tasks,
+            )?),
             None => None,
         };
         let member = Member::start_with(member_config, parts, tuning, keyring).await;

@@ -9,15 +9,18 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 
 use crate::cli::certs::issue::{DAY, file_failure, format_date};
 use crate::cli::output::{Failure, Format};
 use crate::cli::{config, output};
+use crate::net::certs::chain::{Chain, ClientNames};
 use crate::net::certs::{
     CertFiles, Material, PeerFiles, PeerTls, Report, Store, certificates, certified,
     rejection_reason,
 };
+use crate::util::clock::wall_ms;
 
 /// A certificate that expires within this time fails the check.
 const MIN_REMAINING_VALIDITY: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -43,6 +46,8 @@ pub struct Args {
     connect: Option<String>,
 }
 
+type RegistryFiles = (CertFiles, ClientNames);
+
 /// The result of checking one certificate.
 #[derive(Default, serde::Serialize)]
 struct CertificateCheck {
@@ -55,41 +60,53 @@ struct CertificateCheck {
     days_left: u64,
     /// Empty if the certificate is valid.
     problems: Vec<String>,
+    /// The reasons why some clients may reject it.
+    warnings: Vec<String>,
 }
 
-/// Checks the validity period of a DER certificate. `problem` is one that the caller already found.
-fn inspect(label: String, leaf: &[u8], problem: Option<String>) -> CertificateCheck {
-    let mut problems: Vec<String> = problem.into_iter().collect();
-    let Some(report) = Report::parse(leaf) else {
-        problems.push("not an X.509 certificate".to_owned());
-        return CertificateCheck {
-            what: label,
-            problems,
-            ..CertificateCheck::default()
-        };
-    };
-    let remaining = report.not_after.duration_since(SystemTime::now());
-    let remaining = remaining.unwrap_or_default();
-    if remaining.is_zero() {
-        problems.push("expired".to_owned());
-    } else if remaining < MIN_REMAINING_VALIDITY {
-        problems.push("expires within 7 days: replace it now".to_owned());
-    }
-    if report.not_before > SystemTime::now() {
-        problems.push(format!(
-            "not valid before {}: check the system clock",
-            format_date(report.not_before)
-        ));
-    }
-    let mut names = report.dns_names;
-    names.extend(report.ip_addresses);
-    names.extend(report.uris);
-    CertificateCheck {
+/// Checks a certificate and its issuers. `problem` is one that the caller already found.
+fn inspect(
+    label: String,
+    certificates: &[CertificateDer<'static>],
+    names: Option<&ClientNames>,
+    problem: Option<String>,
+) -> CertificateCheck {
+    let mut check = CertificateCheck {
         what: label,
-        names,
-        good_until: format_date(report.not_after),
+        problems: Vec::from_iter(problem),
+        ..CertificateCheck::default()
+    };
+    let Some(chain) = Chain::parse(certificates) else {
+        check.problems.push("not an X.509 certificate".to_owned());
+        return check;
+    };
+    let (end_ms, now_ms) = (chain.lifetime().end_ms, wall_ms());
+    let remaining = Duration::from_millis(end_ms.saturating_sub(now_ms));
+    let soon = (remaining < MIN_REMAINING_VALIDITY)
+        .then(|| "expires within 7 days: replace it now".to_owned());
+    let fault = chain.fault(&names.cloned().unwrap_or_default(), now_ms);
+    if let (Some(names), None) = (names, &fault) {
+        let alone = chain
+            .lacks_issuer()
+            .then(|| "has no intermediate, so clients must trust its issuer directly".to_owned());
+        check.warnings.extend(chain.warning(names, None).or(alone));
+    }
+    check.problems.extend(fault.or(soon));
+    let date = |at_ms: u64| format_date(SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms));
+    let issuer = chain.earlier_issuer().filter(|it| it.is_due(now_ms));
+    check.warnings.extend(
+        issuer.map(|it| format!("has an issuer that is valid only until {}", date(it.end_ms))),
+    );
+    CertificateCheck {
+        names: [
+            chain.leaf.dns_names,
+            chain.leaf.ip_addresses,
+            chain.leaf.uris,
+        ]
+        .concat(),
+        good_until: date(end_ms),
         days_left: remaining.as_secs() / DAY.as_secs(),
-        problems,
+        ..check
     }
 }
 
@@ -100,38 +117,36 @@ fn inspect_peer(files: &PeerFiles) -> Result<Vec<CertificateCheck>, Failure> {
         .err()
         .map(|error| output::error_chain(&error));
     let label = format!("peer: {}", files.own.cert.display());
-    let mut checks = vec![inspect(label, &chain[0], problem)];
+    let mut checks = vec![inspect(label, &chain, None, problem)];
     for ca in certificates(&files.ca).map_err(file_failure)? {
         let subject = Report::parse(&ca).map_or(String::new(), |report| report.subject);
         let label = format!("CA {subject}: {}", files.ca.display());
-        checks.push(inspect(label, &ca, None));
+        checks.push(inspect(label, &[ca], None, None));
     }
     Ok(checks)
 }
 
-/// Checks that the registry certificate matches its key and is valid for server authentication.
-fn inspect_registry(files: &CertFiles) -> Result<CertificateCheck, Failure> {
+/// Checks that the registry certificate matches its key and that clients can accept it.
+fn inspect_registry((files, names): &RegistryFiles) -> Result<CertificateCheck, Failure> {
     let chain = certificates(&files.cert).map_err(file_failure)?;
-    let mut problem = certified(files)
+    let problem = certified(files)
         .err()
         .map(|error| output::error_chain(&error));
-    if Report::parse(&chain[0]).is_some_and(|report| !report.for_servers) {
-        problem = Some("not valid for server authentication".to_owned());
-    }
     let label = format!("registry: {}", files.cert.display());
-    Ok(inspect(label, &chain[0], problem))
+    Ok(inspect(label, &chain, Some(names), problem))
 }
 
 /// Returns the peer and registry certificate files of the node with this configuration file.
 ///
 /// Falls back to the peer certificate issued by the cluster if none is configured.
-fn configured_files(path: &Path) -> Result<(Option<PeerFiles>, Option<CertFiles>), Failure> {
+fn configured_files(path: &Path) -> Result<(Option<PeerFiles>, Option<RegistryFiles>), Failure> {
     let config = config::read(path)?;
+    let names = config.client_names();
     let issued = Store::new(&config.data_dir);
     let peer = config
         .peer_tls
         .or_else(|| issued.has_certificate().then(|| issued.files()));
-    Ok((peer, config.registry_tls))
+    Ok((peer, config.registry_tls.zip(Some(names))))
 }
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
@@ -203,7 +218,7 @@ async fn inspect_remote_peer(
     let tls = PeerTls::new(material).map_err(|error| Failure::failed("start TLS", &error))?;
     let handshake = async { tls.probe(TcpStream::connect(address).await?).await };
     let reason = match tokio::time::timeout(CONNECT_TIMEOUT, handshake).await {
-        Ok(Ok(leaf)) => return Ok(inspect(label, &leaf, None)),
+        Ok(Ok(leaf)) => return Ok(inspect(label, &[leaf], None, None)),
         Ok(Err(error)) => rejection_reason(&error).unwrap_or_else(|| error.to_string()),
         Err(_) => format!("no response within {CONNECT_TIMEOUT:?}"),
     };
@@ -217,6 +232,10 @@ fn render(checks: &[CertificateCheck]) -> String {
         } else {
             check.problems.join("; ")
         };
+        let state = check
+            .warnings
+            .iter()
+            .fold(state, |state, warning| format!("{state}; {warning}"));
         let expiry = if check.good_until.is_empty() {
             String::new()
         } else {

@@ -4,6 +4,7 @@ use std::io;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustls::InconsistentKeys;
@@ -19,9 +20,6 @@ use crate::util::tasks::Tasks;
 /// How often watched files are polled. A change is loaded only after the files have stayed the
 /// same for one interval, because a certificate and its key are rarely replaced atomically.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long before a certificate expires the warnings start.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
-const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Paths of a certificate chain and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,53 +151,51 @@ pub(super) fn stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     files.iter().map(stamp).collect()
 }
 
+/// Why the last reload of a certificate failed, if it did.
+#[derive(Clone, Default)]
+pub(crate) struct ReloadError(Arc<Mutex<Option<String>>>);
+
+impl ReloadError {
+    pub fn get(&self) -> Option<String> {
+        self.0.lock().expect("no panic while held").clone()
+    }
+}
+
 /// Spawns a task that calls `reload` whenever `files` change, starting from the given stamps.
 ///
-/// A failed reload is logged once and leaves the current certificate in use. `expires_at` returns
-/// the expiry time to warn the operator about, or `None` to disable the warning.
+/// A failed reload leaves the current certificate in use. It is retried at every poll, because the
+/// cause may be a permission or the time.
 pub(super) fn watch(
     listener: &'static str,
     files: Vec<PathBuf>,
-    initial_stamps: Vec<FileStamp>,
+    mut loaded: Vec<FileStamp>,
     tasks: &Tasks,
-    expires_at: impl Fn() -> Option<SystemTime> + Send + 'static,
+    last_error: ReloadError,
     reload: impl Fn() -> Result<(), FileError> + Send + 'static,
 ) {
-    let task_group = tasks.clone();
-    tasks.spawn(async move {
-        let mut loaded = initial_stamps;
+    tasks.spawn_until_stop(async move {
         let mut previous = loaded.clone();
-        let mut poll = tokio::time::interval(POLL_INTERVAL);
-        let mut last_warning: Option<Instant> = None;
         loop {
-            tokio::select! {
-                () = task_group.stopped() => return,
-                _ = poll.tick() => {}
-            }
-            let remaining = expires_at().map(|expires_at| expires_at.duration_since(SystemTime::now()));
-            if let Some(remaining) = remaining.map(Result::unwrap_or_default)
-                && remaining < EXPIRY_WARNING_PERIOD
-                && last_warning.is_none_or(|at| at.elapsed() > EXPIRY_WARNING_INTERVAL)
-            {
-                last_warning = Some(Instant::now());
-                let days = remaining.as_secs() / (24 * 3600);
-                tracing::warn!(what = listener, days, "certificate expires soon; replace its files, which are reloaded without a restart");
-            }
+            tokio::time::sleep(POLL_INTERVAL).await;
             let current = stamps(&files);
-            let is_stable = current == previous;
-            previous.clone_from(&current);
-            if current == loaded || !is_stable {
+            let is_stable = current == std::mem::replace(&mut previous, current.clone());
+            if !is_stable || current == loaded && last_error.get().is_none() {
                 continue;
             }
             loaded = current;
-            match reload() {
-                Ok(()) => tracing::info!(what = listener, "reloaded the certificate files"),
-                Err(error) => tracing::warn!(
+            let error = reload()
+                .err()
+                .map(|error| format!("{:#}", anyhow::Error::from(error)));
+            if error.is_none() {
+                tracing::info!(what = listener, "reloaded the certificate files");
+            } else if last_error.get().is_none() {
+                tracing::warn!(
                     what = listener,
-                    error = &error as &dyn std::error::Error,
+                    error,
                     "failed to reload the certificate files; still using the previous certificate"
-                ),
+                );
             }
+            *last_error.0.lock().expect("no panic while held") = error;
         }
     });
 }

@@ -168,29 +168,6 @@ impl Report {
     }
 }
 
-/// Returns the dates of the certificate in `chain` that expires first.
-pub(super) fn first_to_expire(
-    chain: &[CertificateDer<'_>],
-    is_for_clients: bool,
-) -> Option<CertificateStatus> {
-    let reports = chain
-        .iter()
-        .filter_map(|certificate| Report::parse(certificate));
-    let first = reports.min_by_key(|report| report.not_after)?;
-    let unix_ms = |time: SystemTime| {
-        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
-        since_epoch
-            .unwrap_or_default()
-            .as_secs()
-            .saturating_mul(1000)
-    };
-    Some(CertificateStatus {
-        is_for_clients,
-        not_before_ms: unix_ms(first.not_before),
-        not_after_ms: unix_ms(first.not_after),
-    })
-}
-
 fn format_ip(bytes: &[u8]) -> String {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return std::net::IpAddr::from(v4).to_string();

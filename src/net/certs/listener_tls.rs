@@ -14,10 +14,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::model::proto::peer::v1::CertificateStatus;
+use crate::net::certs::chain::{Chain, ClientNames};
 use crate::net::certs::files;
 use crate::net::certs::files::{CertFiles, FileError};
-use crate::net::certs::leaf::{Report, first_to_expire};
 use crate::net::certs::tls::{HANDSHAKE_TIMEOUT, provider};
+use crate::util::clock::wall_ms;
 use crate::util::tasks::Tasks;
 
 /// The TLS acceptor for client connections. Cheap to clone.
@@ -25,25 +26,36 @@ use crate::util::tasks::Tasks;
 pub struct ListenerTls {
     acceptor: TlsAcceptor,
     resolver: Arc<CertResolver>,
+    pub(crate) reload_error: files::ReloadError,
 }
 
-/// Resolves every handshake to the most recently loaded certificate.
+/// Resolves every handshake to the most recently loaded certificate, which may have a warning.
 #[derive(Debug)]
-struct CertResolver(RwLock<Arc<CertifiedKey>>);
+struct CertResolver(RwLock<(Arc<CertifiedKey>, Option<String>)>);
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().expect("no panic while held").clone())
+        Some(self.0.read().expect("no panic while held").0.clone())
     }
 }
 
 impl ListenerTls {
     /// Loads the certificate and starts watching its files.
     pub fn open(files: CertFiles, tasks: &Tasks) -> Result<ListenerTls, FileError> {
+        ListenerTls::open_for(files, ClientNames::default(), tasks)
+    }
+
+    /// Like [`Self::open`], and checks each certificate against `names`.
+    pub(crate) fn open_for(
+        files: CertFiles,
+        names: ClientNames,
+        tasks: &Tasks,
+    ) -> Result<ListenerTls, FileError> {
         let watched = vec![files.cert.clone(), files.key.clone()];
         let stamps = files::stamps(&watched);
         let initial = Arc::new(files::certified(&files)?);
-        let resolver = Arc::new(CertResolver(RwLock::new(initial)));
+        let warning = Chain::parse(&initial.cert).and_then(|chain| chain.warning(&names, None));
+        let resolver = Arc::new(CertResolver(RwLock::new((initial, warning))));
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(|error| FileError::unusable(&files.cert, error))?
@@ -52,27 +64,60 @@ impl ListenerTls {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let tls = ListenerTls {
             acceptor: TlsAcceptor::from(Arc::new(config)),
-            resolver: resolver.clone(),
+            resolver,
+            reload_error: Default::default(),
         };
-        let for_expiry = tls.clone();
-        let expires_at = move || for_expiry.expires_at();
-        files::watch("registry", watched, stamps, tasks, expires_at, move || {
-            let reloaded = Arc::new(files::certified(&files)?);
-            *resolver.0.write().expect("no panic while held") = reloaded;
-            Ok(())
-        });
+        let watcher = tls.clone();
+        let reload = move || watcher.reload(&files, &names);
+        files::watch(
+            "registry",
+            watched,
+            stamps,
+            tasks,
+            tls.reload_error.clone(),
+            reload,
+        );
         Ok(tls)
     }
 
-    /// Returns the expiry time of the certificate in use, or `None` if it cannot be parsed.
-    pub(crate) fn expires_at(&self) -> Option<SystemTime> {
-        let active = self.resolver.0.read().expect("no panic while held").clone();
-        Some(Report::parse(&active.cert[0])?.not_after)
+    fn reload(&self, files: &CertFiles, names: &ClientNames) -> Result<(), FileError> {
+        let key = Arc::new(files::certified(files)?);
+        let unusable = |fault: &str| FileError::unusable(&files.cert, format!("it {fault}"));
+        let (old, new) = (
+            self.chain(),
+            Chain::parse(&key.cert).ok_or_else(|| unusable("is malformed"))?,
+        );
+        if let Some(fault) = old
+            .as_ref()
+            .and_then(|old| old.refuses(&new, names, wall_ms()))
+        {
+            return Err(unusable(&fault));
+        }
+        let mut active = self.resolver.0.write().expect("no panic while held");
+        // Writing the same files again must not clear their warning.
+        if active.0.cert != key.cert {
+            *active = (key, new.warning(names, old.as_ref()));
+        }
+        Ok(())
+    }
+
+    /// Returns the chain in use, or `None` if it cannot be parsed.
+    pub(crate) fn chain(&self) -> Option<Chain> {
+        Chain::parse(&self.resolver.0.read().expect("no panic while held").0.cert)
+    }
+
+    /// Returns why some clients may reject the certificate in use.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.resolver
+            .0
+            .read()
+            .expect("no panic while held")
+            .1
+            .clone()
     }
 
     pub(crate) fn status(&self) -> Option<CertificateStatus> {
-        let active = self.resolver.0.read().expect("no panic while held").clone();
-        first_to_expire(&active.cert, true)
+        Some(self.chain()?.status(true))
     }
 
     /// Performs the server side of the handshake, with a timeout.

@@ -7,6 +7,7 @@
 //! - Private keys are never logged or written where other users can read them.
 
 mod authority;
+pub(crate) mod chain;
 mod files;
 mod join_secret;
 mod join_token;

@@ -20,9 +20,10 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector};
 
 use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
+use crate::net::certs::chain::Chain;
 use crate::net::certs::files;
 use crate::net::certs::files::PeerFiles;
-use crate::net::certs::leaf::{PeerCertificate, first_to_expire};
+use crate::net::certs::leaf::PeerCertificate;
 use crate::net::certs::material::{Material, SharedMaterial};
 use crate::net::certs::tls::{DOMAIN, HANDSHAKE_TIMEOUT, host, parse_host, provider};
 use crate::net::certs::verify::Verifier;
@@ -34,6 +35,7 @@ pub struct PeerTls {
     current: SharedMaterial,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    pub(crate) reload_error: files::ReloadError,
 }
 
 /// The transport security of a request to the peer listener. Stored in the request's extensions.
@@ -86,6 +88,7 @@ impl PeerTls {
             current,
             server: Arc::new(server),
             client: Arc::new(client),
+            reload_error: Default::default(),
         })
     }
 
@@ -98,25 +101,31 @@ impl PeerTls {
         self.current.get()
     }
 
-    /// Reloads the files when they change. Unless the node renews its own certificate
-    /// (`auto_renews`), also warns the operator before the certificate expires.
-    pub fn watch(&self, files: PeerFiles, auto_renews: bool, tasks: &Tasks) {
+    /// Reloads the files when they change. The second argument has no effect.
+    pub fn watch(&self, files: PeerFiles, _auto_renews: bool, tasks: &Tasks) {
         let own = files.own.clone();
         let watched = vec![files.ca.clone(), own.cert, own.key];
         let stamps = files::stamps(&watched);
-        let for_reload = self.clone();
-        let for_expiry = self.clone();
-        let expires_at = move || {
-            if auto_renews {
-                None
-            } else {
-                for_expiry.material().leaf().map(|leaf| leaf.not_after)
+        let tls = self.clone();
+        let reload = move || {
+            let (old, new) = (tls.material(), Material::load(&files)?);
+            if let Some((old, new)) = old.leaf().zip(new.leaf())
+                && old.region != new.region
+            {
+                let reason = format!("it is for region {}", new.region);
+                return Err(files::FileError::unusable(&files.own.cert, reason));
             }
-        };
-        files::watch("peer", watched, stamps, tasks, expires_at, move || {
-            for_reload.set(Material::load(&files)?);
+            tls.set(new);
             Ok(())
-        });
+        };
+        files::watch(
+            "peer",
+            watched,
+            stamps,
+            tasks,
+            self.reload_error.clone(),
+            reload,
+        );
     }
 
     /// Returns the TLS configuration for an HTTP client whose URLs use names from [`host`].
@@ -190,7 +199,13 @@ impl PeerTls {
     }
 
     pub(crate) fn status(&self) -> Option<CertificateStatus> {
-        first_to_expire(&self.material().own()?.cert, false)
+        Some(Chain::parse(&self.material().own()?.cert)?.status(false))
+    }
+
+    /// Returns the chain in use, up to its trusted CA.
+    pub(crate) fn chain(&self) -> Option<Chain> {
+        let material = self.material();
+        Chain::parse(&[&material.own()?.cert, material.ca()].concat())
     }
 
     /// Returns whether this node has a certificate that is due for renewal.

@@ -9,6 +9,7 @@ use crate::blobs::{Access, Backend};
 use crate::consensus::Profile;
 use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
+use crate::net::certs::chain::ClientNames;
 use crate::net::certs::{CertFiles, PeerFiles};
 
 /// A node's configuration, with defaults applied.
@@ -113,6 +114,10 @@ pub struct Log {
 }
 
 impl Config {
+    pub(crate) fn client_names(&self) -> ClientNames {
+        ClientNames::new(&self.external_urls, !self.trusted_proxies.is_empty())
+    }
+
     /// Returns whether peers authenticate with certificates, from either a built-in or external CA.
     pub fn has_certificates(&self) -> bool {
         self.is_peer_listener_exposed() || self.peer_tls.is_some() || self.join_token.is_some()

@@ -1,0 +1,219 @@
+//! Validates the dates, names and issuers of a certificate chain, for reloads, the status, the metrics
+//! and the check commands.
+//!
+//! A node does not know the roots that its clients trust. A fault is therefore only what fails every
+//! client, and the rest is a warning.
+
+use std::time::SystemTime;
+
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use x509_parser::oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS;
+
+use crate::model::expiry::Lifetime;
+use crate::model::proto::peer::v1::CertificateStatus;
+use crate::net::certs::leaf::Report;
+
+/// The host names under which clients reach a node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClientNames {
+    hosts: Vec<String>,
+    /// A proxy may present its own certificate for the names.
+    is_behind_proxy: bool,
+}
+
+impl ClientNames {
+    pub fn new(urls: &[String], is_behind_proxy: bool) -> ClientNames {
+        let host = |url: &String| {
+            Some(
+                reqwest::Url::parse(url)
+                    .ok()?
+                    .host_str()?
+                    .replace(['[', ']'], ""),
+            )
+        };
+        ClientNames {
+            hosts: urls.iter().filter_map(host).collect(),
+            is_behind_proxy,
+        }
+    }
+}
+
+/// A certificate, and the path of issuers that its file provides.
+pub(crate) struct Chain {
+    der: CertificateDer<'static>,
+    pub leaf: Report,
+    issuers: Vec<Report>,
+}
+
+fn lifetime(report: &Report) -> Lifetime {
+    let ms = |time: SystemTime| {
+        time.duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+            * 1000
+    };
+    Lifetime::new(ms(report.not_before), ms(report.not_after))
+}
+
+/// Returns the lifetime of the last certificate to expire in a PEM bundle.
+pub(crate) fn bundle_lifetime(pem: &str) -> Option<Lifetime> {
+    let bundle = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
+    bundle
+        .filter_map(|der| Report::parse(&der))
+        .map(|it| lifetime(&it))
+        .max_by_key(|it| it.end_ms)
+}
+
+impl Chain {
+    /// Returns `None` if the first certificate is malformed. Certificates outside its path are ignored.
+    pub fn parse(certificates: &[CertificateDer<'static>]) -> Option<Chain> {
+        let (der, rest) = certificates.split_first()?;
+        let leaf = Report::parse(der)?;
+        let mut rest = Vec::from_iter(rest.iter().filter_map(|der| Report::parse(der)));
+        rest.sort_by_key(|it| it.not_after);
+        let mut issuers: Vec<Report> = Vec::new();
+        while let child = issuers.last().unwrap_or(&leaf)
+            && child.issuer != child.subject
+            && let Some(found) = rest.iter().rposition(|it| it.subject == child.issuer)
+        {
+            issuers.push(rest.remove(found));
+        }
+        Some(Chain {
+            der: der.clone(),
+            leaf,
+            issuers,
+        })
+    }
+
+    /// Returns the issuing CA, unless it is a root. One that expired before it signed is a cross-certificate.
+    fn intermediate(&self) -> Option<&Report> {
+        self.issuers
+            .first()
+            .filter(|it| it.subject != it.issuer && it.not_after > self.leaf.not_before)
+    }
+
+    /// Returns the period in which both the certificate and its issuing CA are valid.
+    pub fn lifetime(&self) -> Lifetime {
+        let own = lifetime(&self.leaf);
+        let issuer = self.intermediate().map_or(own, lifetime);
+        Lifetime::new(
+            own.start_ms.max(issuer.start_ms),
+            own.end_ms.min(issuer.end_ms),
+        )
+    }
+
+    /// Returns the lifetime of another issuer that ends earlier, which only some clients need.
+    pub fn earlier_issuer(&self) -> Option<Lifetime> {
+        let current = self
+            .issuers
+            .iter()
+            .enumerate()
+            .filter(|(depth, it)| *depth == 0 || it.not_after > self.leaf.not_before);
+        let first = current
+            .map(|(_, it)| lifetime(it))
+            .min_by_key(|it| it.end_ms);
+        first.filter(|it| it.end_ms < self.lifetime().end_ms)
+    }
+
+    pub(super) fn status(&self, is_for_clients: bool) -> CertificateStatus {
+        let Lifetime { start_ms, end_ms } = self.lifetime();
+        CertificateStatus {
+            is_for_clients,
+            not_before_ms: start_ms,
+            not_after_ms: end_ms,
+        }
+    }
+
+    fn covers(&self, host: &str) -> bool {
+        let (parsed, name) = (
+            ParsedCertificate::try_from(&self.der),
+            ServerName::try_from(host),
+        );
+        matches!((parsed, name), (Ok(parsed), Ok(name)) if verify_server_name(&parsed, &name).is_ok())
+    }
+
+    /// Returns why no client accepts the chain, as the predicate of a sentence.
+    pub fn fault(&self, names: &ClientNames, now_ms: u64) -> Option<String> {
+        let hosts = &names.hosts;
+        if let Some(violation) = self.lifetime().violation(now_ms) {
+            let is_own = lifetime(&self.leaf).violation(now_ms).is_some();
+            Some(format!(
+                "{}{violation}",
+                if is_own {
+                    ""
+                } else {
+                    "has an intermediate that "
+                }
+            ))
+        } else if !self.leaf.for_servers && !self.leaf.is_ca {
+            Some("is not valid for server authentication".to_owned())
+        } else if names.is_behind_proxy
+            || hosts.is_empty()
+            || hosts.iter().any(|it| self.covers(it))
+        {
+            None
+        } else {
+            Some(format!("does not cover {}", hosts.join(" or ")))
+        }
+    }
+
+    /// Returns why `new` must not replace this chain. Anything may replace one that no longer works.
+    pub(super) fn refuses(&self, new: &Chain, names: &ClientNames, now_ms: u64) -> Option<String> {
+        let covered = ClientNames {
+            hosts: names
+                .hosts
+                .iter()
+                .filter(|it| self.covers(it))
+                .cloned()
+                .collect(),
+            is_behind_proxy: false,
+        };
+        new.fault(&covered, now_ms)
+            .filter(|_| self.fault(&covered, now_ms).is_none())
+    }
+
+    /// Returns why some clients may reject the chain, which replaces `previous`.
+    pub fn warning(&self, names: &ClientNames, previous: Option<&Chain>) -> Option<String> {
+        let is_expected =
+            |host: &&String| !names.is_behind_proxy || previous.is_some_and(|it| it.covers(host));
+        if let Some(host) = names
+            .hosts
+            .iter()
+            .filter(is_expected)
+            .find(|it| !self.covers(it))
+        {
+            return Some(format!(
+                "does not cover {host}, which is in registry.external_urls"
+            ));
+        }
+        if let Some(Chain { leaf, .. }) =
+            previous.filter(|it| names.hosts.is_empty() && it.leaf.dns_names != self.leaf.dns_names)
+            && !leaf
+                .dns_names
+                .iter()
+                .chain(&leaf.ip_addresses)
+                .any(|it| self.covers(it))
+        {
+            return Some(
+                "covers no name of the previous certificate; if that is intended, restart the node"
+                    .to_owned(),
+            );
+        }
+        // A public CA always has this extension, and never signs with its root.
+        let has_issuer_url = x509_parser::parse_x509_certificate(&self.der).is_ok_and(|(_, it)| {
+            it.iter_extensions()
+                .any(|it| it.oid == OID_PKIX_AUTHORITY_INFO_ACCESS)
+        });
+        let needs_issuer = has_issuer_url || previous.is_some_and(|it| it.intermediate().is_some());
+        (needs_issuer && self.lacks_issuer()).then(|| {
+            "may lack its intermediate; append its issuer's certificate to the file".to_owned()
+        })
+    }
+
+    pub fn lacks_issuer(&self) -> bool {
+        self.issuers.is_empty() && self.leaf.issuer != self.leaf.subject
+    }
+}
