@@ -57,7 +57,11 @@ impl Login {
                     .await
             }
         };
-        self.check_network(principal?, client)
+        let principal = self.check_network(principal?, client)?;
+        if let Some(secret) = credentials.secret() {
+            self.record_login(credentials.name().unwrap_or_default(), secret, &principal);
+        }
+        Ok(principal)
     }
 
     /// Returns whether rejected `credentials` were meant for another registry, and `client` needs none
@@ -70,11 +74,7 @@ impl Login {
         client: Option<IpAddr>,
     ) -> io::Result<bool> {
         let view = self.view();
-        let (Credentials::Bearer(secret)
-        | Credentials::Basic {
-            password: secret, ..
-        }) = credentials
-        else {
+        let Some(secret) = credentials.secret() else {
             return Ok(false);
         };
         let secret = secret.expose_secret();

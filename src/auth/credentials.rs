@@ -50,6 +50,16 @@ impl Credentials {
         Err(Denied::Malformed("the scheme must be Basic or Bearer"))
     }
 
+    pub(crate) fn secret(&self) -> Option<&SecretString> {
+        match self {
+            Credentials::Basic {
+                password: secret, ..
+            }
+            | Credentials::Bearer(secret) => Some(secret),
+            Credentials::Nothing => None,
+        }
+    }
+
     /// Returns the username of Basic credentials.
     pub fn name(&self) -> Option<&str> {
         match self {

@@ -57,6 +57,7 @@ impl Login {
             token_cache: TokenCache::default(),
             last_used: LastUsed::default(),
             request_limits: RequestLimits::default(),
+            recent_logins: Default::default(),
             max_stale,
             issuers: Issuers::new(),
             ldap_outages: LdapOutages::default(),

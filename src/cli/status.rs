@@ -17,6 +17,7 @@ use crate::api::types::{
 use crate::cli::connection::{Client, Connection};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::model::service::Availability;
 use crate::net::server::admin_socket::socket_path;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -177,6 +178,7 @@ fn render_report(
     StatusReport {
         status,
         tolerance_caveats,
+        pulls,
         metadata_logs,
         remote_regions,
         ..
@@ -193,7 +195,10 @@ fn render_report(
         .optional("DISK FREE", |region| region.disk_free.map(output::bytes))
         .column("BLOBS MISSING", |region| region.blobs_missing)
         .render();
-    let mut text = format!("{}\n\n{table}", summary_line(status, tolerance_caveats));
+    let mut text = format!(
+        "{}\n\n{table}",
+        summary_line(status, *pulls, tolerance_caveats)
+    );
     let reasons = status.reasons.iter().map(|reason| ("not healthy", reason));
     let warnings = status.warnings.iter().map(|warning| ("warning", warning));
     for (label, line) in reasons.chain(warnings) {
@@ -307,17 +312,16 @@ fn render_repair(repair: &Repair) -> String {
 }
 
 /// Formats the summary line: health, availability, failure tolerance and leader, in a fixed order.
-fn summary_line(status: &Status, caveats: &[String]) -> String {
+fn summary_line(status: &Status, pulls: Option<Availability>, caveats: &[String]) -> String {
     let yes_or_no = |yes| if yes { "yes" } else { "no" };
-    let pulls = status
-        .regions
+    // Release 0.5.0 has only its reasons.
+    let is_degraded = status
+        .reasons
         .iter()
-        .any(|region| region.state != State::Unreachable);
-    let is_degraded = pulls
-        && status
-            .reasons
-            .iter()
-            .any(|reason| reason.contains(WITHOUT_REPLICA) || reason == TAG_READS_FAIL);
+        .any(|reason| reason.contains(WITHOUT_REPLICA) || reason == TAG_READS_FAIL);
+    let pulls = pulls
+        .or(is_degraded.then_some(Availability::Degraded))
+        .unwrap_or_default();
     let mut tolerance = match status.failure_tolerance {
         1 => "1 region".to_owned(),
         n => format!("{n} regions"),
@@ -341,11 +345,7 @@ fn summary_line(status: &Status, caveats: &[String]) -> String {
             "NOT HEALTHY"
         },
         yes_or_no(status.writable),
-        if is_degraded {
-            "degraded"
-        } else {
-            yes_or_no(pulls)
-        },
+        pulls.as_str(),
         status.leader.as_deref().unwrap_or(no_leader),
     )
 }
@@ -418,6 +418,9 @@ mod tests {
             metadata_logs: Vec::new(),
             remote_regions: BTreeMap::new(),
             rollouts: Vec::new(),
+            pulls: None,
+            serving: BTreeMap::new(),
+            expiries: Vec::new(),
         })
     }
 
@@ -486,21 +489,21 @@ mod tests {
     #[test]
     fn summary_shows_availability_and_failure_tolerance() {
         assert_eq!(
-            summary_line(&status(true), &[]),
+            summary_line(&status(true), None, &[]),
             "HEALTHY  pushes yes  pulls yes  survives the loss of 1 region  leader r1"
         );
         assert_eq!(
-            summary_line(&status(false), &[]),
+            summary_line(&status(false), None, &[]),
             "NOT HEALTHY  pushes no  pulls yes  survives the loss of 0 regions  leader none"
         );
         let mut stalled = status(false);
         stalled.reasons.push(CANNOT_FOLLOW_LEADER.to_owned());
-        assert!(summary_line(&stalled, &[]).ends_with("leader unknown"));
+        assert!(summary_line(&stalled, None, &[]).ends_with("leader unknown"));
         let mut elsewhere = status(true);
         elsewhere.preferred_leader = Some("r2".to_owned());
-        assert!(summary_line(&elsewhere, &[]).ends_with("leader r1  preferred r2"));
+        assert!(summary_line(&elsewhere, None, &[]).ends_with("leader r1  preferred r2"));
         elsewhere.leader = Some("r2".to_owned());
-        assert!(summary_line(&elsewhere, &[]).ends_with("leader r2"));
+        assert!(summary_line(&elsewhere, None, &[]).ends_with("leader r2"));
     }
 
     #[test]

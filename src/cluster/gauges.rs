@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use crate::consensus::Metadata;
 use crate::model::consumer::Reach;
@@ -112,7 +112,17 @@ impl Gauges {
     fn refresh_health(&self) {
         let (raft, metrics) = (self.metadata.status(), &self.metrics);
         let can_store = self.peers.can_store(self.metadata.identity().node());
-        metrics.writable.set(i64::from(raft.writable && can_store));
+        // A stalled disk can keep `serving` from being updated.
+        let is_blocked = metrics
+            .serving
+            .get(&[("requests", "pushes")])
+            .is_some_and(|it| it.get() == 0.0);
+        metrics
+            .writable
+            .set(i64::from(raft.writable && can_store && !is_blocked));
+        metrics
+            .drill_active
+            .set(self.peers.isolation().is_leased().into());
         metrics.is_leader.set(i64::from(self.metadata.is_leader()));
         let unapplied = raft.last_log.saturating_sub(raft.applied);
         metrics.unapplied_entries.set(gauge_value(unapplied));

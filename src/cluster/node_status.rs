@@ -52,6 +52,7 @@ pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) ->
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
         notices: metadata.peers().notices(),
+        service: metadata.peers().service_report(),
         rollout: metadata.peers().rollout().map(|report| report.rollout),
     }
 }

@@ -41,7 +41,7 @@ use crate::state::machine::deletion::deletion_plan::DeletionPlan;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
 use crate::util::shared::Shared;
-use crate::util::telemetry::{JobRecords, ScannerMetrics};
+use crate::util::telemetry::{JobRecords, Metrics, ScannerMetrics};
 use crate::util::tuning::Tuning;
 use crate::util::volume::Volume;
 use crate::util::worklist::{Feed, Worklist};
@@ -291,6 +291,10 @@ impl Metadata {
     /// Returns the metrics of the vulnerability scanners.
     pub(crate) fn scanner_metrics(&self) -> &ScannerMetrics {
         &self.inner.node.metrics.scanners
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.inner.node.metrics
     }
 
     /// Returns the handler of other nodes' Raft RPCs.

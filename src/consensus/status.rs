@@ -199,7 +199,7 @@ impl Metadata {
             log_bytes: log.map(|log| log.bytes),
             log_bytes_since_snapshot: log.map_or(0, |log| log.bytes_since_snapshot),
             snapshot_age_seconds: log.and_then(|log| log.snapshot_age_seconds),
-            certificates: Vec::from_iter(peers.certificate_status()),
+            certificates: Vec::from_iter(peers.tls().and_then(|tls| tls.status())),
             is_stopping: self.inner.node.stop.is_cancelled(),
             secrets_keys: self.inner.node.keyring.ids(),
             secrets_erased_up_to: self.inner.node.erased_up_to.load(Ordering::Acquire),

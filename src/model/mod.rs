@@ -17,6 +17,7 @@ pub(crate) mod pulls;
 pub(crate) mod rollout;
 pub mod scanner;
 pub(crate) mod secret;
+pub(crate) mod service;
 pub(crate) mod space;
 pub mod spelling;
 pub mod sync;

@@ -272,6 +272,7 @@ impl Node {
             }
             let reporter = peers.clone();
             health.set_rollout(move || reporter.rollout());
+            tasks.spawn_until_stop(admin::export_service(api.clone()));
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::consensus::{Metadata, Read};
 use crate::model::access::Principal;
+use crate::model::policy::KeylessSigner;
 use crate::model::proto::peer::v1::{Savings, Traffic};
 use crate::model::topology::RegionName;
 use crate::net::certs::ListenerTls;
@@ -123,6 +124,11 @@ impl Registry {
     /// Sets the result of [`Self::urls`]. Later calls have no effect.
     pub(crate) fn set_urls(&self, urls: Vec<String>) {
         self.inner.urls.get_or_init(|| urls);
+    }
+
+    /// Returns whether this node has recently refused a signature that needs a newer root than `signer` has.
+    pub(crate) fn has_outdated_root(&self, signer: &KeylessSigner) -> bool {
+        self.inner.admission.signatures.has_outdated_root(signer)
     }
 
     /// Returns the TLS configuration of the listener for clients, if it has one.

@@ -58,7 +58,7 @@ pub(crate) struct Tuning {
     pub gc_grace_ms: u64,
     /// Replaces the interval that [`Self::gc_interval`] derives from the grace period.
     gc_interval: Option<Duration>,
-    /// The length of a day for the `untagged` and `bin` policies, in log time.
+    /// The length of a day for the `untagged` and `bin` policies, in log time, and for announcing expiries.
     pub day_ms: u64,
     /// The interval of the retention jobs, and the delay before they apply a changed rule.
     pub retention_interval: Duration,

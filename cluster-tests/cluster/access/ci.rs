@@ -148,3 +148,74 @@ async fn ci_job_logs_in_with_oidc_token() {
         "not trusted any more"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_covers_only_its_own_identity_and_cannot_renew_itself() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let (admin, issuer) = (cluster.client(0), Issuer::start().await);
+    for (name, seconds, expected) in [
+        ("short", None, 200),
+        ("long", Some(21_601), 400),
+        ("long", Some(600), 200),
+    ] {
+        push_small_image(&cluster, name).await;
+        let identity = json!({"kind": "ci", "session_seconds": seconds, "grants": [{"grant": format!("{name}:pull")}],
+            "ci": {"issuer": issuer.url, "audience": "registry.acme", "claims": {"repository": "acme/*"}}});
+        assert_eq!(
+            call(
+                &admin,
+                Method::PUT,
+                &format!("/api/v1/accounts/{name}"),
+                &identity
+            )
+            .await
+            .0,
+            expected
+        );
+    }
+    let mut dump = admin.json("/api/v1/configuration?ci=true").await.unwrap();
+    assert_eq!(
+        std::mem::replace(&mut dump["ci"]["long"]["session"], json!("1h")),
+        "10m"
+    );
+    let plan = call(
+        &admin,
+        Method::POST,
+        "/api/v1/configuration/plan",
+        &json!({"configuration": dump}),
+    )
+    .await;
+    assert!(
+        expect_ok(plan)
+            .to_string()
+            .contains("widens access: longer sessions")
+    );
+
+    // The allowance for clock skew still admits this token.
+    let job = admin.logged_in("oidc", &issuer.token(|it| it["exp"] = it["iat"].clone()));
+    let login = job.json("/token?offline_token=true").await.unwrap();
+    let session = admin.logged_in("oidc", login["refresh_token"].as_str().unwrap());
+    let renewal = session.json("/token?offline_token=true").await.unwrap();
+    assert!(renewal["token"].is_string() && renewal["refresh_token"].is_null());
+    assert_eq!(
+        session.get("/v2/long/tags/list").await.unwrap().status(),
+        200
+    );
+    assert_eq!(
+        session.get("/v2/short/tags/list").await.unwrap().status(),
+        403
+    );
+    expect_ok(
+        call(
+            &admin,
+            Method::DELETE,
+            "/api/v1/accounts/long",
+            &Value::Null,
+        )
+        .await,
+    );
+    assert_eq!(
+        session.get("/v2/long/tags/list").await.unwrap().status(),
+        401
+    );
+}

@@ -8,6 +8,7 @@ mod cves;
 mod delegation;
 mod effects;
 mod encryption;
+mod expiries;
 mod forged;
 mod guessing;
 mod hidden;

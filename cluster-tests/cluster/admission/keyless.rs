@@ -156,3 +156,44 @@ async fn the_cache_admits_only_signed_images_and_verifies_them_offline() {
     cache.wait_ready(std::time::Duration::from_secs(60)).await;
     expect(&admin, "team/good", "").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_signature_with_the_signers_identity_marks_its_root_as_outdated() {
+    let cluster = Cluster::start(1).await;
+    let admin = cluster.client(0);
+    let root = |name: &str| serde_json::from_str::<Value>(fixture(name).as_str().unwrap()).unwrap();
+    put_policy(&admin, "team", json!({"unsigned": "refuse"})).await;
+    for (rotated, identity, reason) in [
+        (
+            "certificateAuthorities",
+            "ann@example.com",
+            "unknown authority",
+        ),
+        ("certificateAuthorities", "*", "outdated"),
+        ("tlogs", "*", "outdated"),
+        ("ctlogs", "*", "outdated"),
+        ("timestampAuthorities", "*", ""),
+    ] {
+        let (mut stored, mut spec) = (root("root"), signer());
+        stored[rotated] = root("other root")[rotated].take();
+        (spec["identity"], spec["trusted_root"]) = (json!(identity), json!({"file": "root.json"}));
+        let file = cluster.dir().join("signers.yaml");
+        std::fs::write(cluster.dir().join("root.json"), stored.to_string()).unwrap();
+        std::fs::write(&file, json!({"signers": {"release": spec}}).to_string()).unwrap();
+        expect_success(&roadstead(
+            &cluster,
+            &["apply", "--yes", "-o", "json", "-f", file.to_str().unwrap()],
+        ));
+        push_signed(&admin, "team/app", &artifact("image"), &artifact("bundle")).await;
+        let warnings = cluster.status(0).await.unwrap()["warnings"].to_string();
+        expect(&admin, "team/app", reason).await;
+        assert_eq!(
+            warnings.contains("signer release"),
+            reason == "outdated",
+            "{rotated}"
+        );
+    }
+    assert!(
+        admin.json("/api/v1/signers").await.unwrap()["newest_authority_ms"]["release"].is_u64()
+    );
+}

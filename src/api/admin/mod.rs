@@ -41,4 +41,4 @@ pub use call::{Api, Walks};
 pub use router::{router, routes};
 #[cfg(test)]
 pub(crate) use status::tests::sample as sample_status;
-pub(crate) use status::{StatusInputs, gather};
+pub(crate) use status::{StatusInputs, export_service, gather};

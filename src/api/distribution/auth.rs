@@ -149,7 +149,7 @@ pub fn login_failed(
         Failure::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", message.clone())
             .with_header(header::WWW_AUTHENTICATE, challenge)
     };
-    let failure = match denied {
+    let mut failure = match denied {
         Denied::Wrong | Denied::Malformed(_) => unauthorized(None),
         Denied::Token(_) => unauthorized(Some("invalid_token")),
         Denied::Busy => Failure::new(
@@ -162,6 +162,9 @@ pub fn login_failed(
         Denied::NotYet(_) => return Failure::from(registry::Error::Unavailable(message)),
         Denied::Io(error) => return Failure::internal(error),
     };
+    if failure.status() == StatusCode::UNAUTHORIZED {
+        failure.lapsed = credentials.and_then(|it| login.lapsed(it)).map(Box::new);
+    }
     let account = credentials.and_then(Credentials::name).unwrap_or("token");
     let event = Event::new(account, "login", "", Outcome::Denied);
     login

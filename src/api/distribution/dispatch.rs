@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::api::distribution::audit::{Auditor, image_name};
 use crate::api::distribution::auth::{Caller, RequiredAccess};
 use crate::api::distribution::body::Incoming;
+use crate::api::distribution::error::Failure;
 use crate::api::distribution::handlers::*;
 use crate::api::distribution::headers::add_warnings;
 use crate::api::distribution::path::RouteError;
@@ -38,6 +39,13 @@ pub async fn dispatch(
     body: Incoming,
     account: &mut String,
 ) -> HandlerResult {
+    // A failed login counts only here, because it can still get anonymous access.
+    let record_rejection = |failure: &Failure| {
+        failure
+            .lapsed
+            .iter()
+            .for_each(|it| login.record_rejection(it))
+    };
     let Some(required) = auth::required_access(&route) else {
         return match route {
             Route::Health => health(registry, request),
@@ -46,9 +54,12 @@ pub async fn dispatch(
             _ => {
                 Ok(empty_response(StatusCode::OK).with_header(header::ALLOW, "GET, HEAD, OPTIONS"))
             }
-        };
+        }
+        .inspect_err(record_rejection);
     };
-    let caller = auth::authenticate(login, request, origin, &required).await?;
+    let caller = auth::authenticate(login, request, origin, &required)
+        .await
+        .inspect_err(record_rejection)?;
     caller.principal.as_str().clone_into(account);
     // Uploads take no request permit: they can run for a long time, and sessions have own limits.
     let _permit = if auth::is_upload(&route) {

@@ -12,6 +12,7 @@ use crate::api::distribution::headers;
 use crate::api::distribution::path::RouteError;
 use crate::api::distribution::query::PageInvalid;
 use crate::api::distribution::range::uploaded_range;
+use crate::auth::recent_logins::Lapsed;
 use crate::model::oci::{AlgorithmInvalid, Digest, DigestInvalid, TagInvalid};
 use crate::registry;
 use crate::util::request_id::RequestId;
@@ -30,6 +31,8 @@ pub struct Failure {
     headers: Box<HeaderMap>,
     /// The cause of an internal error, for the log only.
     cause: Option<String>,
+    /// The credential behind a 401, if it recently worked.
+    pub(super) lapsed: Option<Box<Lapsed>>,
 }
 
 impl Failure {
@@ -41,6 +44,7 @@ impl Failure {
             details: Vec::new(),
             headers: Box::default(),
             cause: None,
+            lapsed: None,
         }
     }
 

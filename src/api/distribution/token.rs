@@ -204,7 +204,7 @@ pub async fn post(
         Some("refresh_token") => {
             let token = secret("refresh_token")?;
             (
-                None,
+                Some(Credentials::Bearer(token.clone())),
                 login
                     .authenticate_refresh_token(&token, origin.client)
                     .await,

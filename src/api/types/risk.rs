@@ -78,6 +78,9 @@ pub(crate) struct Impact {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Blocked {
+    /// The regions that respond but refuse some or all pulls, with the causes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocked_pulls: BTreeMap<String, String>,
     /// The prefixes of the policies under which pushes fail.
     pub blocked_pushes: BTreeSet<String>,
     /// The prefixes with `tag-reads=linearizable`, if pulls by tag fail for lack of a quorum.

@@ -6,7 +6,9 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::expiry::Expiry;
 use crate::model::rollout::Rollout;
+use crate::model::service::{Availability, Service};
 use crate::model::topology::Role;
 
 /// The entry of [`Status::reasons`] that explains why `leader` is null although one may exist.
@@ -383,6 +385,15 @@ pub struct NodeRelease {
 pub(crate) struct StatusReport {
     #[serde(flatten)]
     pub status: Status,
+    /// Whether pulls work in the regions that respond.
+    #[serde(default)]
+    pub pulls: Option<Availability>,
+    /// The requests that work in each region that responds.
+    #[serde(default)]
+    pub serving: BTreeMap<String, Service>,
+    /// Everything in use that expires soon, earliest first. Without `*:admin`, only the nodes' certificates.
+    #[serde(default)]
+    pub expiries: Vec<Expiry>,
     /// The limits of `failure_tolerance`, such as the prefixes whose pushes can stop.
     #[serde(default)]
     pub tolerance_caveats: Vec<String>,

@@ -88,6 +88,9 @@ fn render_blocked(when: &str, blocked: &Blocked) -> String {
             ));
         }
     }
+    for (region, causes) in &blocked.blocked_pulls {
+        warnings.push(format!("pulls from region {region} fail {when} ({causes})"));
+    }
     for kind in BTreeSet::from_iter(blocked.consumers.values()) {
         let matching = blocked.consumers.iter().filter(|(_, reach)| *reach == kind);
         let names = Vec::from_iter(matching.map(|(name, _)| name.as_str())).join(", ");
@@ -136,7 +139,9 @@ fn render(risk: &RiskReport) -> String {
     }
     let stops_pulls = losses.iter().any(|loss| {
         let mut consumers = loss.blocked.consumers.values();
-        !loss.blocked.blocked_tag_reads.is_empty() || consumers.any(|reach| *reach == Reach::None)
+        !loss.blocked.blocked_tag_reads.is_empty()
+            || !loss.blocked.blocked_pulls.is_empty()
+            || consumers.any(|reach| *reach == Reach::None)
     });
     let hint = match (risk, regions.iter().find(is_at_risk)) {
         _ if now.is_some_and(|now| !now.unpullable_tags.is_empty()) => {
@@ -170,6 +175,9 @@ fn render(risk: &RiskReport) -> String {
     text.extend(now.map(|now| render_impact("now", now, usize::MAX)));
     for loss in losses {
         let mut blocked = loss.blocked.clone();
+        blocked
+            .blocked_pulls
+            .retain(|name, _| now.is_none_or(|now| !now.blocked.blocked_pulls.contains_key(name)));
         blocked.consumers.retain(|name, reach| {
             now.is_none_or(|now| now.blocked.consumers.get(name) != Some(reach))
         });

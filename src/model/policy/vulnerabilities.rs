@@ -155,9 +155,14 @@ impl Excepted {
             .any(|excepted| excepted.eq_ignore_ascii_case(id))
     }
 
+    /// Returns each exception with its end in Unix milliseconds.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.0.split(',').filter_map(parse_exception)
+    }
+
     fn active(&self, now_ms: u64) -> impl Iterator<Item = &str> {
-        let entries = self.0.split(',').filter_map(parse_exception);
-        entries.filter_map(move |(id, end_ms)| (now_ms < end_ms).then_some(id))
+        self.entries()
+            .filter_map(move |(id, end_ms)| (now_ms < end_ms).then_some(id))
     }
 }
 

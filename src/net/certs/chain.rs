@@ -217,3 +217,79 @@ impl Chain {
         self.issuers.is_empty() && self.leaf.issuer != self.leaf.subject
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+
+    use super::*;
+
+    /// Builds a chain from subjects, issuers and validity periods in seconds.
+    fn chain(certificates: &[(&str, &str, i64, i64)]) -> Chain {
+        let key = KeyPair::generate().unwrap();
+        let named = |name: &str| {
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+            params.distinguished_name.push(DnType::CommonName, name);
+            params
+        };
+        let signed = certificates.iter().map(|(subject, issuer, start, end)| {
+            let mut params = named(subject);
+            [params.not_before, params.not_after] =
+                [start, end].map(|it| time::OffsetDateTime::from_unix_timestamp(*it).unwrap());
+            params
+                .signed_by(&key, &Issuer::new(named(issuer), &key))
+                .unwrap()
+                .der()
+                .clone()
+        });
+        Chain::parse(&Vec::from_iter(signed)).unwrap()
+    }
+
+    #[test]
+    fn only_a_fault_for_every_client_keeps_the_working_certificate() {
+        let names = ClientNames::new(
+            &["https://a.x.test:5000".into(), "https://b.x.test".into()],
+            false,
+        );
+        let (leaf, ca) = (("*.x.test", "ca", 10, 90), ("ca", "root", 0, 99));
+        let old = chain(&[leaf, ca]);
+        for (new, is_refused, has_warning) in [
+            (vec![leaf, ca, ("root", "old", 0, 5)], false, false),
+            (
+                vec![leaf, ("ca", "old", 0, 20), ca, ("other", "old", 0, 20)],
+                false,
+                false,
+            ),
+            (vec![leaf], false, true),
+            (vec![("a.x.test", "ca", 10, 90), ca], false, true),
+            (vec![("c.x.test", "ca", 10, 90), ca], true, true),
+            (vec![("*.x.test", "ca", 10, 40), ca], true, false),
+            (vec![("*.x.test", "ca", 60, 90), ca], true, false),
+            (vec![leaf, ("ca", "root", 0, 20)], true, false),
+        ] {
+            let parsed = chain(&new);
+            assert_eq!(
+                old.refuses(&parsed, &names, 50_000).is_some(),
+                is_refused,
+                "{new:?}"
+            );
+            assert_eq!(
+                parsed.warning(&names, Some(&old)).is_some(),
+                has_warning,
+                "{new:?}"
+            );
+            assert_eq!(
+                (
+                    parsed.earlier_issuer(),
+                    old.refuses(&parsed, &names, 95_000)
+                ),
+                (None, None)
+            );
+        }
+        let cross = chain(&[leaf, ca, ("root", "old", 0, 20)]);
+        assert_eq!(
+            (cross.fault(&names, 50_000), cross.earlier_issuer()),
+            (None, Some(Lifetime::new(0, 20_000)))
+        );
+    }
+}

@@ -4,11 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::tls::DOMAIN;
 

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::sync::{Arc, RwLock};
-use std::time::SystemTime;
 
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};

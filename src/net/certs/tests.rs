@@ -286,3 +286,24 @@ fn host_name_round_trips() {
         assert_eq!(parse_host(bad), None, "{bad}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_reload_is_retried_although_the_files_do_not_change() {
+    let (tasks, error) = (Tasks::new(), files::ReloadError::default());
+    let (sender, mut attempts) = tokio::sync::mpsc::unbounded_channel();
+    files::watch(
+        "test",
+        Vec::new(),
+        vec![None],
+        &tasks,
+        error.clone(),
+        move || {
+            sender.send(()).unwrap();
+            Err(FileError::NoKey { path: "key".into() })
+        },
+    );
+    for _ in 0..3 {
+        tokio::time::timeout(DAY, attempts.recv()).await.unwrap();
+    }
+    assert!(error.get().unwrap().contains("no private key"));
+}

@@ -8,7 +8,9 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::rollout::NodeReport;
+use crate::model::service::ServiceReport;
 use crate::model::topology::{NodeId, RegionName};
+use crate::net::certs::PeerTls;
 use crate::net::peers::claims::Claims;
 use crate::net::peers::dial::{Dialer, Path};
 use crate::net::peers::error::PeerError;
@@ -49,6 +51,7 @@ pub(super) struct Inner {
     pub claims: Claims,
     pub notices: Mutex<BTreeMap<&'static str, String>>,
     pub rollout: Mutex<Option<NodeReport>>,
+    pub service: Mutex<ServiceReport>,
 }
 
 impl Peers {
@@ -105,9 +108,8 @@ impl Peers {
         tls.is_some_and(|tls| tls.material().ca().iter().any(|trusted| **trusted == *ca))
     }
 
-    /// Returns the dates of this node's peer certificate, if it has one.
-    pub(crate) fn certificate_status(&self) -> Option<pb::CertificateStatus> {
-        self.inner.dialer.tls.as_ref()?.status()
+    pub(crate) fn tls(&self) -> Option<&PeerTls> {
+        self.inner.dialer.tls.as_ref()
     }
 
     /// Records a peer's address from the membership. A changed address gets new connections.

@@ -13,6 +13,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::pulls::{NodePulls, PullQuery};
 use crate::model::rollout::Rollout;
+use crate::model::service::ServiceReport;
 use crate::model::space::{EarlyPlan, VolumeUse};
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
@@ -45,6 +46,7 @@ pub(crate) struct StatusExtras {
     pub store: Option<String>,
     pub notices: Vec<String>,
     pub rollout: Option<Rollout>,
+    pub service: ServiceReport,
 }
 
 impl Extras for StatusExtras {}

@@ -124,6 +124,11 @@ impl Isolation {
             .is_some_and(|lease| lease.drill == drill)
     }
 
+    /// Returns whether a drill simulates any fault on this node.
+    pub(crate) fn is_leased(&self) -> bool {
+        self.active_lease(Instant::now()).is_some()
+    }
+
     /// Returns whether this node is isolated from its peers.
     pub fn is_active(&self) -> bool {
         self.active_partition().is_some()

@@ -1,6 +1,7 @@
 //! The parts of the status that only this node can detect, such as mistakes in its configuration.
 
 use crate::model::rollout::NodeReport;
+use crate::model::service::ServiceReport;
 use crate::net::peers::client::Peers;
 
 impl Peers {
@@ -15,6 +16,18 @@ impl Peers {
             tracing::warn!("{warning}");
             notices.insert(subject, warning);
         }
+    }
+
+    pub(crate) fn set_service_report(&self, report: ServiceReport) {
+        *self.inner.service.lock().expect("no panic while held") = report;
+    }
+
+    pub(crate) fn service_report(&self) -> ServiceReport {
+        self.inner
+            .service
+            .lock()
+            .expect("no panic while held")
+            .clone()
     }
 
     pub(crate) fn set_rollout(&self, report: Option<NodeReport>) {

@@ -67,6 +67,7 @@ impl Peers {
             claims: Claims::default(),
             notices: Default::default(),
             rollout: Default::default(),
+            service: Default::default(),
         };
         let peers = Peers {
             inner: share(inner),

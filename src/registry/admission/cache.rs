@@ -3,9 +3,7 @@
 //! Nothing invalidates an entry. A verification result depends only on the content that its key
 //! identifies, and a search result is checked against the replicated state each time it is used.
 
-use std::collections::HashMap;
-use std::hash::Hash;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -379,6 +379,11 @@ metrics! {
     in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
     in_use_clusters_without_fallback: Gauge = "Number of Kubernetes clusters whose probes reach no second region";
     prefix_usage_bytes: Family<Vec<(&'static str, String)>, Gauge> = "Size of the blobs under each top-level prefix, if ops.usage_metrics is set";
+    serving: Family<[(&'static str, &'static str); 1], Gauge<f64, AtomicU64>> = "Whether all (1), some (0.5) or none (0) of the pulls or pushes through this node can succeed";
+    serving_problem: Family<[(&'static str, String); 1], Gauge> = "Whether the cause stops requests through this node, or may do so";
+    expiry_timestamp_seconds: Family<[(&'static str, &'static str); 1], Gauge> = "Unix time of the earliest expiry of this kind that needs attention, or 0 if there is none";
+    credentials_rejected: Counter = "Number of client requests that failed with a credential that recently worked";
+    drill_active: Gauge = "Whether a drill simulates a fault on this node";
     rollout_failed: Gauge = "Whether the last Helm rollout has left this region worse than before";
     secrets_key_missing: Gauge = "Whether secrets.key_file is unreadable or lacks the key of the cluster, so that the node could not restart";
     plain_transfers: Family<PlainReason, Counter> = "Number of blob transfers for which no delta was tried, by reason";
@@ -418,6 +423,19 @@ impl Metrics {
 
     /// Creates the known series at zero, so that alerts can detect their first increment.
     fn init_series(&self) {
+        for route in [
+            "token",
+            "get-manifest",
+            "get-blob",
+            "put-manifest",
+            "start-upload",
+            "append-upload",
+            "finish-upload",
+        ] {
+            for status in [500, 503, 507] {
+                drop(self.http_requests.get_or_create(&Request { route, status }));
+            }
+        }
         let owned = |name: &str| name.to_owned();
         for result in ["ok", "next_holder", "bad_digest", "failed", "passed"].map(owned) {
             drop(self.blob_fetches.get_or_create(&FetchResult { result }));

@@ -96,17 +96,3 @@ pub fn active_node(api: &Api, region: &str) -> io::Result<Option<NodeInfo>> {
     let in_region = nodes.filter(|node| node.region.as_str() == region);
     Ok(in_region.min_by_key(|node| node.target_role() == Role::Standby))
 }
-
-/// Selects the regions that accept pulls. One that cannot read its own blobs fetches them.
-pub(crate) fn responding(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Serving {
-    let responds = |node: &NodeInfo| {
-        statuses
-            .get(&node.id)
-            .is_some_and(|status| !status.is_stopping)
-    };
-    Serving::new(nodes, |region| {
-        nodes
-            .iter()
-            .any(|node| node.region == *region && responds(node))
-    })
-}

@@ -10,10 +10,10 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, node_statuses, parse_optional,
-    parse_query, responding, serving,
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_optional, parse_query,
 };
 use crate::api::admin::in_use::paths;
+use crate::api::admin::status::gather;
 use crate::api::types::{Report, ReportedProblem, Reports};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference};
@@ -88,10 +88,8 @@ async fn list(
     let visible = records
         .iter()
         .filter(|(_, record)| caller.is_global_admin() || is_own(record));
-    let nodes = api.metadata.view().nodes()?;
-    let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
-    let statuses = node_statuses(&api, &ids).await?;
-    let (serving, responding) = (serving(&nodes, &statuses), responding(&nodes, &statuses));
+    let inputs = gather(&api, false).await?;
+    let (serving, responding, nodes) = (inputs.serving(), inputs.responding(), inputs.nodes);
     let mut reports = Vec::from_iter(visible.map(|(name, record)| describe(&caller, name, record)));
     for consumer in api.metadata.view().consumers(now_ms)? {
         if let Ok(i) = reports.binary_search_by(|report| report.name.cmp(&consumer.name)) {

@@ -87,7 +87,7 @@ pub(super) async fn plan_removal(
     tolerance.warnings.extend(outage);
     tolerance.warnings.extend(inputs.consumer_warnings(name));
     tolerance.warnings.extend(dependents(inputs, &node));
-    if api.peers.certificate_status().is_some()
+    if api.peers.tls().and_then(|tls| tls.status()).is_some()
         && view.ca()?.is_none()
         && !view.can_block_regions()?
     {

@@ -3,15 +3,21 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
+
 use crate::api::admin::call::{Api, statuses_and_extras};
+use crate::api::admin::status::expiries::Expiries;
 use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::round_trips::RoundTrips;
-use crate::api::admin::status::{logs, object_storage};
+use crate::api::admin::status::{logs, object_storage, own_service};
 use crate::api::types::{PendingJoin, StateHash, Status, StatusReport};
 use crate::consensus::RaftStatus;
 use crate::jobs::replication::rule_status;
+use crate::model::expiry::Expiry;
+use crate::model::service::ServiceReport;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
+use crate::util::disk_io::may_block;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reported number of under-replicated pushes is capped at this value.
@@ -27,6 +33,9 @@ pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusRe
     let inputs = gather(api, is_for_admin).await?;
     let status = inputs.evaluate();
     Ok(StatusReport {
+        pulls: Some(inputs.pulls(&status.regions)),
+        serving: inputs.service_by_region(&status.regions),
+        expiries: inputs.all_expiries(),
         tolerance_caveats: inputs.tolerance_caveats(&status),
         status,
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
@@ -55,11 +64,35 @@ fn redact(inputs: &mut StatusInputs) {
 pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusInputs> {
     // Include recent writes through other regions, such as a policy change.
     api.metadata.refresh().await;
+    let Expiries { shared, local, .. } = may_block(|| Expiries::scan(api))?;
+    let mut inputs = Box::pin(observe(api, (shared, local), Some(LEADER_TIMEOUT))).await?;
+    if is_for_admin {
+        let nearly_full = api.metadata.view().nearly_full()?;
+        inputs.notices.extend(nearly_full.iter().max_by_key(|(_, percent)| *percent).map(|(prefix, percent)| {
+            format!("the quota of {prefix} is at {percent} % (nearly full quotas: {}); see `roadstead usage`", nearly_full.len())
+        }));
+    }
+    if !is_for_admin {
+        redact(&mut inputs);
+    }
+    Ok(inputs)
+}
+
+/// Collects the inputs of the status. With `leader_timeout`, waits that long to hear from a leader.
+pub(super) async fn observe(
+    api: &Api,
+    (expiries, own_expiries): (Vec<Expiry>, Vec<Expiry>),
+    leader_timeout: Option<Duration>,
+) -> io::Result<StatusInputs> {
+    api.peers.set_service_report(ServiceReport {
+        expiries: own_expiries,
+        ..own_service::report(api)?
+    });
     let view = api.metadata.view();
     let nodes = with_raft_members(&api.metadata.status(), view.nodes()?);
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     // A node that has just started should not report a missing leader before it can hear from one.
-    let leader_contact = api.metadata.probe_leader(LEADER_TIMEOUT);
+    let leader_contact = OptionFuture::from(leader_timeout.map(|it| api.metadata.probe_leader(it)));
     let (statuses, _) = tokio::join!(statuses_and_extras(api, &ids), leader_contact);
     let ((statuses, extras), raft) = (statuses?, api.metadata.status());
     let (index, hash) = view.state_hash()?;
@@ -85,7 +118,12 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
     let linearizable = policies.filter(|(_, set)| set.linearizable == Some(true));
     // Read before the counts, which are complete only once it is over.
     let is_recounting = view.copies_walk()?.is_some();
-    let mut inputs = StatusInputs {
+    Ok(StatusInputs {
+        expiries,
+        reports: extras
+            .iter()
+            .map(|(id, own)| (*id, own.service.clone()))
+            .collect(),
         local_id: api.peers.identity().node(),
         cluster: view.cluster()?,
         state_hash: StateHash {
@@ -136,17 +174,7 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
             .filter_map(|own| own.rollout.clone())
             .collect(),
         notices: extras.into_values().flat_map(|own| own.notices).collect(),
-    };
-    if is_for_admin {
-        let nearly_full = view.nearly_full()?;
-        inputs.notices.extend(nearly_full.iter().max_by_key(|(_, percent)| *percent).map(|(prefix, percent)| {
-            format!("the quota of {prefix} is at {percent} % (nearly full quotas: {}); see `roadstead usage`", nearly_full.len())
-        }));
-    }
-    if !is_for_admin {
-        redact(&mut inputs);
-    }
-    Ok(inputs)
+    })
 }
 
 /// Adds the Raft members that have no node record in the local state yet.

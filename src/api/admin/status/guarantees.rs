@@ -10,10 +10,6 @@ use crate::model::policy::Prefix;
 use crate::model::topology::RegionName;
 use crate::state::query::AckPolicy;
 
-/// A certificate is reported from this long before it expires, or during the last sixth of a shorter
-/// lifetime. Automatic renewal usually happens when a third remains.
-const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3600 * 1000;
-
 /// Reporters choose these names, so their number in the status is limited.
 const MAX_COLD_REGIONS: usize = 5;
 
@@ -60,7 +56,7 @@ impl StatusInputs {
         self.check_freshness(&mut findings);
         self.check_replicas(&mut findings);
         self.check_policies(&mut findings);
-        self.check_certificates(&mut findings);
+        self.check_service(&mut findings);
         for node in self.nodes.iter().filter(|node| self.is_stopping(node.id)) {
             let line = format!("region {} (node {}) is shutting down", node.region, node.id);
             findings.add(node.id == self.local_id || node.role.votes(), line);
@@ -225,35 +221,6 @@ impl StatusInputs {
                 members.len(),
                 policy.ack
             ));
-        }
-    }
-
-    fn check_certificates(&self, findings: &mut Findings) {
-        for node in &self.nodes {
-            let status = self.statuses.get(&node.id);
-            for certificate in status.into_iter().flat_map(|status| &status.certificates) {
-                let lifetime_ms = certificate
-                    .not_after_ms
-                    .saturating_sub(certificate.not_before_ms);
-                let remaining_ms = certificate.not_after_ms.saturating_sub(self.now_ms);
-                let state = match remaining_ms {
-                    0 => "has expired, so new connections fail".to_owned(),
-                    ms if ms < CERTIFICATE_WARNING_MS.min(lifetime_ms / 6) => {
-                        format!("expires within {} h", ms.div_ceil(3_600_000))
-                    }
-                    _ => continue,
-                };
-                let kind = if certificate.is_for_clients {
-                    "registry"
-                } else {
-                    "peer"
-                };
-                let line = format!(
-                    "the {kind} certificate of region {} (node {}) {state}; replace its files, which the node reloads without a restart",
-                    node.region, node.id
-                );
-                findings.add(remaining_ms == 0, line);
-            }
         }
     }
 }

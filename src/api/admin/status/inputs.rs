@@ -21,11 +21,12 @@ use crate::api::types::{
 };
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::consumer::Consumer;
+use crate::model::expiry::Expiry;
 use crate::model::policy::{CopyRules, Prefix};
 use crate::model::proto::state::v1::{Aside, EncryptionRecord, MaintenanceRecord};
 use crate::model::rollout::{Rollout, turn_revision};
+use crate::model::service::{Availability, ServiceReport};
 use crate::model::topology::{NodeId, RegionName, Role};
-use crate::registry::is_full;
 use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
 /// All inputs of the cluster status, as seen from one node.
@@ -42,6 +43,9 @@ pub struct StatusInputs {
     /// The warnings that the nodes report about themselves.
     pub notices: BTreeSet<String>,
     pub rollouts: Vec<Rollout>,
+    pub reports: BTreeMap<NodeId, ServiceReport>,
+    /// The expiries that follow from the replicated state.
+    pub expiries: Vec<Expiry>,
     /// Blob counts and sizes, grouped by the nodes that have a replica (`holders`) and by the
     /// replication requirements (`wanted`).
     pub placements: Vec<Placement>,
@@ -120,13 +124,7 @@ impl StatusInputs {
     /// Computes the cluster status.
     pub fn evaluate(&self) -> Status {
         let regions = self.regions();
-        // A new cluster can elect its leader after the members were read.
-        let is_live = |id: &NodeId| self.statuses.contains_key(id) && self.region_of(*id).is_some();
-        let leader = self.raft.leader.filter(is_live);
-        // Raft notices a lost quorum only some seconds after the leader's own requests fail.
-        let (reachable, needed) = self.voter_counts();
-        let leads_minority = leader == Some(self.local_id) && reachable < needed;
-        let leader = leader.filter(|_| !leads_minority);
+        let leader = self.leader();
         let writable = leader.is_some() && self.raft.writable;
         let mut reasons = self.reasons(&regions, leader, writable);
         let findings = self.check_guarantees();
@@ -138,26 +136,11 @@ impl StatusInputs {
         reasons.extend(secrets::failures(&secrets));
         let working = self.storing_regions(&regions);
         let unmet = self.policies.iter().filter(|_| writable);
-        let unmet: Vec<_> = unmet
-            .filter_map(|policy| Some((policy, shortfall(policy, &working)?)))
-            .collect();
-        let writable = writable
-            && !self.is_stale
-            && unmet.iter().all(|(policy, _)| policy.prefix != Prefix::All);
         reasons.extend(
-            unmet
-                .iter()
-                .map(|(policy, available)| self.unmet_ack_reason(policy, *available)),
+            unmet.filter_map(|it| Some(self.unmet_ack_reason(it, shortfall(it, &working)?))),
         );
-        let displaced = rivals::describe(&self.statuses, true);
-        let writable = writable && displaced.is_none();
-        reasons.splice(..0, displaced);
-        let local = self.nodes.iter().find(|node| node.id == self.local_id);
-        let writable = writable
-            && !self.is_stalled(self.local_id)
-            && !self.is_stopping(self.local_id)
-            && !self.statuses.get(&self.local_id).is_some_and(is_full)
-            && !local.is_some_and(|local| object_storage::blocks_pushes(&regions, local));
+        reasons.splice(..0, rivals::describe(&self.statuses, true));
+        let writable = self.service(&regions, self.local_id).pushes != Availability::No;
         let broken_links = links::broken(&self.statuses, |id| self.name_of(id));
         let cluster = self.cluster.as_ref();
         let (mut warnings, mut unhealthy_jobs) = (self.warnings(&regions), Vec::new());
@@ -214,7 +197,18 @@ impl StatusInputs {
         }
     }
 
-    fn is_stalled(&self, id: NodeId) -> bool {
+    /// Returns the leader, if it responds and has a majority.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        // A new cluster can elect its leader after the members were read.
+        let is_live = |id: &NodeId| self.statuses.contains_key(id) && self.region_of(*id).is_some();
+        let leader = self.raft.leader.filter(is_live);
+        // Raft notices a lost quorum only some seconds after the leader's own requests fail.
+        let (reachable, needed) = self.voter_counts();
+        let leads_minority = leader == Some(self.local_id) && reachable < needed;
+        leader.filter(|_| !leads_minority)
+    }
+
+    pub(super) fn is_stalled(&self, id: NodeId) -> bool {
         let status = self.statuses.get(&id);
         status.is_some_and(|status| !volumes::stalled(status).is_empty())
     }
@@ -281,7 +275,13 @@ impl StatusInputs {
         let live = self.live_nodes(regions);
         let broken = links::broken_pairs(&self.statuses);
         let for_pushes = tolerance::with_links(self.raft.voters.len(), &live, &broken);
-        for_pushes.min(self.serving().spare_regions(&self.placements))
+        let for_pulls = self
+            .serving_regions(&Default::default())
+            .len()
+            .saturating_sub(1);
+        for_pushes
+            .min(for_pulls)
+            .min(self.serving().spare_regions(&self.placements))
     }
 
     pub fn serving(&self) -> Serving {
@@ -304,10 +304,10 @@ impl StatusInputs {
         if leader.is_none() {
             reasons.push(self.no_leader_reason());
         } else if !writable {
-            reasons.push(
-                "this region has no contact with a quorum: pulls continue, but pushes are blocked"
-                    .to_owned(),
-            );
+            reasons.push(format!(
+                "this region has no contact with a quorum: {}",
+                self.without_quorum()
+            ));
         }
         if !writable && !self.linearizable_prefixes.is_empty() {
             reasons.push(TAG_READS_FAIL.to_owned());
@@ -386,6 +386,21 @@ impl StatusInputs {
         (reachable.count(), voters.len() / 2 + 1)
     }
 
+    /// Describes the effect of a lost quorum on this node.
+    fn without_quorum(&self) -> &'static str {
+        if self.own_service(self.local_id).pulls != Availability::Yes {
+            "pushes are blocked"
+        } else if self
+            .reports
+            .get(&self.local_id)
+            .is_some_and(|it| it.logins_need_quorum)
+        {
+            "pushes are blocked, and private pulls stop after registry.auth_max_stale"
+        } else {
+            "pulls continue, but pushes are blocked"
+        }
+    }
+
     fn no_leader_reason(&self) -> String {
         let (voters, (reachable, needed)) = (&self.raft.voters, self.voter_counts());
         let local = self.statuses.get(&self.local_id);
@@ -403,12 +418,13 @@ impl StatusInputs {
         } else if reachable < needed {
             format!(
                 "no leader: this node can reach {reachable} of {} voters, but a quorum requires \
-                 {needed}; pulls continue, but pushes are blocked; bring the other voters back \
+                 {needed}; {}; bring the other voters back \
                  online or, if they are permanently lost, see `roadstead recover --help`",
-                voters.len()
+                voters.len(),
+                self.without_quorum()
             )
         } else {
-            "no leader: pulls continue, but pushes are blocked".to_owned()
+            format!("no leader: {}", self.without_quorum())
         }
     }
 
@@ -463,7 +479,7 @@ impl StatusInputs {
         })
     }
 
-    fn regions(&self) -> Vec<Region> {
+    pub(super) fn regions(&self) -> Vec<Region> {
         let mut by_region: BTreeMap<&str, Vec<&NodeInfo>> = BTreeMap::new();
         for node in &self.nodes {
             let region = node.region.as_str();

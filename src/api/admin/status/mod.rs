@@ -5,6 +5,7 @@
 
 mod catching_up;
 mod clocks;
+mod expiries;
 mod gather;
 mod guarantees;
 mod inputs;
@@ -12,21 +13,24 @@ mod jobs;
 mod learners;
 mod links;
 mod logs;
+mod metrics;
 mod object_storage;
 mod outage;
 mod own_region;
+mod own_service;
 mod replicas;
 mod rivals;
 mod round_trips;
 pub(super) mod secrets;
+mod service;
 #[cfg(test)]
 pub mod tests;
 mod tolerance;
 mod traffic;
 mod volumes;
 
-pub use gather::status;
 pub(crate) use gather::{gather, report};
 pub(crate) use inputs::{StatusInputs, shortfall};
 pub use jobs::merge_jobs;
+pub(crate) use metrics::export_service;
 pub(crate) use outage::Outage;

@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::admin::call::responding;
 use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::{links, tolerance};
 use crate::api::types::{Blocked, Region, Status};
 use crate::model::consumer::{Consumer, Reach};
+use crate::model::service::Availability;
 use crate::model::topology::{NodeId, RegionName};
+use crate::state::query::Serving;
 
 /// The number of prefixes or clusters that a message names.
 const MAX_NAMES: usize = 3;
@@ -24,7 +25,7 @@ pub(crate) struct Outage {
 }
 
 /// Lists the first of `names`, or returns `None` if there are none.
-fn abridged(names: &[&str]) -> Option<String> {
+pub(super) fn abridged(names: &[&str]) -> Option<String> {
     match names.len() {
         0 => None,
         1..=MAX_NAMES => Some(names.join(", ")),
@@ -94,9 +95,10 @@ impl StatusInputs {
     pub fn blocked_pushes(&self, regions: &[Region], outage: &Outage) -> BTreeSet<String> {
         let storing = self.storing_during(regions, outage);
         let has_quorum = self.keeps_quorum(regions, outage);
+        let is_reachable = !self.serving_regions(outage).is_empty();
         let blocked = self.policies.iter().filter(|policy| {
             let available = storing.iter().filter(|region| policy.regions.has(region));
-            !has_quorum || available.count() < policy.required
+            !has_quorum || !is_reachable || available.count() < policy.required
         });
         blocked
             .map(|policy| self.prefix_name(policy).to_owned())
@@ -113,13 +115,48 @@ impl StatusInputs {
         abridged(&Vec::from_iter(stopped.iter().map(String::as_str)))
     }
 
-    /// Returns the regions that serve pulls during `outage`. One without its blobs fetches them.
-    fn serving_regions(&self, outage: &Outage) -> Vec<&str> {
-        let responding = responding(&self.nodes, &self.statuses);
+    /// Selects the regions that serve pulls. One without its blobs fetches them.
+    pub fn responding(&self) -> Serving {
+        let serves =
+            |id: NodeId| !self.is_stopping(id) && self.own_service(id).pulls == Availability::Yes;
+        Serving::new(&self.nodes, |region| {
+            self.nodes
+                .iter()
+                .any(|node| node.region == *region && serves(node.id))
+        })
+    }
+
+    /// Returns the regions that serve pulls during `outage`.
+    pub(super) fn serving_regions(&self, outage: &Outage) -> Vec<&str> {
         if outage.is_storage_only {
-            return responding.regions(&self.nodes);
+            return self.responding().regions(&self.nodes);
         }
-        responding.without(&outage.nodes).regions(&self.nodes)
+        self.responding()
+            .without(&outage.nodes)
+            .regions(&self.nodes)
+    }
+
+    /// Returns the responding regions that refuse some or all clients during `outage`, with the causes.
+    fn refusing_regions(&self, outage: &Outage, has_quorum: bool) -> BTreeMap<String, String> {
+        let remaining = self.nodes.iter().filter(|it| {
+            self.statuses.contains_key(&it.id)
+                && (outage.is_storage_only || !outage.nodes.contains(&it.id))
+        });
+        remaining
+            .filter_map(|node| {
+                let mut service = self.own_service(node.id);
+                if !has_quorum
+                    && self
+                        .reports
+                        .get(&node.id)
+                        .is_some_and(|it| it.logins_need_quorum)
+                {
+                    service.add("auth_max_stale", (Availability::Degraded, Availability::No));
+                }
+                (service.pulls != Availability::Yes)
+                    .then(|| (node.region.to_string(), service.causes.join(", ")))
+            })
+            .collect()
     }
 
     /// Returns the requests that fail during `outage`, for a caller with `*:admin`.
@@ -131,6 +168,7 @@ impl StatusInputs {
             .iter()
             .map(|consumer| (consumer.name.clone(), consumer.reach(&up)));
         Blocked {
+            blocked_pulls: self.refusing_regions(outage, has_quorum),
             blocked_pushes: self.blocked_pushes(regions, outage),
             blocked_tag_reads: self
                 .linearizable_prefixes

@@ -110,6 +110,8 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         warm_regions: Default::default(),
         notices: Default::default(),
         rollouts: Vec::new(),
+        reports: BTreeMap::new(),
+        expiries: Vec::new(),
         consumers: Vec::new(),
         linearizable_prefixes: Default::default(),
         is_stale: false,

@@ -109,7 +109,7 @@ export default function AccessPage({ me: session, reloadMe, isAdmin }) {
     ['Permissions', row => grants(row, row.kind)], ['Groups', row => row.groups.join(', ') || '–'],
     ['Networks', row => row.from?.join(', ') || (row.owner ? `same as ${row.owner}` : 'any')],
     ['Last used', row => html`<${Time} at=${row.used_at_ms} />`],
-    ['Expires', row => row.expires_at_ms ? html`<${Time} at=${row.expires_at_ms} />` : 'never'],
+    ['Expires', row => row.expires_at_ms ? html`${row.expires_at_ms < Date.now() && 'expired '}<${Time} at=${row.expires_at_ms} />` : 'never'],
     ...(accounts.data?.accounts.some(row => mayManage(row, me)) ? [['Actions', row => mayManage(row, me) && html`<${Change} account=${row} me=${me} done=${accounts.again} />`]] : []),
   ];
   return html`<div class="title"><h1>Access</h1><div class="buttons">${isLocalUser && html`<${ChangePassword} name=${me.name} />`}

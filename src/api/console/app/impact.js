@@ -5,7 +5,7 @@ import { counted, list } from './words.js';
 
 /**
  * @typedef {{ unpullable_tags?: string[], truncated?: boolean, unpullable_in_use?: { count: number }, blocked_pushes?: string[],
- *   blocked_tag_reads?: string[], consumers?: Record<string, keyof typeof PATHS> }} Losses
+ *   blocked_tag_reads?: string[], blocked_pulls?: Record<string, string>, consumers?: Record<string, keyof typeof PATHS> }} Losses
  */
 
 const PATHS = { none: 'cannot reach any region', unknown: 'has no verified path', shared: 'depends on a load balancer' };
@@ -15,6 +15,7 @@ export function Impact({ when, of = {} }) {
   const { unpullable_tags: tags = [], unpullable_in_use: inUse, blocked_pushes: prefixes = [], blocked_tag_reads: reads = [], consumers = {} } = of;
   return html`${prefixes.length > 0 && html`<p class="warning">Pushes to ${list(prefixes)} fail ${when}.</p>`}
     ${reads.length > 0 && html`<p class="warning">Pulls by tag from ${list(reads)} fail ${when}.</p>`}
+    ${Object.entries(of.blocked_pulls ?? {}).map(([region, causes]) => html`<p class="warning">Pulls from region ${region} fail ${when} (${causes}).</p>`)}
     ${Object.entries(consumers).map(([name, path]) => html`<p class="warning">Kubernetes cluster ${name} ${PATHS[path]} ${when}.</p>`)}
     ${inUse && html`<p class="warning">${counted(inUse.count, 'image reference')} in use cannot be pulled ${when}.</p>`}
     ${tags.length > 0 && html`<p class="warning">${of.truncated ? 'At least ' : ''}${counted(tags.length, 'tag')} cannot be pulled ${when}:</p>

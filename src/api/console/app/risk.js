@@ -19,7 +19,7 @@ function Repair({ status }) {
 
 function Loss({ of }) {
   const { lose, unpullable_tags: tags, unpullable_in_use: inUse, unavailable = [] } = of;
-  const stopsPulls = of.blocked_tag_reads?.length || Object.values(of.consumers ?? {}).includes('none');
+  const stopsPulls = of.blocked_tag_reads?.length || of.blocked_pulls || Object.values(of.consumers ?? {}).includes('none');
   return html`<section class="health ${tags.length || inUse || stopsPulls || unavailable.length ? 'ill' : 'well'}" role="status">
     <h2>${tags.length ? `${of.truncated ? 'More than ' : ''}${counted(tags.length, 'tag')} would become unavailable`
       : inUse ? 'Images in use would become unavailable' : stopsPulls ? `Some pulls would fail without ${lose}`

@@ -90,3 +90,56 @@ fn retention_runs_are_recorded_from_version_16() {
     }
     replica.record_on_request();
 }
+
+#[test]
+fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
+    use crate::state::machine::tests::accounts::{put, record, remove, root_authority};
+    let mut replica = Replica::new();
+    let robot = pb::AccountRecord {
+        expires_at_ms: 5,
+        ..record(pb::AccountKind::Token, 1, &["a:pull"])
+    };
+    let job = pb::AccountRecord {
+        kind: pb::AccountKind::Ci.into(),
+        ci: Some(Default::default()),
+        ..Default::default()
+    };
+    replica.propose_ok(put("robot", robot, root_authority()));
+    replica.propose_ok(put("job", job, root_authority()));
+    for (json, is_valid) in [
+        (
+            json!({"SetCiSession": {"name": "job", "seconds": 60}}),
+            true,
+        ),
+        (
+            json!({"SetCiSession": {"name": "robot", "seconds": 60}}),
+            false,
+        ),
+        (
+            json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 9}}),
+            true,
+        ),
+        (
+            json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 8}}),
+            false,
+        ),
+        (
+            json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 0, "prefix_admin": ["b", ["b"]]}}),
+            false,
+        ),
+        (
+            json!({"ExtendRobot": {"name": "job", "expires_at_ms": 0}}),
+            false,
+        ),
+    ] {
+        let body = serde_json::from_value::<Extension>(json.clone())
+            .unwrap()
+            .into();
+        assert_eq!(of_command(&body), 16);
+        assert_eq!(is_done(&replica.propose(1, body)), is_valid, "{json}");
+    }
+    assert_eq!(replica.view().ci_session("job").unwrap(), 60);
+    replica.propose_ok(remove("job", root_authority()));
+    assert_eq!(replica.view().ci_session("job").unwrap(), 0);
+    replica.record_on_request();
+}

@@ -1,0 +1,297 @@
+//! Lists everything in use that expires soon, except the nodes' own certificates, which their statuses have.
+//!
+//! A grant, an exception and an extension have no recorded start, so each node remembers when it first
+//! saw their dates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use crate::api::admin::call::Api;
+use crate::auth::issued_token::unverified_claims;
+use crate::db::decode::decode_json;
+use crate::model::access::has_expired;
+use crate::model::expiry::{Expiry, ExpiryKind, Lifetime};
+use crate::model::proto::state::v1::{AccountKind, GrantRecord};
+use crate::net::certs::chain::bundle_lifetime;
+use crate::state::query::View;
+use crate::state::query::access::extent::Extent;
+use crate::state::query::accounts::Account;
+
+const LIFETIMES_KEY: &[u8] = b"lifetimes";
+/// Covers a monthly job.
+const IN_USE_DAYS: u64 = 35;
+/// The longest time for which an account, grant or exception stays listed after it has expired.
+const EXPIRED_DAYS: u64 = 7;
+/// A node's own expiries travel in a header.
+const MAX_LOCAL: usize = 5;
+
+pub(super) struct Expiries<'a> {
+    api: &'a Api,
+    view: View,
+    now_ms: u64,
+    day_ms: u64,
+    /// The lifetimes of the previous scan and of this one, by subject.
+    known: BTreeMap<String, Lifetime>,
+    seen: BTreeMap<String, Lifetime>,
+    /// The expiries that follow from the replicated state.
+    pub shared: Vec<Expiry>,
+    /// The expiries that only this node knows.
+    pub local: Vec<Expiry>,
+}
+
+impl Expiries<'_> {
+    pub fn scan(api: &Api) -> io::Result<Expiries<'_>> {
+        let known = api.metadata.local().get(LIFETIMES_KEY)?;
+        let mut found = Expiries {
+            api,
+            view: api.metadata.view(),
+            now_ms: api.metadata.wall_ms(),
+            day_ms: api.metadata.tuning().day_ms,
+            known: known
+                .and_then(|json| decode_json(&json).ok())
+                .unwrap_or_default(),
+            seen: BTreeMap::new(),
+            shared: Vec::new(),
+            local: Vec::new(),
+        };
+        found.scan_issuers();
+        found.scan_access()?;
+        found.scan_settings()?;
+        found.local.truncate(MAX_LOCAL);
+        Ok(found)
+    }
+
+    /// Remembers the dates that are new. May block.
+    pub fn save(&self) -> io::Result<()> {
+        if self.seen != self.known {
+            self.api
+                .metadata
+                .local()
+                .put(LIFETIMES_KEY, serde_json::to_vec(&self.seen)?)?;
+        }
+        Ok(())
+    }
+
+    /// Lists a date that an administrator chose, unless it is short-lived or has been left to pass.
+    fn add(&mut self, expiry: Expiry, created_at_ms: u64, is_in_use: bool) {
+        let lifetime = match self.known.get(&expiry.subject) {
+            Some(known) if known.end_ms == expiry.expires_at_ms => *known,
+            Some(_) => Lifetime::new(self.now_ms, expiry.expires_at_ms),
+            None => Lifetime::new(created_at_ms, expiry.expires_at_ms),
+        };
+        self.seen.insert(expiry.subject.clone(), lifetime);
+        let is_past = self.now_ms.saturating_sub(lifetime.end_ms)
+            > lifetime.notice_ms().min(EXPIRED_DAYS * self.day_ms);
+        if is_in_use
+            && !is_past
+            && lifetime.length_ms() > self.day_ms
+            && lifetime.is_due(self.now_ms)
+        {
+            self.shared.push(expiry);
+        }
+    }
+
+    fn due(
+        &self,
+        kind: ExpiryKind,
+        subject: String,
+        lifetime: Option<Lifetime>,
+        remedy: &str,
+    ) -> Option<Expiry> {
+        let lifetime = lifetime.filter(|it| it.is_due(self.now_ms))?;
+        Some(Expiry::new(kind, subject, lifetime.end_ms, remedy))
+    }
+
+    fn scan_issuers(&mut self) {
+        let (api, region) = (self.api, self.api.peers.identity().region());
+        for (kind, chain) in [
+            (
+                "registry",
+                api.registry.as_ref().and_then(|it| it.tls()?.chain()),
+            ),
+            ("peer", api.peers.tls().and_then(|it| it.chain())),
+        ] {
+            let subject = format!("a CA in the {kind} certificate chain of region {region}");
+            let lifetime = chain.and_then(|it| it.earlier_issuer());
+            let remedy = "renew it, or remove it from the file if no client needs it";
+            self.local
+                .extend(self.due(ExpiryKind::Authority, subject, lifetime, remedy));
+        }
+    }
+
+    fn scan_access(&mut self) -> io::Result<()> {
+        let (accounts, mut users, mut groups) =
+            (self.view.accounts()?, BTreeSet::new(), BTreeSet::new());
+        let since_ms = self.now_ms.saturating_sub(IN_USE_DAYS * self.day_ms);
+        for account in &accounts {
+            if self.api.login.used_at_ms(&account.name)? > Some(since_ms) {
+                users.extend([account.name.as_str(), &account.record.owner]);
+            }
+        }
+        let keys_in_use = accounts
+            .iter()
+            .filter(|it| users.contains(it.name.as_str()));
+        let key_owners = BTreeSet::from_iter(keys_in_use.map(|it| it.record.owner.as_str()));
+        for account in &accounts {
+            let (name, record) = (account.name.as_str(), &account.record);
+            let is_in_use = users.contains(name);
+            if is_in_use {
+                groups.extend(self.view.groups_of(account)?);
+            }
+            // An SSO user just signs in again, but their access keys stop meanwhile.
+            self.add_account(
+                account,
+                is_in_use && (record.identity.is_none() || key_owners.contains(name)),
+            );
+            self.add_grants(
+                &format!("account {name}"),
+                &record.grants,
+                record.expires_at_ms,
+                is_in_use,
+            );
+        }
+        for group in self.view.groups()? {
+            let is_in_use = groups.contains(group.name.as_str());
+            self.add_grants(
+                &format!("group {}", group.name),
+                &group.record.grants,
+                0,
+                is_in_use,
+            );
+        }
+        Ok(())
+    }
+
+    fn add_account(&mut self, account: &Account, is_in_use: bool) {
+        let (name, record) = (&account.name, &account.record);
+        for (old, new) in record.secrets.iter().zip(record.secrets.iter().skip(1)) {
+            let overlap = Lifetime::new(new.created_at_ms, old.expires_at_ms);
+            let since_ms = self.now_ms.saturating_sub(overlap.length_ms() / 2);
+            if self.now_ms < overlap.end_ms
+                && self.api.login.secret_used_at_ms(&old.hash) > Some(since_ms)
+            {
+                let (subject, remedy) = (
+                    format!("the old secret of {name}"),
+                    "it was used recently, so give its clients the new one",
+                );
+                self.local
+                    .extend(self.due(ExpiryKind::Secret, subject, Some(overlap), remedy));
+            }
+        }
+        if record.expires_at_ms == 0 {
+            return;
+        }
+        let remedy = match account.kind() {
+            AccountKind::Token => format!("run `roadstead robot extend {name} --expires 90d`"),
+            AccountKind::Key => {
+                format!("run `roadstead access-key rotate {name} --keep-old 24h --expires 90d`")
+            }
+            _ if record.identity.is_some() => {
+                "the user must sign in again to keep their access keys working".to_owned()
+            }
+            _ => "change its `expires` with `roadstead apply`".to_owned(),
+        };
+        let start_ms = record
+            .identity
+            .as_ref()
+            .map(|it| it.at_ms)
+            .or(record.secrets.last().map(|it| it.created_at_ms));
+        let expiry = Expiry::new(
+            ExpiryKind::Account,
+            format!("account {name}"),
+            record.expires_at_ms,
+            &remedy,
+        );
+        self.add(expiry, start_ms.unwrap_or(record.created_at_ms), is_in_use);
+    }
+
+    /// Adds the grants that end before their holder does, and that no longer grant covers.
+    fn add_grants(
+        &mut self,
+        holder: &str,
+        grants: &[GrantRecord],
+        holder_end_ms: u64,
+        is_in_use: bool,
+    ) {
+        for record in grants.iter().filter(|it| it.expires_at_ms != 0) {
+            let later = GrantRecord {
+                expires_at_ms: record.expires_at_ms.saturating_add(1),
+                ..record.clone()
+            };
+            let is_needed = !has_expired(holder_end_ms, record.expires_at_ms)
+                && Extent::of_grants(&[later]).widens(&Extent::of_grants(grants));
+            let subject = format!("the grant for {} of {holder}", record.pattern);
+            let expiry = Expiry::new(
+                ExpiryKind::Grant,
+                subject,
+                record.expires_at_ms,
+                "grant it again, or remove it",
+            );
+            self.add(expiry, self.now_ms, is_in_use && is_needed);
+        }
+    }
+
+    fn scan_settings(&mut self) -> io::Result<()> {
+        let view = self.view.clone();
+        for (prefix, settings) in view.policies()? {
+            for (id, end_ms) in settings.excepted.iter().flat_map(|it| it.entries()) {
+                let subject = format!("the exception for {id} in {prefix}");
+                let remedy = "fix the affected images, or change the `excepted` policy";
+                self.add(
+                    Expiry::new(ExpiryKind::Exception, subject, end_ms, remedy),
+                    self.now_ms,
+                    true,
+                );
+            }
+        }
+        for signer in view.signers()? {
+            let lifetime = signer
+                .newest_authority()
+                .and_then(|(start, end)| Some(Lifetime::new(start, end?)));
+            let subject = format!("the newest authority of signer {}", signer.name);
+            self.shared.extend(self.due(
+                ExpiryKind::Authority,
+                subject,
+                lifetime,
+                "update its trusted root",
+            ));
+        }
+        for it in view.upstreams()? {
+            self.add_remote("upstream", &it.name, &it.settings.ca, &it.settings.password);
+        }
+        for (name, rule) in view.replication_rules()? {
+            let settings = rule.settings.filter(|it| !it.paused).unwrap_or_default();
+            self.add_remote("replication rule", &name, &settings.ca, &settings.password);
+        }
+        for it in view.webhooks()? {
+            self.add_remote("webhook", &it.name, &it.settings.ca, "");
+        }
+        for it in view.scanners()? {
+            self.add_remote("scanner", &it.name, &it.settings.ca, "");
+        }
+        for it in view.providers()? {
+            self.add_remote("provider", it.name.as_str(), &it.settings.ca, "");
+        }
+        Ok(())
+    }
+
+    /// Adds the CA of another server, and its password if that is a JWT.
+    fn add_remote(&mut self, kind: &str, name: &str, ca: &str, password: &str) {
+        let claims = unverified_claims(password).unwrap_or_default();
+        let ms = |claim: &str| claims[claim].as_u64()?.checked_mul(1000);
+        let token = ms("iat")
+            .zip(ms("exp"))
+            .map(|(start, end)| Lifetime::new(start, end));
+        for (expiry, noun, lifetime) in [
+            (ExpiryKind::Authority, "CA certificate", bundle_lifetime(ca)),
+            (ExpiryKind::Secret, "password", token),
+        ] {
+            self.shared.extend(self.due(
+                expiry,
+                format!("the {noun} of {kind} {name}"),
+                lifetime,
+                "replace it",
+            ));
+        }
+    }
+}

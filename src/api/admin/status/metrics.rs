@@ -1,0 +1,69 @@
+//! Exports this node's service and the expiries as metrics, and keeps its report to the other nodes current.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use crate::api::admin::call::Api;
+use crate::api::admin::status::expiries::Expiries;
+use crate::api::admin::status::gather::observe;
+use crate::model::expiry::ExpiryKind;
+use crate::model::service::Availability;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) async fn export_service(api: Api) {
+    let mut causes = BTreeSet::from(["quorum".to_owned()]);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if let Err(error) = refresh(&api, &mut causes).await {
+            tracing::warn!(%error, "failed to determine whether this node serves clients");
+        }
+    }
+}
+
+/// `causes` has every cause that was exported before.
+async fn refresh(api: &Api, causes: &mut BTreeSet<String>) -> io::Result<()> {
+    let scanner = api.clone();
+    let expiries = api.tasks.spawn_blocking(move || {
+        let expiries = Expiries::scan(&scanner)?;
+        if let Err(error) = expiries.save() {
+            tracing::debug!(%error, "failed to store when expiry dates were first seen");
+        }
+        io::Result::Ok((expiries.shared, expiries.local))
+    });
+    let inputs = observe(api, expiries.await??, None).await?;
+    let (service, metrics) = (
+        inputs.service(&inputs.regions(), inputs.local_id),
+        api.metadata.metrics(),
+    );
+    for (requests, availability) in [("pulls", service.pulls), ("pushes", service.pushes)] {
+        metrics
+            .serving
+            .get_or_create(&[("requests", requests)])
+            .set(match availability {
+                Availability::Yes => 1.0,
+                Availability::Degraded => 0.5,
+                Availability::No => 0.0,
+            });
+    }
+    causes.extend(service.causes.iter().cloned());
+    for cause in causes.iter() {
+        metrics
+            .serving_problem
+            .get_or_create(&[("cause", cause.clone())])
+            .set(service.causes.contains(cause).into());
+    }
+    let expiries = inputs.all_expiries();
+    for (kind, label) in ExpiryKind::ALL {
+        let first_ms = expiries
+            .iter()
+            .find(|it| it.kind == kind)
+            .map_or(0, |it| it.expires_at_ms);
+        metrics
+            .expiry_timestamp_seconds
+            .get_or_create(&[("kind", label)])
+            .set((first_ms / 1000).cast_signed());
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Collects the conditions for clients that only this node can detect.
+
+use std::io;
+
+use crate::api::admin::call::Api;
+use crate::api::admin::status::outage::abridged;
+use crate::model::service::Availability::{Degraded, No, Yes};
+use crate::model::service::ServiceReport;
+
+pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
+    let (mut report, region) = (ServiceReport::default(), api.peers.identity().region());
+    let max_stale = api.login.max_stale().filter(|_| api.registry.is_some());
+    report.logins_need_quorum = max_stale.is_some();
+    if max_stale.is_some()
+        && api.metadata.check_fresh().is_err()
+        && api.metadata.staleness() > max_stale
+    {
+        report.service.add("auth_max_stale", (Degraded, No));
+        report.failures.push(format!(
+            "region {region} refuses private pulls, because it has had no contact with a leader for longer than registry.auth_max_stale; \
+             restore the quorum, or restart its nodes without that setting"
+        ));
+    }
+    let mut warn = |cause: &str, warning: String| {
+        report.service.add(cause, (Yes, Yes));
+        // The report travels in a header.
+        report.warnings.push(format!("{warning:.800}"));
+    };
+    let tls = api.registry.as_ref().and_then(|registry| registry.tls());
+    for (kind, error) in [
+        ("registry", tls.and_then(|it| it.reload_error.get())),
+        ("peer", api.peers.tls().and_then(|it| it.reload_error.get())),
+    ] {
+        if let Some(error) = error {
+            let state = "still uses the previous one; correct the files before the node restarts";
+            warn(
+                "certificate_files",
+                format!(
+                    "region {region} failed to reload its {kind} certificate, and {state}: {error}"
+                ),
+            );
+        }
+    }
+    if let Some(warning) = tls.and_then(|it| it.warning()) {
+        warn(
+            "certificate_files",
+            format!("the registry certificate of region {region} {warning}"),
+        );
+    }
+    let mut signers = api.metadata.view().signers()?;
+    signers.retain(|signer| {
+        api.registry
+            .as_ref()
+            .is_some_and(|it| it.has_outdated_root(signer))
+    });
+    if let Some(names) = abridged(&Vec::from_iter(signers.iter().map(|it| it.name.as_str()))) {
+        let warning = format!(
+            "the trusted root of signer {names} may be outdated, because a signature with its identity is from an unknown authority; \
+             run `roadstead signer add {} --trusted-root FILE` with a current root",
+            signers[0].name
+        );
+        warn("trusted_root", warning);
+    }
+    let accounts = api.login.rejected_accounts();
+    if let Some(names) = abridged(&Vec::from_iter(accounts.iter().map(String::as_str))) {
+        let warning = format!(
+            "region {region} rejected credentials of {names} that recently worked; to find the clients, run `roadstead audit --since 1h --outcome denied` there"
+        );
+        warn("credentials", warning);
+    }
+    Ok(report)
+}

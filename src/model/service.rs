@@ -1,0 +1,61 @@
+//! Whether a node serves pulls and pushes, and why not.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::model::expiry::Expiry;
+
+/// Whether all, some or none of the requests of one kind work.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Availability {
+    #[default]
+    Yes,
+    Degraded,
+    No,
+}
+
+impl Availability {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Availability::Yes => "yes",
+            Availability::Degraded => "degraded",
+            Availability::No => "no",
+        }
+    }
+}
+
+/// The requests that work through one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Service {
+    pub pulls: Availability,
+    pub pushes: Availability,
+    /// The conditions that stop requests, or that may do so.
+    pub causes: Vec<String>,
+}
+
+impl Service {
+    pub fn add(&mut self, cause: &str, (pulls, pushes): (Availability, Availability)) {
+        self.pulls = self.pulls.max(pulls);
+        self.pushes = self.pushes.max(pushes);
+        if !self.causes.iter().any(|known| known == cause) {
+            self.causes.push(cause.to_owned());
+        }
+    }
+}
+
+/// The conditions that only the node itself can detect.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ServiceReport {
+    pub service: Service,
+    /// The reasons for `service`, which every account may read.
+    pub failures: Vec<String>,
+    /// These name accounts, signers and files, so only a registry administrator may read them.
+    pub warnings: Vec<String>,
+    pub expiries: Vec<Expiry>,
+    /// Whether `registry.auth_max_stale` is set.
+    pub logins_need_quorum: bool,
+}
