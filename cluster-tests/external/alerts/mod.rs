@@ -1,5 +1,7 @@
 //! The chart's alerts, evaluated by a real Prometheus while regions fail and recover.
 
+mod clients;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -16,11 +18,14 @@ use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Speeds up the durations in `rules`: minutes become seconds, and hours become minutes.
-fn accelerated(rules: &str) -> String {
+/// Speeds up the durations in `rules`: a minute becomes a second, or ten with a `scale` of "0".
+fn accelerated(rules: &str, scale: &str) -> String {
     let mut accelerated = String::new();
     let mut previous = ' ';
     for c in rules.chars() {
+        if previous.is_ascii_digit() && matches!(c, 'm' | 'h') {
+            accelerated.push_str(scale);
+        }
         accelerated.push(match c {
             'm' if previous.is_ascii_digit() => 's',
             'h' if previous.is_ascii_digit() => 'm',
@@ -62,10 +67,10 @@ impl Drop for Prometheus {
 }
 
 impl Prometheus {
-    fn start(cluster: &Cluster) -> Prometheus {
+    fn start(cluster: &Cluster, scale: &str) -> Prometheus {
         let dir: PathBuf = cluster.dir().join("prometheus");
         std::fs::create_dir(&dir).unwrap();
-        std::fs::write(dir.join("rules.yaml"), accelerated(&rule_file())).unwrap();
+        std::fs::write(dir.join("rules.yaml"), accelerated(&rule_file(), scale)).unwrap();
         let target = |i| {
             let (ops, region) = (cluster.ops(i), cluster.name(i));
             format!("  - {{targets: ['{ops}'], labels: {{region: {region}}}}}\n")
@@ -141,7 +146,7 @@ impl Prometheus {
 async fn alerts_fire_during_outage_and_clear_on_recovery() {
     let mut cluster = Cluster::start(3).await;
     cluster.wait_healthy(TIMEOUT).await;
-    let prometheus = Prometheus::start(&cluster);
+    let prometheus = Prometheus::start(&cluster, "");
     eventually("all nodes are scraped", TIMEOUT, || async {
         let response = prometheus
             .get("query?query=sum(roadstead_writable)")
@@ -157,7 +162,7 @@ async fn alerts_fire_during_outage_and_clear_on_recovery() {
     assert_eq!(
         count,
         read_repo_file("helm/roadstead/files/alerts.yaml")
-            .matches("- alert:")
+            .matches(" expr: ")
             .count()
     );
     prometheus.wait_until_cleared().await;
@@ -362,4 +367,28 @@ tests:
 #[test]
 fn an_overdue_report_or_a_lasting_lack_of_a_fallback_raises_an_alert() {
     check_rules(IN_USE_RULE_TEST);
+}
+
+/// For an hour, `burst` fails 50 requests at once, `refused` only refuses, and `slow` fails one push in 100.
+const BUDGET_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_http_requests_total{instance="burst",route="get-blob",status="503"}', values: 0x5 50x55}
+  - {series: 'roadstead_http_requests_total{instance="refused",route="token",status="401"}', values: 0+90x60}
+  - {series: 'roadstead_http_requests_total{instance="slow",route="put-manifest",status="507"}', values: 0+1x60}
+  - {series: 'roadstead_http_requests_total{instance="slow",route="put-manifest",status="201"}', values: 0+99x60}
+  - {series: 'roadstead_http_requests_total{instance="drill",route="put-manifest",status="503"}', values: 0+9x20 180x40}
+  - {series: 'roadstead_drill_active{instance="drill"}', values: 1x20 0x40}
+  promql_expr_test:
+  - expr: max_over_time(ALERTS{alertstate="firing"}[1h])
+    eval_time: 59m
+    exp_samples:
+    - {labels: '{alertname="RoadsteadErrorBudgetAtRisk",alertstate="firing",severity="warning",instance="slow",requests="pushes"}', value: 1}
+"#;
+
+#[test]
+fn only_lasting_unplanned_failures_use_up_the_error_budget() {
+    check_rules(BUDGET_RULE_TEST);
 }

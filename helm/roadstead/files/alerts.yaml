@@ -1,5 +1,91 @@
-# Prometheus alerting rules. The chart installs them as a PrometheusRule.
+# Prometheus recording and alerting rules. The chart installs them as a PrometheusRule.
 alerts:
+  # Only a 5xx response is a failure. Login challenges, missing tags and refusals count neither way.
+  - record: roadstead:requests:rate3m
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"token|get-manifest|get-blob",status!~"4.."}[3m]))
+    labels: {requests: pulls}
+  - record: roadstead:failures:rate3m
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"token|get-manifest|get-blob",status=~"5.."}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0
+    labels: {requests: pulls}
+  - record: roadstead:requests:rate3m
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"put-manifest|start-upload|append-upload|finish-upload",status!~"4.."}[3m]))
+    labels: {requests: pushes}
+  - record: roadstead:failures:rate3m
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"put-manifest|start-upload|append-upload|finish-upload",status=~"5.."}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0
+    labels: {requests: pushes}
+  # The objective is 99.9%. `for` exceeds the short window, so that one burst never pages.
+  - alert: RoadsteadErrorBudgetBurning
+    expr: roadstead:failures:rate3m > 0.0144 * roadstead:requests:rate3m and sum_over_time(roadstead:failures:rate3m[1h]) > 0.0144 * sum_over_time(roadstead:requests:rate3m[1h]) and avg_over_time(roadstead:failures:rate3m[1h]) * 3600 > 5
+    for: 4m
+    labels: {severity: critical}
+    annotations:
+      summary: More than 1.4% of the requests for {{ $labels.requests }} fail
+      description: >-
+        {{ range printf "roadstead_serving_problem{instance='%s'} > 0" $labels.instance | query }}Cause: {{ . | label "cause" }}. {{ end }}Run `roadstead status`, and look for 5xx responses in this node's access log.
+  - alert: RoadsteadErrorBudgetAtRisk
+    expr: sum_over_time(roadstead:failures:rate3m[30m]) > 0.006 * sum_over_time(roadstead:requests:rate3m[30m]) and sum_over_time(roadstead:failures:rate3m[6h]) > 0.006 * sum_over_time(roadstead:requests:rate3m[6h]) and avg_over_time(roadstead:failures:rate3m[6h]) * 21600 > 5
+    for: 35m
+    labels: {severity: warning}
+    annotations:
+      summary: More than 0.6% of the requests for {{ $labels.requests }} keep failing
+      description: Run `roadstead status`, and look for 5xx responses in this node's access log.
+  - alert: RoadsteadRequestsBlocked
+    expr: (roadstead_serving{requests="pulls"} < 1 or roadstead_serving == 0.5) unless on (instance) max_over_time(roadstead_drill_active[1m]) > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: Some or all {{ $labels.requests }} through this node cannot succeed
+      description: >-
+        {{ range printf "roadstead_serving_problem{instance='%s'} > 0" $labels.instance | query }}Cause: {{ . | label "cause" }}. {{ end }}Run `roadstead status` against this region. If it cannot connect, use `--data-dir` on the node.
+  - alert: RoadsteadCredentialsRejected
+    expr: increase(roadstead_credentials_rejected_total[3m]) > 0
+    for: 4m
+    labels: {severity: critical}
+    annotations:
+      summary: Clients keep failing with a credential that recently worked
+      description: Run `roadstead status` as an administrator to see the accounts.
+  - alert: RoadsteadCredentialsRejected
+    expr: increase(roadstead_credentials_rejected_total[30m]) > 3 and on (instance) roadstead_serving_problem{cause="credentials"} > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: Clients failed with a credential that recently worked
+      description: Run `roadstead status` as an administrator to see the accounts.
+  - alert: RoadsteadExpiring
+    expr: roadstead_expiry_timestamp_seconds > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: "Something in use expires soon or has expired: {{ $labels.kind }}"
+      description: Run `roadstead status` as an administrator to see what it is and how to renew it.
+  - alert: RoadsteadCertificateFilesWrong
+    expr: roadstead_serving_problem{cause="certificate_files"} > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: This node's certificate files were rejected, or do not suit all clients
+      description: Run `roadstead status` as an administrator to see why. Correct the files before the node restarts.
+  - alert: RoadsteadTrustedRootOutdated
+    expr: roadstead_serving_problem{cause="trusted_root"} > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: A signer's trusted root lacks the authority of a new signature
+      description: Newly signed images count as unsigned. Run `roadstead status` as an administrator to see the signer.
+  - alert: RoadsteadUpstreamFailing
+    expr: increase(roadstead_upstream_failures_total[3m]) > 0
+    for: 4m
+    labels: {severity: warning}
+    annotations:
+      summary: Requests to upstream {{ $labels.upstream }} are failing
+      description: Only cached images can be pulled. Run `roadstead upstream test {{ $labels.upstream }}`.
+  - alert: RoadsteadQuotaNearlyFull
+    expr: roadstead_quotas_nearly_full > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: A prefix uses at least 85% of a quota
+      description: Pushes to it are refused once the quota is reached. Run `roadstead usage`.
   - alert: RoadsteadBlobLost
     expr: roadstead_scrub_lost > 0
     labels: {severity: critical}
@@ -27,14 +113,14 @@ alerts:
       summary: Blocks on disk failed checksum verification
       description: Clients were served from other replicas. Repeated errors indicate a failing disk.
   - alert: RoadsteadPullsFail
-    expr: increase(roadstead_blob_fetches_total{result="failed"}[10m]) > 0
+    expr: increase(roadstead_blob_fetches_total{result="failed"}[10m]) > 0 unless on (instance) max_over_time(roadstead_drill_active[11m]) > 0
     for: 5m
     labels: {severity: critical}
     annotations:
       summary: Blobs cannot be fetched from any other region
       description: Run `roadstead status` to find unreachable regions, and `roadstead risk` to list the images that only those regions store.
   - alert: RoadsteadRequestsWait
-    expr: min_over_time(roadstead_held_requests[2m]) > 0
+    expr: min_over_time(roadstead_held_requests[2m]) > 0 unless on (instance) max_over_time(roadstead_drill_active[1m]) > 0
     for: 3m
     labels: {severity: critical}
     annotations:
@@ -76,7 +162,7 @@ alerts:
       summary: This region cannot confirm that it is up to date
       description: The region serves known tags marked as stale, and returns 503 for unknown ones. Run `roadstead status` against this region to find the cause.
   - alert: RoadsteadVolumeStalled
-    expr: roadstead_volume_stalled > 0
+    expr: roadstead_volume_stalled > 0 unless on (instance) max_over_time(roadstead_drill_active[1m]) > 0
     for: 1m
     labels: {severity: critical}
     annotations:
@@ -90,12 +176,13 @@ alerts:
       summary: This region's clock differs from the other regions' clocks
       description: Check time synchronization (NTP). Authentication uses the median of all clocks. In a cluster of two regions, either clock may be the wrong one.
   - alert: RoadsteadNoPushes
-    expr: roadstead_writable == 0
+    expr: roadstead_writable == 0 unless on (instance) max_over_time(roadstead_drill_active[1m]) > 0
     for: 2m
     labels: {severity: critical}
     annotations:
       summary: This region cannot accept pushes
-      description: If this alert fires in all regions, the cluster has lost its quorum. Run `roadstead status` to find unreachable regions.
+      description: >-
+        {{ range printf "roadstead_serving_problem{instance='%s'} > 0" $labels.instance | query }}Cause: {{ . | label "cause" }}. {{ end }}Run `roadstead status` against this region.
   - alert: RoadsteadStoreFailing
     expr: roadstead_store_failing{operation!="delete"} > 0
     for: 2m
@@ -154,14 +241,14 @@ alerts:
       summary: This node's key file lacks the key of the cluster's secrets
       description: The node works, but could not restart. Put the key back before you restart any node, and check with `roadstead secrets status`.
   - alert: RoadsteadCertificateEnds
-    expr: 0 < roadstead_certificate_expires_timestamp_seconds < time() + 604800
+    expr: 0 < roadstead_certificate_expires_timestamp_seconds < time() + 604800 unless on (instance) roadstead_expiry_timestamp_seconds{kind="certificate"} == 0
     for: 1h
     labels: {severity: critical}
     annotations:
       summary: This node's peer certificate expires within a week
       description: Other regions will reject the node once the certificate expires. Inspect the certificate with `roadstead certs check`.
   - alert: RoadsteadRegistryCertificateExpiring
-    expr: 0 < roadstead_registry_certificate_expires_timestamp_seconds < time() + 604800
+    expr: 0 < roadstead_registry_certificate_expires_timestamp_seconds < time() + 604800 unless on (instance) roadstead_expiry_timestamp_seconds{kind="certificate"} == 0
     for: 15m
     labels: {severity: critical}
     annotations:
