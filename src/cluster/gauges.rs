@@ -145,9 +145,6 @@ impl Gauges {
     fn refresh(&self, previous_regions: &BTreeSet<String>) -> io::Result<BTreeSet<String>> {
         let metrics = &self.metrics;
         let view = self.metadata.view();
-        metrics
-            .blobs_short
-            .set(gauge_value(view.under_replicated()?));
         let nearly_full = view.nearly_full()?.len() as u64;
         metrics.quotas_nearly_full.set(gauge_value(nearly_full));
         // Pushes that were accepted with too few regions. `short` lists the blobs that still lack

@@ -5,7 +5,7 @@
 //! has applied it. A `Budget` is the deadline that all waits of one request share.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use crate::model::topology::NodeId;
 use crate::net::peers::snapshots::SnapshotQuery;
 use crate::net::peers::{Identity, Peers};
 use crate::state::machine::deletion::deletion_plan::DeletionPlan;
+use crate::state::query::LostBlobs;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
 use crate::util::shared::Shared;
@@ -69,6 +70,7 @@ pub(super) struct Components {
     pub raft_server: RaftServer,
     pub snapshot_server: Arc<SnapshotServer>,
     pub snapshot_sender: Arc<SnapshotSender>,
+    pub lost_blobs: Mutex<LostBlobs>,
 }
 
 /// Reads.
@@ -291,6 +293,15 @@ impl Metadata {
     /// Returns the metrics of the vulnerability scanners.
     pub(crate) fn scanner_metrics(&self) -> &ScannerMetrics {
         &self.inner.node.metrics.scanners
+    }
+
+    /// Continues the search for lost blobs by at most `max_pages` pages. May block.
+    pub(crate) fn lost_blobs(&self, max_pages: usize) -> io::Result<LostBlobs> {
+        let known = || self.inner.lost_blobs.lock().expect("no panic while held");
+        let search = known().clone();
+        let found = search.refresh(&self.view(), max_pages)?;
+        known().clone_from(&found);
+        Ok(found)
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -209,6 +209,7 @@ impl Metadata {
         }
 
         let inner = share(Components {
+            lost_blobs: Default::default(),
             admission: Arc::new(Admission {
                 node: node.clone(),
                 leader: leader.clone(),

@@ -75,6 +75,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             ));
         }
     }
+    let metadata = api.metadata.clone();
     let walked = api.walk(move |view| {
         let mut outages = vec![Outage::default()];
         outages.extend(regions.keys().map(|name| inputs.outage_of(name.as_str())));
@@ -96,6 +97,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         {
             let risk = view.risk_while(&serving, &outage.nodes, MAX_TAGS)?;
             let impact = Impact {
+                incomplete_images: BTreeMap::new(),
                 unpullable_tags: risk.tags.into_iter().collect(),
                 truncated: risk.truncated,
                 unpullable_in_use: Some(in_use).filter(|found| found.count > 0),
@@ -104,7 +106,9 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             impacts.push((impact, risk.blobs, risk.bytes));
         }
         let mut impacts = impacts.into_iter();
-        let (now, ..) = impacts.next().unwrap_or_default();
+        let (mut now, ..) = impacts.next().unwrap_or_default();
+        now.incomplete_images =
+            view.images_with(&metadata.lost_blobs(usize::MAX)?.needed, MAX_TAGS)?;
         let losses = regions
             .keys()
             .zip(&mut impacts)

@@ -60,9 +60,15 @@ pub(crate) struct StoreLoss {
     pub impact: Impact,
 }
 
+pub(crate) const LOSS_REMEDY: &str =
+    "push the same content again, or give them up with `roadstead image delete --incomplete`";
+
 /// The pulls and pushes that fail during an outage.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Impact {
+    /// The first images, as `REPOSITORY@DIGEST` with their tags, that need a blob that no member has. Only under `now`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incomplete_images: BTreeMap<String, Vec<String>>,
     /// Images, as `REPOSITORY:TAG`, that need a blob that no working region stores or caches.
     pub unpullable_tags: Vec<String>,
     /// Whether `unpullable_tags` may be incomplete.

@@ -6,8 +6,11 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED, WithUsers};
+use crate::api::types::{
+    DeleteReport, DeleteRequest, Impact, NOTHING_DELETED, RiskReport, WithUsers,
+};
 use crate::cli::connection::Client;
+use crate::cli::images::risk::render_incomplete;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
 use crate::model::oci::RepositoryName;
@@ -61,6 +64,80 @@ pub async fn run(
     // `plan` identifies the previewed deletion.
     let report = request(&client, name, Some(preview.response.plan)).await?;
     format.show(&report, |report| render_result(name, &report.response))
+}
+
+async fn incomplete(client: &Client) -> Result<Impact, Failure> {
+    Ok(match client.get("/api/v1/risk").await? {
+        RiskReport::All { now, .. } => now,
+        RiskReport::One(_) => Impact::default(),
+    })
+}
+
+/// Deletes the images that need a lost blob, once the user has confirmed their list.
+pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Result<(), Failure> {
+    let client = &client.with_timeout(DELETION_TIMEOUT);
+    let listed = incomplete(client).await?;
+    let show = |deleted: bool, text: &str| {
+        let report = serde_json::json!({"images": listed.incomplete_images, "deleted": deleted});
+        format.show(&report, |_| format!("{text}\n"))
+    };
+    if listed.incomplete_images.is_empty() {
+        return show(false, "no image is incomplete");
+    }
+    if format == Format::Table {
+        output::print(&format!(
+            "to be deleted with all their tags and platforms:\n{}",
+            render_incomplete(&listed)
+        ))?;
+    }
+    if args.dry_run {
+        return show(false, "dry run: nothing was deleted");
+    }
+    if !output::confirm("Delete these images?", args.yes)? {
+        return Ok(());
+    }
+    // An image may have been repaired meanwhile, and a platform can be deleted only after its index.
+    loop {
+        let current = incomplete(client).await?.incomplete_images;
+        let (mut has_deleted, mut refusal) = (false, None);
+        for name in current
+            .keys()
+            .filter(|name| listed.incomplete_images.contains_key(*name))
+        {
+            let delete = async {
+                request(
+                    client,
+                    name,
+                    Some(request(client, name, None).await?.response.plan),
+                )
+                .await
+            };
+            match delete.await {
+                Ok(_) => has_deleted = true,
+                Err(failure) => refusal = Some(failure),
+            }
+        }
+        match refusal {
+            _ if has_deleted => {}
+            Some(failure) => {
+                return Err(failure.with_next_step(
+                    "the other images were deleted; resolve the cause, and run this command again",
+                ));
+            }
+            None if current.is_empty() => {
+                return show(
+                    true,
+                    "deleted; `roadstead recycle-bin list` shows what can be undeleted",
+                );
+            }
+            None => {
+                return show(
+                    true,
+                    "deleted, but more images are incomplete; run this command again",
+                );
+            }
+        }
+    }
 }
 
 /// Names the clusters that use the items of a deletion.

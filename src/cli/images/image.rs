@@ -100,7 +100,11 @@ pub enum Command {
         roadstead image delete team/app:v1")]
     Delete {
         /// REPO:TAG for one tag, or REPO@DIGEST for an image and all its tags
-        image: ImageName,
+        #[arg(required_unless_present = "incomplete")]
+        image: Option<ImageName>,
+        /// Delete every image that needs a blob that no region has
+        #[arg(long, conflicts_with = "image")]
+        incomplete: bool,
         #[command(flatten)]
         how: DeleteArgs,
     },
@@ -172,9 +176,14 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let copied = retry_while_fetching(args.timeout, request).await?;
             copy::show(&copied, &args, format)
         }
-        Command::Delete { image, how } => {
-            delete::run(&client, &image.to_string(), &how, format).await
-        }
+        Command::Delete {
+            image: None, how, ..
+        } => delete::give_up(client, &how, format).await,
+        Command::Delete {
+            image: Some(image),
+            how,
+            ..
+        } => delete::run(&client, &image.to_string(), &how, format).await,
         Command::Wait {
             image,
             regions,

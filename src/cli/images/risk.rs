@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::types::{Blocked, Impact, RegionLoss, RegionRisk, RiskReport, UnmetPush};
+use crate::api::types::{
+    Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, RiskReport, UnmetPush,
+};
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
 use crate::cli::output;
@@ -66,6 +68,10 @@ fn render_impact(when: &str, impact: &Impact, max_tags: usize) -> String {
         );
         text.extend(tags.iter().take(max_tags).map(|tag| format!("  {tag}\n")));
     }
+    if !impact.incomplete_images.is_empty() {
+        text += &format!("warning: these images need blobs that no region has; {LOSS_REMEDY}\n");
+        text += &render_incomplete(impact);
+    }
     if let Some(found) = &impact.unpullable_in_use {
         text += &format!(
             "warning: {} image reference(s) in use cannot be pulled {when}\n",
@@ -73,6 +79,14 @@ fn render_impact(when: &str, impact: &Impact, max_tags: usize) -> String {
         );
     }
     text + &render_blocked(when, &impact.blocked)
+}
+
+pub(super) fn render_incomplete(impact: &Impact) -> String {
+    let line = |(image, tags): (&String, &Vec<String>)| match tags.join(",").as_str() {
+        "" => format!("  {image}  (untagged)\n"),
+        tags => format!("  {image}  {tags}\n"),
+    };
+    impact.incomplete_images.iter().map(line).collect()
 }
 
 fn render_blocked(when: &str, blocked: &Blocked) -> String {

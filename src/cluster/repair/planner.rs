@@ -216,7 +216,16 @@ impl<'a> Planner<'a> {
             self.next_walk_at = None;
         }
         let backlog = Backlog::from_placements(&placements, &view.copy_rules()?, &self.data_nodes);
-        let is_pending = backlog.min_replicas < usize::MAX;
+        // A lost blob would make every later repair look stalled.
+        let stored = Vec::from_iter(
+            placements
+                .iter()
+                .filter(|it| !it.holders.is_empty())
+                .cloned(),
+        );
+        let is_pending = Backlog::from_placements(&stored, &view.copy_rules()?, &self.data_nodes)
+            .min_replicas
+            < usize::MAX;
         self.pending_since = is_pending.then(|| self.pending_since.unwrap_or(now));
         self.complete_assignments(now).await?;
         if backlog.is_empty() {

@@ -176,6 +176,9 @@ pub(crate) const VERSION_WITH_CI_SESSIONS: u32 = 16;
 /// Postpones the expiry of a robot account without a new secret.
 pub(crate) const VERSION_WITH_ROBOT_EXTENSION: u32 = 16;
 
+/// A blob without any replica no longer keeps a drained region from being removed.
+pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {

@@ -19,6 +19,8 @@ use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 use crate::util::disk_io::may_block;
 
+/// How far each status advances the search for lost blobs.
+const LOST_BLOB_PAGES: usize = 20;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reported number of under-replicated pushes is capped at this value.
 const MAX_UNDER_REPLICATED_PUSHES: usize = 1000;
@@ -118,7 +120,9 @@ pub(super) async fn observe(
     let linearizable = policies.filter(|(_, set)| set.linearizable == Some(true));
     // Read before the counts, which are complete only once it is over.
     let is_recounting = view.copies_walk()?.is_some();
+    let lost = may_block(|| api.metadata.lost_blobs(LOST_BLOB_PAGES))?;
     Ok(StatusInputs {
+        lost_blobs: lost.needed.len(),
         expiries,
         reports: extras
             .iter()
@@ -130,8 +134,8 @@ pub(super) async fn observe(
             index,
             hash: hex::encode(hash),
         },
-        placements: view.placements()?,
-        under_replicated: view.under_replicated()?,
+        placements: lost.placements(&view)?,
+        under_replicated: view.under_replicated()?.saturating_sub(lost.given_up),
         placement_rules: view.copy_rules()?,
         under_replicated_pushes: view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?.len() as u64,
         policies: view.ack_policies()?,

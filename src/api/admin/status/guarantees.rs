@@ -5,7 +5,7 @@
 //! break a guarantee only later, is a warning.
 
 use crate::api::admin::status::inputs::StatusInputs;
-use crate::api::types::{POLICY_IS_BEING_APPLIED, WITHOUT_REPLICA};
+use crate::api::types::{LOSS_REMEDY, POLICY_IS_BEING_APPLIED, WITHOUT_REPLICA};
 use crate::model::policy::Prefix;
 use crate::model::topology::RegionName;
 use crate::state::query::AckPolicy;
@@ -147,8 +147,14 @@ impl StatusInputs {
         let unserved = self.serving().unserved_blobs(&self.placements);
         if unserved > 0 {
             findings.failures.push(format!(
-                "{} {WITHOUT_REPLICA}; `roadstead risk` lists the tags that cannot be pulled",
+                "{} {WITHOUT_REPLICA}; `roadstead risk` lists the images that cannot be pulled",
                 blobs(unserved)
+            ));
+        }
+        if self.lost_blobs > 0 {
+            findings.failures.push(format!(
+                "{} lost, so `roadstead risk` lists incomplete images; {LOSS_REMEDY}",
+                blobs(self.lost_blobs as u64)
             ));
         }
         if self.under_replicated > 0 {

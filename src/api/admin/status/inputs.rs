@@ -51,6 +51,8 @@ pub struct StatusInputs {
     pub placements: Vec<Placement>,
     /// The number of under-replicated blobs.
     pub under_replicated: u64,
+    /// The number of blobs that images need and no member has.
+    pub lost_blobs: usize,
     /// The cluster-wide rules that determine which regions may store a blob.
     pub placement_rules: CopyRules,
     /// The number of pushes that are stored in fewer regions than required.

@@ -54,6 +54,9 @@ async fn refresh(api: &Api, causes: &mut BTreeSet<String>) -> io::Result<()> {
             .get_or_create(&[("cause", cause.clone())])
             .set(service.causes.contains(cause).into());
     }
+    metrics
+        .blobs_short
+        .set(inputs.under_replicated.cast_signed());
     let expiries = inputs.all_expiries();
     for (kind, label) in ExpiryKind::ALL {
         let first_ms = expiries

@@ -5,7 +5,8 @@ import { counted, list } from './words.js';
 
 /**
  * @typedef {{ unpullable_tags?: string[], truncated?: boolean, unpullable_in_use?: { count: number }, blocked_pushes?: string[],
- *   blocked_tag_reads?: string[], blocked_pulls?: Record<string, string>, consumers?: Record<string, keyof typeof PATHS> }} Losses
+ *   blocked_tag_reads?: string[], incomplete_images?: Record<string, string[]>,
+ *   blocked_pulls?: Record<string, string>, consumers?: Record<string, keyof typeof PATHS> }} Losses
  */
 
 const PATHS = { none: 'cannot reach any region', unknown: 'has no verified path', shared: 'depends on a load balancer' };
@@ -17,6 +18,8 @@ export function Impact({ when, of = {} }) {
     ${reads.length > 0 && html`<p class="warning">Pulls by tag from ${list(reads)} fail ${when}.</p>`}
     ${Object.entries(of.blocked_pulls ?? {}).map(([region, causes]) => html`<p class="warning">Pulls from region ${region} fail ${when} (${causes}).</p>`)}
     ${Object.entries(consumers).map(([name, path]) => html`<p class="warning">Kubernetes cluster ${name} ${PATHS[path]} ${when}.</p>`)}
+    ${of.incomplete_images && html`<p class="warning">These images need blobs that no region has. Push the same content again, or run <code>roadstead image delete --incomplete</code>.</p>
+      <ul>${Object.keys(of.incomplete_images).map(image => html`<li><a href="#/image/${image}">${image.slice(0, image.indexOf('@') + 20)}</a></li>`)}</ul>`}
     ${inUse && html`<p class="warning">${counted(inUse.count, 'image reference')} in use cannot be pulled ${when}.</p>`}
     ${tags.length > 0 && html`<p class="warning">${of.truncated ? 'At least ' : ''}${counted(tags.length, 'tag')} cannot be pulled ${when}:</p>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>`}`;

@@ -191,7 +191,7 @@ impl Apply<'_> {
 
     /// Counts the referenced blobs that would be under-replicated without the node, including
     /// those that it does not hold.
-    fn under_replicated_without(
+    pub(crate) fn under_replicated_without(
         &self,
         id: NodeId,
         nodes: &[NodeInfo],
@@ -201,6 +201,9 @@ impl Apply<'_> {
             &self.tx.scan(keys::PLACEMENTS_WITHIN)?,
             nodes,
         )?);
+        if self.supports(version::VERSION_WITH_REMOVAL_AFTER_LOSS)? {
+            stored_placements.retain(|placement| !placement.holders.is_empty());
+        }
         let rows = PlacementTable {
             placements: stored_placements,
             policy: self.policy(&Prefix::All)?,

@@ -1,6 +1,7 @@
 //! Queries for policies, the replicas that they require, and the risk of losing them.
 
 pub(super) mod blobs;
+pub(super) mod lost;
 pub(super) mod policies;
 pub(super) mod replicas;
 pub(super) mod risk;

@@ -29,9 +29,7 @@ impl View {
 
     /// Returns the totals of blobs that would be under-replicated without the node.
     pub fn under_replicated_without(&self, node: NodeId) -> io::Result<UnderReplicated> {
-        Ok(self
-            .placement_table()?
-            .under_replicated_without(&self.nodes()?, node))
+        self.dry_run(|apply| apply.under_replicated_without(node, &self.nodes()?))
     }
 
     fn placement_table(&self) -> io::Result<PlacementTable> {

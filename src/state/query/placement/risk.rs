@@ -9,7 +9,7 @@
 //! *placement record* totals all blobs with the same replicas. A node is `gone` once the leader has
 //! declared it unreachable.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::db::kv::paging::paged;
@@ -214,6 +214,32 @@ impl View {
         Ok((search.risk.tags, search.risk.truncated))
     }
 
+    /// Returns about `limit` of the images that need one of `blobs`, as `repository@digest`, with their tags.
+    pub(crate) fn images_with(
+        &self,
+        blobs: &[Digest],
+        limit: usize,
+    ) -> io::Result<BTreeMap<String, Vec<String>>> {
+        let mut search = Search {
+            view: self,
+            seen: BTreeSet::new(),
+            key_budget: MAX_KEYS_PER_SEARCH,
+            max_tags: MAX_KEYS_PER_SEARCH,
+            risk: Risk::default(),
+        };
+        for blob in blobs {
+            if search.seen.len() < limit {
+                search.collect_blob_tags(blob)?;
+            }
+        }
+        let mut images = BTreeMap::new();
+        for (name, digest) in search.seen {
+            let tags = self.names(&keys::tags_of(&name, &digest), None, limit)?;
+            images.insert(format!("{name}@{digest}"), tags);
+        }
+        Ok(images)
+    }
+
     /// Returns a page of the manifests that reference the blob.
     fn manifests_with(
         &self,
@@ -262,8 +288,8 @@ impl Search<'_> {
             if !self.spend_budget(1) {
                 return Ok(());
             }
-            if !self.seen.insert((repository.to_owned(), manifest.clone()))
-                || !self.view.has_manifest(&name, &manifest)?
+            if !self.view.has_manifest(&name, &manifest)?
+                || !self.seen.insert((repository.to_owned(), manifest.clone()))
             {
                 continue;
             }

@@ -1,0 +1,104 @@
+//! Finds the *lost* blobs, which manifests reference but no member stores or caches, and the images that need them.
+//!
+//! A blob in an unreachable region is not lost. One that only the recycle bins need has been *given up*.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use crate::model::oci::Digest;
+use crate::state::keys;
+use crate::state::machine::placement::placements::Placement;
+use crate::state::query::placement::blobs::Blob;
+use crate::state::query::view::View;
+
+const PAGE_SIZE: usize = 500;
+/// Bounds the cost of each status. Further blobs count as needed.
+const MAX_TRACKED: usize = 20_000;
+
+/// A search that continues across calls, because no index lists the blobs without a replica.
+#[derive(Clone, Default)]
+pub(crate) struct LostBlobs {
+    /// Includes the blobs that have only a cached copy.
+    without_replica: BTreeSet<Digest>,
+    cursor: Option<Digest>,
+    /// The lost blobs that an image outside the recycle bins needs.
+    pub needed: Vec<Digest>,
+    pub given_up: u64,
+}
+
+fn lacks_replica(blob: &Blob) -> bool {
+    blob.refs > 0 && !blob.holders.iter().any(|holder| holder.counted)
+}
+
+impl LostBlobs {
+    /// Updates the result, and reads at most `max_pages` pages of blobs to find new losses.
+    pub fn refresh(mut self, view: &View, max_pages: usize) -> io::Result<LostBlobs> {
+        let placements = view.placements()?.into_iter();
+        let expected: u64 = placements
+            .filter(|it| it.holders.is_empty())
+            .map(|it| it.blobs)
+            .sum();
+        let known = std::mem::take(&mut self.without_replica);
+        (self.needed, self.given_up) = (Vec::new(), 0);
+        for digest in known {
+            if let Some(blob) = view.blob(&digest)? {
+                self.add(view, digest, &blob)?;
+            }
+        }
+        // A search that resumes in the middle must also cover the beginning.
+        let mut passes = 1 + usize::from(self.cursor.is_some());
+        for _ in 0..max_pages {
+            if passes == 0 || self.without_replica.len() as u64 >= expected.min(MAX_TRACKED as u64)
+            {
+                break;
+            }
+            let page = view.blobs(self.cursor.as_ref(), PAGE_SIZE)?;
+            self.cursor = page.last().map(|(digest, _)| digest.clone());
+            passes -= usize::from(page.is_empty());
+            for (digest, blob) in page {
+                self.add(view, digest, &blob)?;
+            }
+        }
+        Ok(self)
+    }
+
+    fn add(&mut self, view: &View, digest: Digest, blob: &Blob) -> io::Result<()> {
+        if lacks_replica(blob)
+            && self.without_replica.insert(digest.clone())
+            && blob.holders.is_empty()
+        {
+            for name in view.all_names(keys::links(&digest)) {
+                if keys::repository_of_bin(&name?).is_none() {
+                    self.needed.push(digest);
+                    return Ok(());
+                }
+            }
+            self.given_up += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the placements without the blobs that have been given up.
+    pub fn placements(&self, view: &View) -> io::Result<Vec<Placement>> {
+        let (mut placements, mut remaining) = (view.placements()?, self.given_up);
+        for placement in placements.iter_mut().filter(|it| it.holders.is_empty()) {
+            let blobs = placement.blobs.min(remaining);
+            (placement.blobs, remaining) = (placement.blobs - blobs, remaining - blobs);
+        }
+        placements.retain(|it| it.blobs > 0);
+        Ok(placements)
+    }
+}
+
+impl View {
+    /// Returns whether `digest` is lost, and every member has checked its files.
+    pub(crate) fn is_blob_lost(&self, digest: &Digest) -> io::Result<bool> {
+        Ok(self
+            .blob(digest)?
+            .is_some_and(|blob| blob.refs > 0 && blob.holders.is_empty())
+            && self
+                .nodes()?
+                .iter()
+                .all(|node| node.listed || !node.keeps_blobs()))
+    }
+}
