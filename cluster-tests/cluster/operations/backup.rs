@@ -229,8 +229,8 @@ async fn restore_reports_damaged_images_and_recovers_the_rest() {
     let taken = create_backup(&cluster, &dir, &["--no-blobs"]).await;
     assert_eq!(expect_success(&taken)["with_blobs"], false);
     let again = create_backup(&cluster, &dir, &[]).await;
-    assert_eq!(again.status.code(), Some(1), "{}", output_text(&again));
-    let missing = json(&again)["missing"].to_string();
+    assert!(output_text(&again).contains("the missing blobs are lost"));
+    let missing = expect_success(&again)["missing"].to_string();
     assert!(
         missing.contains(&incomplete.blobs[1].0.to_string()),
         "{missing}"

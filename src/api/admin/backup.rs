@@ -17,7 +17,7 @@ use tokio_util::io::ReaderStream;
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error, unavailable,
 };
-use crate::api::types::{BackupReport, BackupState, RegionBlobStore};
+use crate::api::types::{BLOB_IS_LOST, BackupReport, BackupState, RegionBlobStore};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Error;
@@ -145,6 +145,13 @@ async fn blob(State(api): State<Api>, Path(digest): Path<String>) -> Result<Resp
         let message = "a witness does not store or fetch blobs";
         return Err(ApiError::conflict(message, hint));
     };
+    let lost = api.metadata.read(|view| view.is_blob_lost(&digest)).await?;
+    if lost.value && lost.staleness.is_none() {
+        return Err(ApiError::unknown(
+            BLOB_IS_LOST,
+            "list the incomplete images with `roadstead risk`",
+        ));
+    }
     let found = registry
         .fetcher()
         .read_for_backup(&digest, Budget::default())

@@ -3,6 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The error for a blob that no member has, as opposed to one in an unreachable region.
+pub(crate) const BLOB_IS_LOST: &str = "the blob is lost: no region stores it";
+
 /// Response of `GET` and `PUT /api/v1/backup`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BackupState {

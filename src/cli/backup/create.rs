@@ -4,6 +4,7 @@
 //! Pruning deletes old generations and the blobs that only they reference. A lineage is one history
 //! of a cluster; each restore or recovery starts a new one.
 
+use std::cell::RefCell;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use reqwest::Method;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api::types::{BackupReport, BackupState};
+use crate::api::types::{BackupReport, BackupState, LOSS_REMEDY};
 use crate::cli::backup::download;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{location_failure, render_digests};
@@ -89,7 +90,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     result
 }
 
-/// Writes one generation, then records it and prunes old ones unless blobs are missing.
+/// Writes one generation, then records it and prunes old ones unless it lacks blobs that a region has.
 async fn create(
     args: &Args,
     client: &Client,
@@ -105,14 +106,17 @@ async fn create(
     let started = Clock::System.now();
     let mut draft = download::snapshot(client, writer).await?;
     if !args.no_blobs {
+        let lost = RefCell::default();
         let total = draft.manifest.blobs.blobs;
         let copied = writer.copy_blobs(
             &draft,
-            async |digest: &Digest| download::blob(client, writer, digest).await,
+            async |digest: &Digest| download::blob(client, writer, digest, &lost).await,
             location_failure,
             |done| progress.update(&format!("{done} of {total} blobs")),
         );
         let missing = copied.await?;
+        draft.lacks_only_lost =
+            !missing.is_empty() && missing.iter().all(|it| lost.borrow().contains(it));
         draft.manifest.missing = missing;
         draft.manifest.with_blobs = true;
     }
@@ -135,8 +139,11 @@ async fn create(
             "anyone who can read {store} gets the cluster's {exposed} and password hashes; restrict access to the bucket"
         ));
     }
+    if draft.lacks_only_lost {
+        created.warnings.push(format!("the missing blobs are lost: no region has them; if `roadstead risk` lists incomplete images, {LOSS_REMEDY}"));
+    }
     let result = match created.manifest.missing.len() {
-        0 => {
+        missing if missing == 0 || draft.lacks_only_lost => {
             let elapsed = Clock::System.now().saturating_sub(started);
             record_backup(client, can_record, elapsed, &mut created).await;
             prune(writer, args.keep, &mut created).await

@@ -3,6 +3,8 @@
 //! The snapshot is a copy of the cluster's replicated metadata. `Writer` stores the downloads in
 //! the backup location, and a `Draft` is a backup that it has not committed yet.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use futures_util::{StreamExt, stream};
 use reqwest::Response;
 
 use crate::api::admin::STALENESS;
+use crate::api::types::BLOB_IS_LOST;
 use crate::cli::backup::report::location_failure;
 use crate::cli::connection::{Client, no_response};
 use crate::cli::output;
@@ -78,11 +81,24 @@ pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Fai
 }
 
 /// Copies a blob into the backup. Returns false if servers respond, but none provides the blob.
-pub async fn blob(client: &Client, writer: &Writer<'_>, digest: &Digest) -> Result<bool, Failure> {
+/// Adds it to `lost` if no region has it.
+pub async fn blob(
+    client: &Client,
+    writer: &Writer<'_>,
+    digest: &Digest,
+    lost: &RefCell<BTreeSet<String>>,
+) -> Result<bool, Failure> {
     let path = format!("/api/v1/backup/blobs/{digest}");
     let mut has_response = false;
     for server in client.servers() {
         let response = client.get_stream(server, &path, BLOB_TIMEOUT).await;
+        if response
+            .as_ref()
+            .is_err_and(|failure| failure.message().contains(BLOB_IS_LOST))
+        {
+            lost.borrow_mut().insert(digest.to_string());
+            return Ok(false);
+        }
         has_response |= !matches!(response, Ok(None));
         let Ok(Some(response)) = response else {
             continue;

@@ -53,7 +53,14 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     } else {
         "the location is not writable, so delete the corrupt blobs from its blobs/ directory, then back up to it again"
     };
-    match found.bad.len() + found.missing.len() {
+    let is_lost = |blob: &String| {
+        generation.lacks_only_lost
+            && generation
+                .manifest
+                .as_ref()
+                .is_ok_and(|it| it.missing.binary_search(blob).is_ok())
+    };
+    match found.bad.len() + found.missing.iter().filter(|it| !is_lost(it)).count() {
         0 => Ok(()),
         count => Err(Failure::other(
             format!("the backup has {count} missing or corrupt blob(s)"),

@@ -26,6 +26,8 @@ pub(crate) struct Generation {
     pub manifest: Result<Manifest, String>,
     /// The ID of the key that encrypts the secrets.
     pub secrets_key: Option<String>,
+    /// Whether blobs are missing, but only those that no region had.
+    pub lacks_only_lost: bool,
     /// Whether the generation has its own directory, instead of only the top-level files.
     pub(super) has_directory: bool,
     /// Whether the top-level files contain this generation.
@@ -95,7 +97,7 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
     if store.has_child("", MANIFEST_FILE).await? {
         let text = store.read_all(MANIFEST_FILE, MAX_MANIFEST_BYTES).await?;
         top_level = Some(Manifest::parse(&text));
-        top_level_key = Manifest::parse_secrets_key(&text);
+        (top_level_key, _) = Manifest::parse_extras(&text);
     }
     let mut generations = Vec::new();
     for file in store.list(GENERATIONS).await? {
@@ -103,17 +105,21 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
         if time_of(id).is_none() || file.key != generation_key(id, MANIFEST_FILE) {
             continue;
         }
-        let (manifest, secrets_key) = match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
-            Ok(text) => (Manifest::parse(&text), Manifest::parse_secrets_key(&text)),
-            Err(Error::Io { source, .. }) => (Err(format!("{MANIFEST_FILE}: {source}")), None),
-            Err(error) => return Err(error),
-        };
+        let (manifest, (secrets_key, lacks_only_lost)) =
+            match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
+                Ok(text) => (Manifest::parse(&text), Manifest::parse_extras(&text)),
+                Err(Error::Io { source, .. }) => {
+                    (Err(format!("{MANIFEST_FILE}: {source}")), (None, false))
+                }
+                Err(error) => return Err(error),
+            };
         generations.push(Generation {
             id: id.to_owned(),
             is_top_level: manifest.is_ok() && top_level.as_ref() == Some(&manifest),
             manifest,
             secrets_key,
             has_directory: true,
+            lacks_only_lost,
         });
     }
     generations.sort_by(|a, b| a.id.cmp(&b.id));
@@ -124,6 +130,7 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
                 manifest: Ok(manifest),
                 secrets_key: top_level_key,
                 has_directory: false,
+                lacks_only_lost: false,
                 is_top_level: true,
             });
         }

@@ -57,6 +57,9 @@ struct File<M> {
     /// The ID of the key that encrypts the secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     secrets_key: Option<String>,
+    /// Whether blobs are missing, but only those that no region had.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_only_lost: bool,
 }
 
 /// The name, size and checksum of a metadata snapshot file.
@@ -103,16 +106,16 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns the ID of the key that the `backup.json` in `text` names.
-    pub(super) fn parse_secrets_key(text: &[u8]) -> Option<String> {
+    /// Returns `secrets_key` and `lacks_only_lost` of the `backup.json` in `text`.
+    pub(super) fn parse_extras(text: &[u8]) -> (Option<String>, bool) {
         serde_json::from_slice::<File<Manifest>>(text)
-            .ok()?
-            .secrets_key
+            .map_or((None, false), |it| (it.secrets_key, it.lacks_only_lost))
     }
 
-    pub(super) fn encode(&self, secrets_key: Option<String>) -> Vec<u8> {
+    pub(super) fn encode(&self, secrets_key: Option<String>, lacks_only_lost: bool) -> Vec<u8> {
         serde_json::to_vec_pretty(&File {
             manifest: self,
+            lacks_only_lost,
             secrets_key,
         })
         .expect("a manifest has only strings and numbers")
@@ -120,7 +123,10 @@ impl Manifest {
 
     /// Writes the top-level `backup.json` of a directory.
     pub fn save(&self, dir: &Path) -> Result<(), Error> {
-        Ok(write_private(&dir.join(MANIFEST_FILE), &self.encode(None))?)
+        Ok(write_private(
+            &dir.join(MANIFEST_FILE),
+            &self.encode(None, false),
+        )?)
     }
 
     pub fn new(contents: Contents, metadata: Snapshot, blobs: Count) -> Manifest {

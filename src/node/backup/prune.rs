@@ -59,20 +59,23 @@ fn is_of_other_lineage(generation: &Generation, lineage: &str) -> bool {
 
 /// Splits `generations` into the retained and the expired ones, each newest first.
 ///
-/// Retains the newest `keep` generations and the newest `keep` complete ones. An unreadable
+/// Retains the newest `keep` generations, successful ones with blobs, and complete ones. An unreadable
 /// generation may be complete, so it is retained like one but does not count as one.
 pub(super) fn partition(
     generations: Vec<Generation>,
     keep: usize,
     lineage: &str,
 ) -> (Vec<Generation>, Vec<Generation>) {
-    let (mut newer, mut newer_complete) = (0, 0);
+    let (mut newer, mut newer_successful, mut newer_complete) = (0, 0, 0);
     generations.into_iter().rev().partition(|generation| {
         if is_of_other_lineage(generation, lineage) {
             return true;
         }
         let may_be_complete = generation.is_complete() || generation.manifest.is_err();
-        let is_retained = newer < keep || (may_be_complete && newer_complete < keep);
+        let is_retained = newer < keep
+            || (may_be_complete && newer_complete < keep)
+            || (generation.lacks_only_lost && newer_successful < keep);
+        newer_successful += usize::from(generation.is_complete() || generation.lacks_only_lost);
         newer += 1;
         newer_complete += usize::from(generation.is_complete());
         // The generation that the location's top-level files mirror is always retained.

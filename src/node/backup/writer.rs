@@ -48,6 +48,8 @@ pub(crate) struct Draft {
     pub manifest: Manifest,
     /// The ID of the key that encrypts the secrets.
     pub secrets_key: Option<String>,
+    /// Whether blobs are missing, but only those that no region had.
+    pub lacks_only_lost: bool,
     /// Images in a pull-through cache whose layers had not all been fetched.
     pub incomplete_images: Vec<String>,
     snapshot: TempFile,
@@ -135,6 +137,7 @@ impl<'a> Writer<'a> {
             id: next_id(&earlier, &manifest, &hex::encode(rand::random::<[u8; 3]>())),
             incomplete_images,
             secrets_key,
+            lacks_only_lost: false,
             manifest,
             snapshot,
             blob_list,
@@ -246,7 +249,10 @@ impl<'a> Writer<'a> {
         store.write_file(&snapshot_key, snapshot).await?;
         self.lock.check()?;
         store
-            .write_bytes(&manifest_key, manifest.encode(draft.secrets_key.clone()))
+            .write_bytes(
+                &manifest_key,
+                manifest.encode(draft.secrets_key.clone(), draft.lacks_only_lost),
+            )
             .await?;
         if earlier.iter().all(|generation| generation.id < id) {
             store.write_file(file, snapshot).await?;
@@ -254,7 +260,10 @@ impl<'a> Writer<'a> {
                 .write_file(BLOB_LIST_FILE, draft.blob_list.path())
                 .await?;
             store
-                .write_bytes(MANIFEST_FILE, manifest.encode(draft.secrets_key.clone()))
+                .write_bytes(
+                    MANIFEST_FILE,
+                    manifest.encode(draft.secrets_key.clone(), draft.lacks_only_lost),
+                )
                 .await?;
         }
         // Leftovers only waste space, and the credentials may not allow deletes.
@@ -275,7 +284,7 @@ impl<'a> Writer<'a> {
         store
             .write_bytes(
                 &key(MANIFEST_FILE),
-                manifest.encode(generation.secrets_key.clone()),
+                manifest.encode(generation.secrets_key.clone(), generation.lacks_only_lost),
             )
             .await
     }
