@@ -201,11 +201,11 @@ impl Gauges {
         let ahead_seconds = ahead_ms.unwrap_or_default() as f64 / 1000.0;
         metrics.clock_ahead_seconds.set(ahead_seconds);
         let mut regions = BTreeSet::new();
-        let nodes = view.nodes()?;
+        let nodes = [view.nodes()?, view.awaited_nodes()?].concat();
         for node in nodes.iter().filter(|node| node.id != this_node) {
             let to = node.region.to_string();
             let region = Region { to: to.clone() };
-            let is_up = self.peers.is_reachable(node.id);
+            let is_up = !node.peer.is_empty() && self.peers.is_reachable(node.id);
             metrics
                 .region_up
                 .get_or_create(&region)
@@ -255,7 +255,10 @@ mod tests {
         write_private(&files.cert, certificate_pem(&certificate).as_bytes()).unwrap();
         write_private(&files.key, key.expose_secret().as_bytes()).unwrap();
         let expires_at = Report::parse(&certificate).unwrap().not_after;
-        let seconds = expires_at.duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let seconds = expires_at
+            .duration_since(std::time::UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         format!("{METRIC}{{}} {seconds}\n")
     }
 

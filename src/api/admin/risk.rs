@@ -50,6 +50,9 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
     let inputs = gather(&api, true).await?;
     let serving = inputs.serving();
     let (mut regions, staleness_ms) = (regions(read.value), read.staleness.map(milliseconds));
+    for node in inputs.awaited.iter().filter(|it| it.keeps_blobs()) {
+        regions.entry(node.region.clone()).or_default();
+    }
     let unavailable = regions
         .iter()
         .filter(|(_, nodes)| !nodes.iter().any(|node| serving.has(*node)));

@@ -243,6 +243,9 @@ pub(crate) struct Replacement {
     pub is_member: bool,
     /// Whether the remote setting and the map location are kept, which needs cluster version 15.
     pub keeps_settings: bool,
+    /// Whether the region counts as down until its new node joins, which needs cluster version 16.
+    #[serde(default)]
+    pub is_awaited: bool,
     /// Whether the new node can join only after a request for a join token.
     pub needs_approval: bool,
     /// False if the nodes join with the join secret, or with certificates from the operator's CA.

@@ -118,6 +118,11 @@ fn render_plan(report: &Report, plan: &Replacement) -> String {
             text.extend(report.lost_tags.iter().map(|tag| format!("  {tag}\n")));
         }
     }
+    text += if plan.is_awaited {
+        "the region counts as down until its new node joins\n"
+    } else {
+        "warning: the upgrade is not finalized, so until the new node joins, pushes may be acknowledged with fewer replicas than `ack`\n"
+    };
     if !plan.keeps_settings {
         text += "warning: the upgrade is not finalized, so repeat any `region remote` or `region place` afterward\n";
     }

@@ -129,7 +129,8 @@ impl OfflineStore {
         let tree = self.replayed(work, EXPORT_TREE)?.tree;
         let applied = last_applied(&tree)?;
         let file = content::write_tree(dir, &tree)?;
-        let members = View::new(tree.clone()).nodes()?;
+        let view = View::new(tree.clone());
+        let members = [view.nodes()?, view.awaited_nodes()?].concat();
         let members = members.into_iter().map(|node| Member {
             node: node.id,
             region: node.region.to_string(),

@@ -94,6 +94,7 @@ impl Apply<'_> {
                 expires_at_ms,
                 prefix_admin,
             } => self.extend_robot(&name, expires_at_ms, prefix_admin),
+            Extension::AwaitRegion { region, settings } => self.await_region(&region, settings),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
             Extension::RecordRetentionRun { prefix, run } => {

@@ -36,6 +36,11 @@ pub(crate) enum Extension {
         region: String,
         settings: Option<RegionSettings>,
     },
+    /// Like `ExpectRegion`, and counts the region as down until a node of it starts, or the settings are cleared.
+    AwaitRegion {
+        region: String,
+        settings: RegionSettings,
+    },
     /// Records that the store with this ID has the blobs of another cluster, or releases them.
     MarkForeign { store: u64, is_foreign: bool },
     /// Starts the grace period of images that the report `name` no longer lists.

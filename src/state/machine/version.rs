@@ -176,6 +176,9 @@ pub(crate) const VERSION_WITH_CI_SESSIONS: u32 = 16;
 /// Postpones the expiry of a robot account without a new secret.
 pub(crate) const VERSION_WITH_ROBOT_EXTENSION: u32 = 16;
 
+/// A region that awaits its replacement still counts toward the `ack` that pushes need.
+pub(crate) const VERSION_WITH_AWAITED_REGIONS: u32 = 16;
+
 /// A blob without any replica no longer keeps a drained region from being removed.
 pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;
 
@@ -280,6 +283,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,
         Extension::SetCiSession { .. } => VERSION_WITH_CI_SESSIONS,
+        Extension::AwaitRegion { .. } => VERSION_WITH_AWAITED_REGIONS,
         Extension::ExtendRobot { .. } => VERSION_WITH_ROBOT_EXTENSION,
     }
 }

@@ -172,6 +172,15 @@ fn check_other_regions(inputs: &StatusInputs, region: &str) -> Result<(), ApiErr
         );
         return Err(ApiError::conflict(message, hint));
     }
+    if let Some(awaited) = inputs.awaited.first()
+        && let Some(danger) = danger_without(inputs, &status, region)
+    {
+        let message = format!(
+            "region {} awaits its replacement, and without {region} {danger}",
+            awaited.region
+        );
+        return Err(ApiError::conflict(message, "start its new node first"));
+    }
     let mut links = status.broken_links.iter();
     match links.find(|link| link.relays.iter().any(|relay| relay == region)) {
         Some(link) if status.failure_tolerance == 0 => {

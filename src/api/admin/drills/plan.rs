@@ -66,7 +66,7 @@ pub async fn make_plan(
     validated.map_err(|(message, hint)| ApiError::invalid(message, hint))?;
     let peer = request.peer_region.as_ref();
     let peer = peer.map(|name| find_region(&status, name)).transpose()?;
-    let mut checks = cluster_checks(&status);
+    let mut checks = cluster_checks(&inputs, &status);
     checks.extend(scenario_checks(
         api, &inputs, request, region, peer, &status,
     ));
@@ -128,13 +128,22 @@ fn check(description: &str, ok: bool, detail: impl Into<String>) -> DrillCheck {
 }
 
 /// Checks that the cluster has no failure already.
-fn cluster_checks(status: &Status) -> Vec<DrillCheck> {
+fn cluster_checks(inputs: &StatusInputs, status: &Status) -> Vec<DrillCheck> {
     let problem = |region: &Region| match region.active_node_state() {
         types::State::Up if !region.has_stalled_disk() => None,
         types::State::Up => Some(format!("{} has a stalled disk", region.name)),
         state => Some(format!("{} is {state}", region.name)),
     };
-    let not_up: Vec<String> = status.regions.iter().filter_map(problem).collect();
+    let awaited = inputs
+        .awaited
+        .iter()
+        .map(|it| format!("{} awaits its replacement", it.region));
+    let not_up: Vec<String> = status
+        .regions
+        .iter()
+        .filter_map(problem)
+        .chain(awaited)
+        .collect();
     let broken = status.broken_links.iter();
     let broken: Vec<String> = broken
         .map(|link| format!("the link from {} to {} is broken", link.from, link.to))

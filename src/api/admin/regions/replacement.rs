@@ -11,7 +11,9 @@ use crate::api::admin::regions::node::unknown_region;
 use crate::api::types::Replacement;
 use crate::cluster::enrollment::signing_ca;
 use crate::state::machine::extension::{Extension, RegionSettings};
-use crate::state::machine::version::VERSION_WITH_REGION_REPLACEMENT;
+use crate::state::machine::version::{
+    VERSION_WITH_AWAITED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
+};
 
 const PATH: &str = "/api/v1/regions/{name}/replacement";
 const ACTION: &str = "region-replace";
@@ -47,9 +49,14 @@ async fn prepare(
 ) -> ApiResult<Replacement> {
     let (replacement, settings) = plan(&api, &name).await?;
     if replacement.keeps_settings {
-        let command = Extension::ExpectRegion {
-            region: name.clone(),
-            settings: Some(settings),
+        let region = name.clone();
+        let command = if replacement.is_awaited {
+            Extension::AwaitRegion { region, settings }
+        } else {
+            Extension::ExpectRegion {
+                region,
+                settings: Some(settings),
+            }
         };
         caller
             .commit(ACTION, name, settings.role, command.into())
@@ -95,6 +102,7 @@ async fn plan(api: &Api, name: &str) -> Result<(Replacement, RegionSettings), Ap
     let replacement = Replacement {
         role: settings.role,
         is_member: current.is_some(),
+        is_awaited: view.supports(VERSION_WITH_AWAITED_REGIONS)?,
         keeps_settings: view.supports(VERSION_WITH_REGION_REPLACEMENT)?,
         needs_approval: has_tokens
             || view.is_region_blocked(name)?

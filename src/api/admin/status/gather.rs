@@ -10,7 +10,7 @@ use crate::api::admin::status::expiries::Expiries;
 use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::round_trips::RoundTrips;
 use crate::api::admin::status::{logs, object_storage, own_service};
-use crate::api::types::{PendingJoin, StateHash, Status, StatusReport};
+use crate::api::types::{PendingJoin, StateHash, StatusReport};
 use crate::consensus::RaftStatus;
 use crate::jobs::replication::rule_status;
 use crate::model::expiry::Expiry;
@@ -24,11 +24,6 @@ const LOST_BLOB_PAGES: usize = 20;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reported number of under-replicated pushes is capped at this value.
 const MAX_UNDER_REPLICATED_PUSHES: usize = 1000;
-
-/// Returns the full cluster status, for callers with `*:admin`.
-pub async fn status(api: &Api) -> io::Result<Status> {
-    Ok(gather(api, true).await?.evaluate())
-}
 
 /// Returns the response of the status route.
 pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusReport> {
@@ -123,6 +118,7 @@ pub(super) async fn observe(
     let lost = may_block(|| api.metadata.lost_blobs(LOST_BLOB_PAGES))?;
     Ok(StatusInputs {
         lost_blobs: lost.needed.len(),
+        awaited: view.awaited_nodes()?,
         expiries,
         reports: extras
             .iter()

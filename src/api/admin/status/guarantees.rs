@@ -7,8 +7,8 @@
 use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::types::{LOSS_REMEDY, POLICY_IS_BEING_APPLIED, WITHOUT_REPLICA};
 use crate::model::policy::Prefix;
-use crate::model::topology::RegionName;
-use crate::state::query::AckPolicy;
+use crate::model::topology::{RegionName, Role};
+use crate::state::query::{AckPolicy, NodeInfo};
 
 /// Reporters choose these names, so their number in the status is limited.
 const MAX_COLD_REGIONS: usize = 5;
@@ -51,6 +51,10 @@ impl StatusInputs {
         })
     }
 
+    fn awaits(&self, region: &str) -> bool {
+        self.awaited.iter().any(|it| it.region.as_str() == region)
+    }
+
     pub(super) fn check_guarantees(&self) -> Findings {
         let mut findings = Findings::default();
         self.check_freshness(&mut findings);
@@ -61,7 +65,18 @@ impl StatusInputs {
             let line = format!("region {} (node {}) is shutting down", node.region, node.id);
             findings.add(node.id == self.local_id || node.role.votes(), line);
         }
-        for join in &self.pending_joins {
+        for NodeInfo { region, role, .. } in &self.awaited {
+            let line = format!(
+                "region {region} awaits its replacement; start its new node, renew an expired approval with `roadstead region replace {region}`, \
+                 or give up with `roadstead region cancel-add {region}`"
+            );
+            findings.add(*role != Role::Learner, line);
+        }
+        for join in self
+            .pending_joins
+            .iter()
+            .filter(|it| !self.awaits(&it.region))
+        {
             let (region, progress) = (&join.region, join.progress());
             findings.warnings.push(format!(
                 "region {region} has not joined yet ({progress}); check its node's log, or run `roadstead region cancel-add {region}`"
@@ -188,7 +203,9 @@ impl StatusInputs {
 
     /// Warns about settings that name a region that is not a member, or are not in effect yet.
     fn check_policies(&self, findings: &mut Findings) {
-        let is_member = |name: &str| self.nodes.iter().any(|node| node.region.as_str() == name);
+        let is_member = |name: &str| {
+            self.awaits(name) || self.nodes.iter().any(|node| node.region.as_str() == name)
+        };
         let cold = self.warm_regions.iter().filter(|name| {
             !self
                 .nodes

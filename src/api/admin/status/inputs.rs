@@ -36,6 +36,8 @@ pub struct StatusInputs {
     pub state_hash: StateHash,
     pub raft: RaftStatus,
     pub nodes: Vec<NodeInfo>,
+    /// Placeholders for the regions that await their replacement.
+    pub awaited: Vec<NodeInfo>,
     /// The status reports of the nodes that responded.
     pub statuses: NodeStatuses,
     /// The bucket or storage account of each node that reported one.

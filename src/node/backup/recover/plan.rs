@@ -239,7 +239,8 @@ fn find_lost_members(
             return Err(refused(reason, LIST_LOST_HINT));
         }
     }
-    for Member { region, .. } in &lost_members {
+    // A region that awaits its replacement has no address, and has already been declared lost.
+    for Member { region, .. } in lost_members.iter().filter(|it| !it.peer.is_empty()) {
         let has_survivor = survivors.values().any(|node| node.region == *region);
         if !lost.contains(region) && !has_survivor {
             let reason =

@@ -122,7 +122,10 @@ impl Apply<'_> {
         let key = keys::expected_region(region);
         match settings {
             Some(settings) => self.tx.put_json(key, &settings)?,
-            None => self.tx.delete(key),
+            None => {
+                self.tx.delete(key);
+                self.stop_awaiting(region)?;
+            }
         }
         Ok(DONE)
     }

@@ -166,8 +166,19 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
         ..pb::NodeRecord::default()
     };
     apply.tx.put_message(keys::node(node), &record);
-    for (key, _) in apply.tx.scan(keys::JOIN_TOKENS)? {
-        apply.tx.delete(key);
+    // An awaited region leaves like any other that is down. Its approval remains, but not as a token.
+    apply.tx.delete(keys::AWAITED_REGIONS.to_vec());
+    for (key, value) in apply.tx.scan(keys::JOIN_TOKENS)? {
+        let mut token: pb::JoinTokenRecord = decode("join token", &value)?;
+        if token.key_hash.is_empty()
+            && token.role() != pb::Role::Standby
+            && apply.tx.has(&keys::blocked_region(&token.region))?
+        {
+            token.secret_hash = vec![0; token.secret_hash.len()].into();
+            apply.tx.put_message(key, &token);
+        } else {
+            apply.tx.delete(key);
+        }
     }
     let applied = pb::Applied {
         last: Some(new_lineage.log_id),

@@ -1,5 +1,6 @@
 //! Commands for the cluster and its nodes: joining, leaving, failover and maintenance.
 
+mod awaited;
 pub(super) mod buckets;
 pub(super) mod cluster;
 pub(super) mod failover;

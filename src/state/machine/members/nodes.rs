@@ -98,9 +98,16 @@ impl Apply<'_> {
     pub fn boot(&mut self, command: &pb::Command, boot: &pb::Boot) -> Decision {
         let id = command.request.unwrap_or_default();
         let stored: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
-        let acknowledged = stored.map_or(0, |record| record.acknowledged);
+        let acknowledged = stored.as_ref().map_or(0, |record| record.acknowledged);
         if boot.last_log < acknowledged {
             return Err(refusal::log_lost(boot.last_log, acknowledged).into());
+        }
+        if let Some(node) = stored
+            .filter(|it| it.boot == 0 || !it.draining)
+            .and_then(|it| it.node)
+            && node.role() != pb::Role::Standby
+        {
+            self.stop_awaiting(&node.region)?;
         }
         self.update_proposer(|record| {
             if id.boot > record.boot {

@@ -105,7 +105,7 @@ impl Apply<'_> {
         let needed = if Fault::AcknowledgesWithOneRegion.is_injected() {
             1
         } else {
-            placements::required_ack_regions(&nodes, ack, &within, version::of_cluster(&cluster))
+            self.required_regions(&nodes, ack, &within, version::of_cluster(&cluster))?
         };
         Ok(ReceiptValidator {
             now_ms: self.log_time_ms()?,

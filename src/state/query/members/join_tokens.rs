@@ -27,6 +27,13 @@ impl View {
         self.dry_run(|apply| apply.expected_region(region))
     }
 
+    /// Returns a placeholder for each region that awaits its replacement, and has no node.
+    pub(crate) fn awaited_nodes(&self) -> io::Result<Vec<NodeInfo>> {
+        let (mut awaited, nodes) = (self.dry_run(|apply| apply.awaited_nodes())?, self.nodes()?);
+        awaited.retain(|it| !has_active_node(&nodes, it.region.as_str()));
+        Ok(awaited)
+    }
+
     /// Returns the role that an administrator previewed for a new region, or else the `configured` one.
     pub(crate) fn approved_role(
         &self,

@@ -216,12 +216,7 @@ impl View {
         let policy = self.policy(prefix)?;
         let version = self.cluster_version()?.unwrap_or_default();
         let (ack, within) = (policy.ack.value, &policy.regions.value);
-        Ok(placements::required_ack_regions(
-            &self.nodes()?,
-            ack,
-            within,
-            version,
-        ))
+        self.dry_run(|apply| apply.required_regions(&self.nodes()?, ack, within, version))
     }
 
     /// Returns the regions in which the repository's blobs may be stored.

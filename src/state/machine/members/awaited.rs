@@ -1,0 +1,65 @@
+//! Remembers the regions that await their replacement, so that the removal of the failed node lowers no `ack`.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::model::policy::Regions;
+use crate::model::topology::{NodeId, RegionName};
+use crate::state::keys;
+use crate::state::machine::context::{Apply, Decision};
+use crate::state::machine::extension::RegionSettings;
+use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::placement::placements::required_ack_regions;
+use crate::state::machine::refusal;
+
+impl Apply<'_> {
+    fn awaited_settings(&self) -> io::Result<BTreeMap<String, RegionSettings>> {
+        Ok(self.tx.json(keys::AWAITED_REGIONS)?.unwrap_or_default())
+    }
+
+    pub(crate) fn await_region(&mut self, region: &str, settings: RegionSettings) -> Decision {
+        region
+            .parse::<RegionName>()
+            .map_err(|_| refusal::bad_region_name())?;
+        let mut awaited = self.awaited_settings()?;
+        awaited.insert(region.to_owned(), settings);
+        self.tx.put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
+        self.expect_region(region, Some(settings))
+    }
+
+    pub(super) fn stop_awaiting(&mut self, region: &str) -> io::Result<()> {
+        let mut awaited = self.awaited_settings()?;
+        if awaited.remove(region).is_some() {
+            self.tx.put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a placeholder, without an ID or an address, for the node of each awaited region.
+    pub(crate) fn awaited_nodes(&self) -> io::Result<Vec<NodeInfo>> {
+        let placeholder = |(region, settings): (String, RegionSettings)| {
+            Some(NodeInfo {
+                // Like a node that has never started, a remote one does not count toward `ack`.
+                boot: (!settings.is_remote).into(),
+                ..NodeInfo::new(NodeId(0), region.parse().ok()?, "", settings.role)
+            })
+        };
+        Ok(self
+            .awaited_settings()?
+            .into_iter()
+            .filter_map(placeholder)
+            .collect())
+    }
+
+    /// Returns how many regions must store a push in a cluster of `nodes` and the awaited regions.
+    pub(crate) fn required_regions(
+        &self,
+        nodes: &[NodeInfo],
+        ack: u32,
+        within: &Regions,
+        version: u32,
+    ) -> io::Result<usize> {
+        let nodes = [nodes, &self.awaited_nodes()?].concat();
+        Ok(required_ack_regions(&nodes, ack, within, version))
+    }
+}
