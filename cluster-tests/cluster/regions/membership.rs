@@ -350,12 +350,9 @@ async fn draining_two_of_three_regions_blocks_pushes() {
     let cluster = Cluster::start_with(3, &FAST_TICKS).await;
     cluster.wait_healthy(TIMEOUT).await;
     let message = run_ok(&cluster, "region drain r3");
-    assert!(!message.contains("pushes require"), "{message}");
+    assert!(!message.contains("would stop"), "{message}");
     let message = run_ok(&cluster, "region drain r2");
-    assert!(
-        message.contains("pushes require 2 data regions"),
-        "{message}"
-    );
+    assert!(message.contains("pushes to * would stop"), "{message}");
     let status = cluster.status(0).await.unwrap();
     assert_eq!(status["failure_tolerance"], 0, "{status}");
     let (client, image) = (cluster.client(0), Image::small("one copy"));

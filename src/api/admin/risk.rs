@@ -90,6 +90,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
                     .flat_map(|name| inputs.outage_of(name).nodes)
                     .collect(),
                 is_storage_only: true,
+                voters: None,
             }
         }));
         let losses = Vec::from_iter(outages.iter().map(|outage| outage.nodes.clone()));

@@ -169,6 +169,9 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         } => {
             let changed = remove::drain(&client, &region, grace).await?;
             if wait {
+                for warning in &changed.tolerance.warnings {
+                    output::eprint(&format!("warning: {warning}\n"));
+                }
                 remove::wait_until_drained(&client, &region).await?;
             }
             show_change(

@@ -13,15 +13,10 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
-use crate::api::admin::regions::removal::{
-    Obstacle, QUORUM_HINT, plan_removal, push_outage_reason,
-};
-use crate::api::admin::regions::tolerance::{
-    push_capacity_warning, quorum_loss_reason, standby_relay_loss_reason, tolerance,
-};
-use crate::api::admin::status::{gather, shortfall, status};
+use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
+use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::status::{Outage, gather};
 use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest};
-use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{NodeId, Role};
@@ -102,35 +97,18 @@ async fn drain(
     });
     let detail = format!("grace period {seconds} s");
     let inputs = gather(&api, true).await?;
-    let outage = push_outage_reason(&api, &inputs, &node.region)?;
+    let outage = Outage {
+        is_storage_only: true,
+        ..inputs.outage_of(&name)
+    };
+    let warnings = inputs.departure_warnings(&name, outage);
     caller.commit("region-drain", &name, detail, drain).await?;
-    let view = api.metadata.view();
-    let mut response = change_response(&view.nodes()?, name, Some(node.target_role()))?;
-    let (data_regions, policy) = (view.data_regions()?, view.policy(&Prefix::All)?);
-    let warning = push_capacity_warning(data_regions, view.needed_under(&Prefix::All)?, &policy);
-    let warnings = &mut response.0.tolerance.warnings;
-    warnings.extend(warning);
-    warnings.extend(inputs.consumer_warnings(node.region.as_str()));
-    warnings.extend(outage.map(|reason| {
-        format!(
-            "{reason}; restore that region, or run `roadstead region resume {}`",
-            node.region
-        )
-    }));
-    let active = view.regions_with_blobs()?;
-    for policy in view.ack_policies()? {
-        if policy
-            .regions
-            .named()
-            .is_some_and(|named| named.contains(&node.region))
-            && shortfall(&policy, &active.iter().collect()).is_some()
-        {
-            warnings.push(format!(
-                "pushes to {} wait and then fail during the drain, because too few of regions={} remain",
-                policy.prefix, policy.regions
-            ));
-        }
-    }
+    let mut response = change_response(
+        &api.metadata.view().nodes()?,
+        name,
+        Some(node.target_role()),
+    )?;
+    response.0.tolerance.warnings.extend(warnings);
     Ok(response)
 }
 
@@ -161,8 +139,9 @@ async fn set_role(
 ) -> ApiResult<RegionChanged> {
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
+    let inputs = gather(&api, true).await?;
     if node.target_role() != role
-        && let Some(reason) = quorum_loss_reason(&status(&api).await?, &nodes, &name, Some(role))
+        && let Some(reason) = inputs.quorum_lost_by(&inputs.change_of(&name, Some(role)))
     {
         return Err(ApiError::conflict(reason, QUORUM_HINT));
     }
@@ -211,10 +190,12 @@ async fn remove_node(
         let hint = "stop the node, wait for failover to a standby, then remove it";
         return Err(ApiError::conflict(reason, hint));
     }
-    if let Some(reason) = standby_relay_loss_reason(&status(&api).await?, &name, &node) {
-        let hint = "repair the link first; if another node in the region can relay the traffic, \
-            stop this standby and try again";
-        return Err(ApiError::conflict(reason, hint));
+    let outage = Outage {
+        nodes: [leaving.id].into(),
+        ..Outage::default()
+    };
+    if let Some(reason) = gather(&api, true).await?.link_cut_by(&outage) {
+        return Err(ApiError::conflict(reason, "repair the link first"));
     }
     let remove = remove_standby_command(leaving.id);
     caller

@@ -6,7 +6,6 @@ use axum::extract::{Path, State};
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
 use crate::api::admin::regions::node::member_node;
-use crate::api::admin::regions::removal::push_outage_reason;
 use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::admin::status::gather;
 use crate::api::types::RegionChanged;
@@ -53,10 +52,14 @@ async fn set(
     );
     refuse_if_leaving(&node)?;
     let inputs = gather(&api, true).await?;
-    if !node.is_remote()
-        && node.role == Role::Learner
-        && let Some(reason) = push_outage_reason(&api, &inputs, &node.region)?
-    {
+    let change = inputs.change_of(&name, None);
+    let reason = inputs.quorum_lost_by(&change).or_else(|| {
+        let prefixes = inputs.pushes_stopped_by(&inputs.evaluate().regions, &[change])?;
+        Some(format!(
+            "pushes to {prefixes} would stop without the replicas of {name}"
+        ))
+    });
+    if let Some(reason) = reason.filter(|_| !node.is_remote() && node.role == Role::Learner) {
         let hint =
             "nothing was changed; try again when `roadstead status` shows that all regions are up";
         return Err(ApiError::conflict(reason, hint));

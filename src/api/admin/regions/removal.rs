@@ -2,16 +2,13 @@
 //! removal itself, forced or not, all use this plan.
 
 use std::collections::BTreeSet;
-use std::io;
 
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::regions::node::member_node;
-use crate::api::admin::regions::tolerance::{
-    quorum_loss_reason, relay_loss_reason, removal_tolerance,
-};
+use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::admin::status::StatusInputs;
 use crate::api::types::{Status, Tolerance};
-use crate::model::topology::{NodeId, RegionName};
+use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 
 /// A reason to refuse a removal.
@@ -47,11 +44,12 @@ pub(super) async fn plan_removal(
     let cached = api
         .walk(move |view| view.last_cached_copies(&serving, id))
         .await?;
+    let change = inputs.change_of(name, None);
     let obstacle = if node.removing > 0 {
         None
-    } else if let Some(reason) = quorum_loss_reason(status, &nodes, name, None) {
+    } else if let Some(reason) = inputs.quorum_lost_by(&change) {
         Some(Obstacle::Outage(reason, QUORUM_HINT))
-    } else if let Some(reason) = relay_loss_reason(status, name).filter(|_| !force) {
+    } else if let Some(reason) = inputs.link_cut_by(&change).filter(|_| !force) {
         Some(Obstacle::Outage(reason, "repair the link first"))
     } else if let Some(reason) = inputs.consumers_cut_off_by(name).filter(|_| !force) {
         let remedy = format!(
@@ -82,10 +80,18 @@ pub(super) async fn plan_removal(
             })
         })
     };
-    let mut tolerance = removal_tolerance(status, &nodes, name);
-    let outage = push_outage_reason(api, inputs, &node.region)?;
-    tolerance.warnings.extend(outage);
-    tolerance.warnings.extend(inputs.consumer_warnings(name));
+    let mut tolerance = tolerance(&nodes, name, None);
+    let failures = &mut tolerance.failure_tolerance;
+    if !status.broken_links.is_empty() {
+        failures.before = failures.before.min(status.failure_tolerance as u64);
+    }
+    if let Some(reason) = inputs.link_cut_by(&change) {
+        failures.after = 0;
+        tolerance.warnings.push(reason);
+    }
+    tolerance
+        .warnings
+        .extend(inputs.departure_warnings(name, change));
     tolerance.warnings.extend(dependents(inputs, &node));
     if api.peers.tls().and_then(|tls| tls.status()).is_some()
         && view.ca()?.is_none()
@@ -103,32 +109,6 @@ pub(super) async fn plan_removal(
         tolerance,
         lost: (lost.0 + cached.0, lost.1 + cached.1),
     })
-}
-
-/// Describes the pushes that depend on the replicas of `region` because another region is out of
-/// service. The state machine does not know which regions are reachable.
-pub(super) fn push_outage_reason(
-    api: &Api,
-    inputs: &StatusInputs,
-    region: &RegionName,
-) -> io::Result<Option<String>> {
-    let configured = api.metadata.view().regions_with_blobs()?;
-    let working = inputs.storing_during(
-        &inputs.evaluate().regions,
-        &inputs.outage_of(region.as_str()),
-    );
-    let blocked = inputs.policies.iter().find(|policy| {
-        let is_alternative = |other: &&RegionName| *other != region && policy.regions.has(other);
-        let remaining = configured.iter().filter(is_alternative).count();
-        let available = working.iter().copied().filter(is_alternative).count();
-        policy.regions.has(region) && available < policy.required.min(remaining)
-    });
-    Ok(blocked.map(|policy| {
-        format!(
-            "pushes to {} would stop without the replicas of {region}, because another region is out of service",
-            inputs.prefix_name(policy)
-        )
-    }))
 }
 
 /// Describes the policies, pins and leader preference that refer to the region of `node`.

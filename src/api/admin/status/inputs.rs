@@ -261,11 +261,11 @@ impl StatusInputs {
     }
 
     /// Returns the working nodes that vote or accept replicas.
-    pub(super) fn live_nodes(&self, regions: &[Region]) -> Vec<LiveNode> {
+    pub(super) fn live_nodes(&self, regions: &[Region], voters: &[NodeId]) -> Vec<LiveNode> {
         let is_live = |node: &&NodeInfo| self.is_working(node.id);
         let live = self.nodes.iter().filter(is_live).map(|node| LiveNode {
             id: node.id,
-            votes: self.raft.voters.contains(&node.id),
+            votes: voters.contains(&node.id),
             accepts_replicas: node.keeps_blobs()
                 && !node.draining
                 && !object_storage::blocks_pushes(regions, node),
@@ -276,7 +276,7 @@ impl StatusInputs {
     }
 
     fn failure_tolerance(&self, regions: &[Region]) -> usize {
-        let live = self.live_nodes(regions);
+        let live = self.live_nodes(regions, &self.raft.voters);
         let broken = links::broken_pairs(&self.statuses);
         let for_pushes = tolerance::with_links(self.raft.voters.len(), &live, &broken);
         let for_pulls = self
@@ -298,7 +298,7 @@ impl StatusInputs {
     }
 
     /// Returns the node's region, or its ID if the node is unknown.
-    fn name_of(&self, id: NodeId) -> String {
+    pub(super) fn name_of(&self, id: NodeId) -> String {
         self.region_of(id).unwrap_or_else(|| id.to_string())
     }
 

@@ -6,12 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::admin::status::inputs::StatusInputs;
+use crate::api::admin::status::tolerance::LiveNode;
 use crate::api::admin::status::{links, tolerance};
 use crate::api::types::{Blocked, Region, Status};
 use crate::model::consumer::{Consumer, Reach};
 use crate::model::service::Availability;
-use crate::model::topology::{NodeId, RegionName};
-use crate::state::query::Serving;
+use crate::model::topology::{NodeId, RegionName, Role};
+use crate::state::machine::placement::placements::required_ack_regions;
+use crate::state::machine::version::COMMAND_VERSION;
+use crate::state::query::{NodeInfo, Serving};
 
 /// The number of prefixes or clusters that a message names.
 const MAX_NAMES: usize = 3;
@@ -22,6 +25,8 @@ pub(crate) struct Outage {
     pub nodes: BTreeSet<NodeId>,
     /// Whether the nodes lose only their blobs, and keep voting.
     pub is_storage_only: bool,
+    /// The voters after a change of the membership.
+    pub voters: Option<BTreeSet<NodeId>>,
 }
 
 /// Lists the first of `names`, or returns `None` if there are none.
@@ -46,8 +51,79 @@ impl StatusInputs {
             .filter(|node| node.region.as_str() == region);
         Outage {
             nodes: nodes.map(|node| node.id).collect(),
-            is_storage_only: false,
+            ..Outage::default()
         }
+    }
+
+    /// Returns the effect of giving `region` this role, or of removing it. Pending changes count as complete.
+    pub fn change_of(&self, region: &str, role: Option<Role>) -> Outage {
+        let will_vote = |node: &&NodeInfo| match node.target_role() {
+            Role::Standby => false,
+            _ if node.region.as_str() == region => role.is_some_and(Role::votes),
+            own => own.votes() && node.removing == 0,
+        };
+        Outage {
+            voters: Some(
+                self.nodes
+                    .iter()
+                    .filter(will_vote)
+                    .map(|node| node.id)
+                    .collect(),
+            ),
+            ..role.map_or_else(|| self.outage_of(region), |_| Outage::default())
+        }
+    }
+
+    /// Returns the number of voters, and the nodes that work during `outage`.
+    fn live_during(&self, regions: &[Region], outage: &Outage) -> (usize, Vec<LiveNode>) {
+        let voters = outage
+            .voters
+            .clone()
+            .map_or(self.raft.voters.clone(), Vec::from_iter);
+        let mut live = self.live_nodes(regions, &voters);
+        live.retain(|node| outage.is_storage_only || !outage.nodes.contains(&node.id));
+        (voters.len(), live)
+    }
+
+    /// Describes the lack of a quorum after `change`. The state machine itself refuses to lose the last voter.
+    pub fn quorum_lost_by(&self, change: &Outage) -> Option<String> {
+        let (voters, live) = self.live_during(&self.regions(), change);
+        let (live, needed) = (live.iter().filter(|it| it.votes).count(), voters / 2 + 1);
+        (voters > 0 && live < needed).then(|| format!("pushes would stop: only {live} of {voters} voters would be reachable and have working disks after this change, and a quorum requires {needed}"))
+    }
+
+    /// Describes a broken link that only the nodes of `outage` can relay.
+    pub fn link_cut_by(&self, outage: &Outage) -> Option<String> {
+        let broken = links::broken_pairs(&self.statuses);
+        let all = BTreeSet::from_iter(self.statuses.keys().copied());
+        let [before, after] = [all.clone(), &all - &outage.nodes]
+            .map(|ids| tolerance::connected_groups(ids, &broken));
+        let is_split = |groups: &[Vec<NodeId>], (a, b): &(NodeId, NodeId)| {
+            groups
+                .iter()
+                .filter(|it| it.contains(a) || it.contains(b))
+                .count()
+                > 1
+        };
+        let (from, to) = broken
+            .iter()
+            .find(|link| is_split(&after, link) && !is_split(&before, link))?;
+        let [relay, from, to] = [outage.nodes.first()?, from, to].map(|id| self.name_of(*id));
+        Some(format!(
+            "region {relay} relays the broken link from {from} to {to}, and no other region can; pushes would stop in one or both of those regions"
+        ))
+    }
+
+    /// Describes the pushes and the consumers that a drain or removal of `region` stops.
+    pub fn departure_warnings(&self, region: &str, outage: Outage) -> Vec<String> {
+        let stopped = self.pushes_stopped_by(&self.regions(), &[outage]);
+        let pushes = stopped.map(|prefixes| {
+            format!("pushes to {prefixes} would stop without the replicas of {region}")
+        });
+        pushes
+            .into_iter()
+            .chain(self.consumer_warnings(region))
+            .collect()
     }
 
     /// Returns the buckets and storage accounts that several regions use, with those regions.
@@ -69,13 +145,8 @@ impl StatusInputs {
 
     /// Returns whether a connected majority of the voters and a data region remain during `outage`.
     pub fn keeps_quorum(&self, regions: &[Region], outage: &Outage) -> bool {
-        let mut live = self.live_nodes(regions);
-        live.retain(|node| outage.is_storage_only || !outage.nodes.contains(&node.id));
-        tolerance::accepts_pushes(
-            self.raft.voters.len(),
-            &live,
-            &links::broken_pairs(&self.statuses),
-        )
+        let (voters, live) = self.live_during(regions, outage);
+        tolerance::accepts_pushes(voters, &live, &links::broken_pairs(&self.statuses))
     }
 
     /// Returns the regions that can store the blobs of a push during `outage`.
@@ -96,9 +167,20 @@ impl StatusInputs {
         let storing = self.storing_during(regions, outage);
         let has_quorum = self.keeps_quorum(regions, outage);
         let is_reachable = !self.serving_regions(outage).is_empty();
+        let members = self
+            .nodes
+            .iter()
+            .chain(&self.awaited)
+            .filter(|it| !outage.nodes.contains(&it.id));
+        let members = Vec::from_iter(members.cloned());
         let blocked = self.policies.iter().filter(|policy| {
+            // Unlike a failure or a drain, a removal can lower the number of regions that a push needs.
+            let required = outage.voters.as_ref().map_or(policy.required, |_| {
+                required_ack_regions(&members, u32::MAX, &policy.regions, COMMAND_VERSION)
+                    .min(policy.required)
+            });
             let available = storing.iter().filter(|region| policy.regions.has(region));
-            !has_quorum || !is_reachable || available.count() < policy.required
+            !has_quorum || !is_reachable || available.count() < required
         });
         blocked
             .map(|policy| self.prefix_name(policy).to_owned())

@@ -846,3 +846,76 @@ fn a_cluster_without_known_members_is_not_healthy() {
     let status = inputs.evaluate();
     assert!(!status.writable && status.reasons[0].starts_with("no leader"));
 }
+
+#[test]
+fn a_change_needs_a_quorum_of_working_voters() {
+    let loses = |inputs: &StatusInputs, region, role| {
+        inputs
+            .quorum_lost_by(&inputs.change_of(region, role))
+            .is_some()
+    };
+    let mut stalled = three_regions(&[1, 2, 3]);
+    assert!(!loses(&stalled, "r2", None));
+    let storage = Some(StorageHealth {
+        stalled_blob_volume: "/blobs".into(),
+        ..Default::default()
+    });
+    stalled.statuses.get_mut(&NodeId(1)).unwrap().health = Some(Health {
+        storage,
+        ..Default::default()
+    });
+    for inputs in [&three_regions(&[2, 3]), &stalled] {
+        assert!(!loses(inputs, "r1", None) && !loses(inputs, "r2", Some(Role::Voter)));
+        assert!(loses(inputs, "r2", None) && loses(inputs, "r2", Some(Role::Learner)));
+    }
+}
+
+#[test]
+fn only_the_last_relay_of_a_link_cuts_it() {
+    for (reachable, region, is_cut) in [
+        (&[1, 2, 3][..], "r2", true),
+        (&[1, 2, 3], "r3", false),
+        (&[1, 2, 3], "r4", false),
+        (&[1, 2, 3, 4], "r2", false),
+        (&[1, 3, 4], "r4", true),
+    ] {
+        let mut inputs = with_learner(reachable);
+        let routes = vec![PeerRoute {
+            node: 3,
+            relays: vec![2],
+        }];
+        inputs.statuses.get_mut(&NodeId(1)).unwrap().health = Some(Health {
+            routes,
+            ..Default::default()
+        });
+        let reason = inputs
+            .link_cut_by(&inputs.change_of(region, None))
+            .unwrap_or_default();
+        assert_eq!(
+            reason.contains("relays the broken link from r1 to r3"),
+            is_cut,
+            "{reachable:?} {region}"
+        );
+    }
+}
+
+#[test]
+fn a_drain_stops_a_prefix_whose_ack_a_removal_lowers() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.policies.push(AckPolicy {
+        ack: 3,
+        required: 3,
+        ..policy("payments", "*")
+    });
+    let mut drain = inputs.outage_of("r3");
+    drain.is_storage_only = true;
+    assert_eq!(
+        inputs.departure_warnings("r3", drain),
+        ["pushes to payments would stop without the replicas of r3"]
+    );
+    assert!(
+        inputs
+            .departure_warnings("r3", inputs.change_of("r3", None))
+            .is_empty()
+    );
+}

@@ -44,10 +44,13 @@ pub(super) fn accepts_pushes(
     nodes: &[LiveNode],
     broken: &BTreeSet<(NodeId, NodeId)>,
 ) -> bool {
-    connected_groups(nodes, broken).iter().any(|group| {
-        group.iter().filter(|node| node.votes).count() > voters / 2
-            && group.iter().any(|node| node.accepts_replicas)
-    })
+    connected_groups(nodes.iter().map(|node| node.id), broken)
+        .iter()
+        .any(|ids| {
+            let mut group = nodes.iter().filter(|node| ids.contains(&node.id));
+            group.clone().filter(|node| node.votes).count() > voters / 2
+                && group.any(|node| node.accepts_replicas)
+        })
 }
 
 /// Returns whether `works` holds after the loss of any `failures` of `nodes[first..]`.
@@ -68,12 +71,15 @@ fn survives(
 }
 
 /// Splits `nodes` into the groups whose members reach each other, directly or through relays.
-fn connected_groups(nodes: &[LiveNode], broken: &BTreeSet<(NodeId, NodeId)>) -> Vec<Vec<LiveNode>> {
-    let mut groups: Vec<Vec<LiveNode>> = Vec::new();
+pub(super) fn connected_groups(
+    nodes: impl IntoIterator<Item = NodeId>,
+    broken: &BTreeSet<(NodeId, NodeId)>,
+) -> Vec<Vec<NodeId>> {
+    let mut groups: Vec<Vec<NodeId>> = Vec::new();
     for node in nodes {
-        let is_linked = |other: &LiveNode| !broken.contains(&(node.id, other.id));
+        let is_linked = |other: &NodeId| !broken.contains(&(node, *other));
         let linked = groups.extract_if(.., |group| group.iter().any(is_linked));
-        let merged = linked.flatten().chain([*node]).collect();
+        let merged = linked.flatten().chain([node]).collect();
         groups.push(merged);
     }
     groups
