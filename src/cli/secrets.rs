@@ -22,15 +22,25 @@ pub enum Command {
     ///
     /// Starts only if every node has that key. Succeeds once every node has erased its earlier copies of
     /// the secrets. If the command is interrupted, run it again.
-    Encrypt,
+    Encrypt {
+        /// Skip the confirmation prompt that a terminal gets
+        #[arg(long)]
+        yes: bool,
+    },
     /// Show which keys are needed, and which keys each node has
     Status,
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
+    if matches!(command, Command::Encrypt { yes: false }) && output::is_interactive() {
+        let question = "Every node and every new backup will need the first key of the key file. Encrypt the secrets?";
+        if !output::confirm(question, false)? {
+            return Ok(());
+        }
+    }
     match command {
         Command::Status => format.show(&client.get("/api/v1/secrets").await?, render),
-        Command::Encrypt => format.show(&encrypt(&client).await?, |secrets| {
+        Command::Encrypt { .. } => format.show(&encrypt(&client).await?, |secrets| {
             render(secrets) + "\nEarlier backups, and stores that `roadstead recover` has saved, are unchanged: they contain the secrets in\nplain text, or need their earlier key. Take a new backup now, and keep the key file apart from it.\n"
         }),
     }

@@ -21,7 +21,7 @@ pub enum Command {
     ///
     /// After this step, nodes cannot be downgraded to the previous release.
     Finalize {
-        /// Proceed even if the new version blocks pulls that work now
+        /// Skip the prompt that a terminal gets, and proceed even if the new version blocks pulls that work now
         #[arg(long)]
         yes: bool,
     },
@@ -31,6 +31,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     let upgrade: Upgrade = match command {
         Command::Show => client.get(PATH).await?,
         Command::Finalize { yes } => {
+            if output::is_interactive()
+                && !yes
+                && let plan = client.get::<Upgrade>(PATH).await?
+                && let Some(version) = plan.can_raise_to
+            {
+                let question = format!(
+                    "Raise the cluster version from {} to {version}? No node can be downgraded afterward.",
+                    plan.cluster_version
+                );
+                if !output::confirm(&question, false)? {
+                    return Ok(());
+                }
+            }
             client
                 .call(Method::POST, &format!("{PATH}?yes={yes}"))
                 .await?

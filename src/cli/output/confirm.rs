@@ -28,3 +28,9 @@ pub fn confirm(question: &str, confirmed: bool) -> Result<bool, Failure> {
     }
     Ok(confirmed)
 }
+
+/// Returns whether a person is running the command. Commands that earlier releases ran without a prompt
+/// ask only then, so that scripts keep working.
+pub fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
+}

@@ -45,6 +45,9 @@ pub enum Command {
         region: RegionName,
         /// Node ID, as shown by `roadstead region show`
         node: NodeId,
+        /// Skip the confirmation prompt that a terminal gets
+        #[arg(long)]
+        yes: bool,
     },
     /// Cancel the pending joins of a region
     ///
@@ -106,6 +109,9 @@ pub enum Command {
         /// Also release the blobs that the region has adopted from another cluster
         #[arg(long)]
         delete_adopted: bool,
+        /// Skip the confirmation prompt that a terminal gets
+        #[arg(long)]
+        yes: bool,
         /// Region name
         region: RegionName,
     },
@@ -153,7 +159,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Show { region } => list::show(&client, &region, format).await,
         Command::Add(args) => add::run(args, &client, format).await,
         Command::AddNode(args) => add::run(args.into(), &client, format).await,
-        Command::RemoveNode { region, node } => {
+        Command::RemoveNode { region, node, yes } => {
+            let question = format!("Remove standby {node} from {region}? It can never return.");
+            if output::is_interactive() && !output::confirm(&question, yes)? {
+                return Ok(());
+            }
+
             let path = format!("/api/v1/regions/{region}/nodes/{node}");
             let changed: RegionChanged = client.call(Method::DELETE, &path).await?;
             let next_step = "the node's data directory can no longer be used; empty it (on Kubernetes, delete the \
@@ -196,7 +207,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::ReclaimBlobs {
             region,
             delete_adopted,
+            yes,
         } => {
+            let question = format!(
+                "{region} will delete the blobs in its store that this cluster does not need, even if another cluster does. Continue?"
+            );
+            if output::is_interactive() && !output::confirm(&question, yes)? {
+                return Ok(());
+            }
+
             let path = format!("/api/v1/regions/{region}/reclaim?delete_adopted={delete_adopted}");
             let reclaimed: PrefixReclaimed = client.call(Method::POST, &path).await?;
             format.show(&reclaimed, |reclaimed| {

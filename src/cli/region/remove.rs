@@ -33,7 +33,7 @@ pub struct Args {
     /// Remove the region even if data is lost or a Kubernetes cluster is cut off; lists the losses first
     #[arg(long)]
     force: bool,
-    /// Keep accepting pushes for this long; ignored with `--force` or if the region is unreachable
+    /// Keep accepting pushes for up to this long; ignored with `--force` or if the region is unreachable
     #[arg(long, value_parser = output::duration, default_value = "10m", value_name = "TIME")]
     grace: Duration,
     /// Stop waiting after this time; a drain or removal that has started continues in the background
@@ -42,6 +42,9 @@ pub struct Args {
     /// Show what would change, without removing the region
     #[arg(long)]
     dry_run: bool,
+    /// Skip the confirmation prompt that a terminal gets
+    #[arg(long)]
+    yes: bool,
 }
 
 /// The JSON output of `region remove`.
@@ -104,6 +107,7 @@ pub(super) async fn force(
         grace: Duration::ZERO,
         timeout: Duration::from_secs(3600),
         dry_run: false,
+        yes: true,
     };
     drain_and_remove(&args, client, plan, &Cell::new(false)).await
 }
@@ -125,6 +129,10 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     }
     if args.dry_run {
         return show_result(region, &before, lost_tags, false, format);
+    }
+    let question = format!("Remove {region}? Its nodes can never return.");
+    if output::is_interactive() && !output::confirm(&question, args.yes)? {
+        return Ok(());
     }
     let is_requested = Cell::new(before.member.removing);
     let result = tokio::select! {
