@@ -1,4 +1,4 @@
-//! Decides which of two histories of a cluster accepts pushes, without using clocks.
+//! Decides which of two histories of a cluster accepts pushes.
 //!
 //! A *lineage* is one unbroken history of the Raft log. A restore or a recovery starts a new one, and
 //! `recover reinstate` returns to an earlier one.
@@ -54,6 +54,17 @@ impl Origin {
     }
 }
 
+/// The last restore in a cluster's history, unless an earlier release made it. Stored as JSON.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreRecord {
+    /// Equals [`Origin::restored_at`], unless the record is that of an earlier restore.
+    pub index: u64,
+    /// The time of the restore, which is after that of every generation in its backup location.
+    pub at_ms: u64,
+    /// The region and peer address of each member in the backup.
+    pub members: Vec<(String, String)>,
+}
+
 /// How the last writer of a blob store is related to a cluster, from least to most closely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kinship {
@@ -100,9 +111,11 @@ pub struct Standing {
     pub reinstated: u64,
     /// Whether the lineage has a quorum, and has not yielded to a newer decision.
     pub has_quorum: bool,
-    /// Whether the lineage is a restore that no operator has completed with `gc resume`.
+    /// Whether the lineage has a [`RestoreRecord`], or is an older restore that still awaits `gc resume`.
     pub is_new_restore: bool,
     pub members: usize,
+    /// The time in the [`RestoreRecord`], or 0.
+    pub restored_at_ms: u64,
 }
 
 impl Standing {
@@ -110,7 +123,7 @@ impl Standing {
     /// those, so lineages of different restores are equal.
     pub fn by_decision(&self, other: &Standing) -> Ordering {
         let (own, theirs) = (Origin::of(&self.lineage), Origin::of(&other.lineage));
-        if own.restored_at != theirs.restored_at {
+        if own.restored_at != theirs.restored_at || self.restored_at_ms != other.restored_at_ms {
             return Ordering::Equal;
         }
         (self.reinstated, own.recoveries).cmp(&(other.reinstated, theirs.recoveries))
@@ -119,6 +132,10 @@ impl Standing {
     /// Returns whether this lineage continues beside `other`. If neither outranks the other, both yield.
     pub fn outranks(&self, other: &Standing) -> bool {
         let seniority = |side: &Standing| {
+            if self.restored_at_ms > 0 && other.restored_at_ms > 0 {
+                return (0, Reverse(side.restored_at_ms));
+            }
+            // A node of release 0.5.0 must reach the same result.
             let growth = if side.is_new_restore {
                 side.members
             } else {
@@ -167,4 +184,24 @@ fn the_newest_decision_wins_and_a_restore_never_does() {
             assert_eq!(one.outranks(other), i > j, "{one:?} {other:?}");
         }
     }
+}
+
+#[test]
+fn a_later_restore_yields_whatever_its_backup_size_or_recoveries() {
+    let side = |restored_at, recoveries, members, restored_at_ms| Standing {
+        lineage: Origin {
+            restored_at,
+            recoveries,
+        }
+        .new_lineage(),
+        is_new_restore: true,
+        members,
+        restored_at_ms,
+        ..Standing::default()
+    };
+    let production = side(70, 0, 1, 1);
+    for spare in [side(70, 0, 1, 2), side(5, 0, 3, 2), side(70, 1, 1, 2)] {
+        assert!(production.outranks(&spare) && !spare.outranks(&production));
+    }
+    assert!(side(70, 1, 1, 1).outranks(&production));
 }

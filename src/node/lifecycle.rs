@@ -190,6 +190,10 @@ impl Node {
             peers.isolation().enable(max_duration);
         }
         latency::start(metadata.clone(), peers.clone(), config.profile, &tasks);
+        tasks.spawn_until_stop(rivals::watch_old_cluster(
+            metadata.clone(),
+            Connector::tcp(source),
+        ));
         tasks.spawn_until_stop(rivals::claim_addresses(metadata.clone()));
         if let Some(trust) =
             rendezvous::trust(&config, &extended).filter(|_| !extended.nodes.is_empty())

@@ -4,10 +4,13 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 use crate::cluster::introductions::compare;
 use crate::consensus::Metadata;
 use crate::model::lineage::Decisions;
+use crate::net::certs::probe_certificate;
 use crate::net::peers::Connector;
 use crate::net::peers::introduction::{Answer, Introducer, Question};
 use crate::node::config::{Extended, ListedNode};
@@ -15,6 +18,7 @@ use crate::node::rendezvous::reread_nodes;
 
 const CLAIM_INTERVAL: Duration = Duration::from_millis(500);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+const OLD_CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends this node's claims, and saves the decisions that it learns of. Never returns.
@@ -85,5 +89,58 @@ async fn ask(
     {
         // `claim_addresses` logs a failure to read the state.
         let _ = compare(metadata, &introducer.trust, &node.region, other);
+    }
+}
+
+/// Warns while a member of the cluster from before a restore responds at its old address. Sends no
+/// claim, so that a test restore does not disturb production. Never returns.
+pub(super) async fn watch_old_cluster(metadata: Metadata, connector: Connector) {
+    loop {
+        tokio::time::sleep(OLD_CLUSTER_INTERVAL).await;
+        let view = metadata.view();
+        let (Ok(Some(restore)), Ok(nodes), Some(own)) = (
+            view.restore_record(),
+            view.nodes(),
+            metadata.identity().cluster(),
+        ) else {
+            continue;
+        };
+        let is_old = async |region: &str, address: &String| {
+            let mut stream = (connector.0)(address.clone()).await.ok()?;
+            if metadata.peers().tls().is_none() {
+                // Without TLS, a node starts with its HTTP/2 settings.
+                stream
+                    .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+                    .await
+                    .ok()?;
+                return Some(stream.read_u8().await.ok()? == 0);
+            }
+            let found = probe_certificate(stream).await.ok()?;
+            Some(
+                found.region.as_str() == region
+                    && found.bound.is_none_or(|it| {
+                        it.cluster_id == own.cluster_id && it.lineage != own.lineage
+                    }),
+            )
+        };
+        let mut found = Vec::new();
+        for (region, address) in &restore.members {
+            if nodes.iter().all(|node| node.peer != *address)
+                && timeout(COMPARE_TIMEOUT, is_old(region, address)).await == Ok(Some(true))
+            {
+                found.push(address.as_str());
+            }
+        }
+        let warning = format!(
+            "the cluster from before the restore is running ({}), and may accept pushes too; unless this restore is a test, see \"Two clusters\" in docs/operate/disaster-recovery.md",
+            found.join(", ")
+        );
+        metadata
+            .metrics()
+            .old_cluster_running
+            .set((!found.is_empty()).into());
+        metadata
+            .peers()
+            .set_notice("old cluster", (!found.is_empty()).then_some(warning));
     }
 }

@@ -99,6 +99,13 @@ alerts:
     annotations:
       summary: Regions have different metadata at the same log index
       description: Run `roadstead verify --metadata` to see which regions differ. A node stops automatically if it disagrees with most of the others, but no node has stopped in this case.
+  - alert: RoadsteadOldClusterRunning
+    expr: roadstead_old_cluster_running > 0
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: The cluster from before a restore is running too
+      description: Both clusters may accept pushes. Run `roadstead status` to see the addresses, and disable one cluster.
   - alert: RoadsteadBadCopiesStay
     expr: roadstead_scrub_waiting > 0
     for: 1h

@@ -18,16 +18,19 @@ impl Metadata {
             .cluster()
             .map(|own| (own.cluster_id, own.lineage))
             .unwrap_or_default();
+        let restored_at_ms = view.restore_record()?.map_or(0, |it| it.at_ms);
         Ok(Standing {
+            restored_at_ms,
             node: identity.node().0,
             address: identity.peer_address().to_owned(),
             cluster_id,
             lineage,
             reinstated: decisions.reinstated,
             has_quorum: self.has_recent_quorum() && decisions.yielded_to.is_none(),
-            is_new_restore: view
-                .collection_pause()?
-                .is_some_and(|pause| pause.actor == RESTORE_ACTOR),
+            is_new_restore: restored_at_ms > 0
+                || view
+                    .collection_pause()?
+                    .is_some_and(|pause| pause.actor == RESTORE_ACTOR),
             members: view.nodes()?.len(),
         })
     }

@@ -54,7 +54,7 @@ pub struct Plan<'a> {
 
 /// Fills the empty store `kv` and syncs it. Returns the initial state and the cluster identity.
 pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity)> {
-    begin_with(kv, plan, None).await
+    begin_with(kv, plan, None, None).await
 }
 
 /// Like [`begin`]. With `lost`, discards the secrets, and lists the credentials among them there.
@@ -62,6 +62,7 @@ pub(crate) async fn begin_with(
     kv: &Kv,
     plan: Plan<'_>,
     lost: Option<&mut Vec<String>>,
+    restored_at_ms: Option<u64>,
 ) -> io::Result<(View, ClusterIdentity)> {
     let state = StateStore::open(kv, plan.snapshots)?;
     let file = SnapshotFile {
@@ -77,6 +78,13 @@ pub(crate) async fn begin_with(
     renumber_events(&tree)?;
     if let Some(lost) = lost {
         *lost = salvage::change(&tree, |apply| apply.discard_secrets())?;
+    }
+    if let Some(at_ms) = restored_at_ms {
+        tree.apply(lineage::record_restore(
+            &Pending::new(&tree),
+            &plan.lineage,
+            at_ms,
+        )?)?;
     }
     let log_id = apply_new_lineage(&tree, &plan)?;
     let vote = pb::Vote {

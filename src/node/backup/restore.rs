@@ -23,7 +23,7 @@ use crate::model::lineage::{Origin, RESTORE_ACTOR};
 use crate::model::oci::Digest;
 use crate::model::topology::{Node, NodeId, RegionName, Role};
 use crate::node::backup::error::Error;
-use crate::node::backup::generations::{Generation, select_generation};
+use crate::node::backup::generations::{Generation, list_generations, select_generation};
 use crate::node::backup::images::ImageList;
 use crate::node::backup::inventory::Referenced;
 use crate::node::backup::layout::blob_key;
@@ -33,6 +33,7 @@ use crate::node::backup::store::Store;
 use crate::node::backup::{data_dir, images, inventory, snapshot};
 use crate::state::COMMAND_VERSION;
 use crate::state::machine::secrets::LOST_CA;
+use crate::util::clock::wall_ms;
 use crate::util::keyring::Keyring;
 use crate::util::telemetry::Metrics;
 
@@ -153,9 +154,22 @@ pub(crate) async fn restore_generation(
         term: 0,
         actor: RESTORE_ACTOR,
     };
+    // A clock that is behind must not make this restore senior to the cluster that wrote a backup.
+    let manifests = list_generations(store)
+        .await?
+        .into_iter()
+        .flat_map(|it| it.manifest);
+    let at_ms = manifests
+        .map(|it| it.taken_at_ms.saturating_add(1))
+        .fold(wall_ms(), u64::max);
     let mut lost = Vec::new();
-    let created =
-        lineage::begin_with(&kv, plan, matches!(keys, Keys::Lost).then_some(&mut lost)).await;
+    let created = lineage::begin_with(
+        &kv,
+        plan,
+        matches!(keys, Keys::Lost).then_some(&mut lost),
+        Some(at_ms),
+    )
+    .await;
     let (mut view, cluster) =
         created.map_err(Error::io("create the metadata store in", &staging_dir))?;
     if let Keys::Available(keyring) = keys {

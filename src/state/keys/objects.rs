@@ -91,6 +91,7 @@ pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
     with_name(b"2", region.as_bytes())
 }
 
+pub(crate) const RESTORE: &[u8] = b"]";
 pub(crate) const AWAITED_REGIONS: &[u8] = b"[";
 
 pub(crate) fn expected_region(region: &str) -> Vec<u8> {

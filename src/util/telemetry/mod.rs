@@ -384,6 +384,7 @@ metrics! {
     expiry_timestamp_seconds: Family<[(&'static str, &'static str); 1], Gauge> = "Unix time of the earliest expiry of this kind that needs attention, or 0 if there is none";
     credentials_rejected: Counter = "Number of client requests that failed with a credential that recently worked";
     drill_active: Gauge = "Whether a drill simulates a fault on this node";
+    old_cluster_running: Gauge = "Whether a node from before the last restore responds at its old address";
     rollout_failed: Gauge = "Whether the last Helm rollout has left this region worse than before";
     secrets_key_missing: Gauge = "Whether secrets.key_file is unreadable or lacks the key of the cluster, so that the node could not restart";
     plain_transfers: Family<PlainReason, Counter> = "Number of blob transfers for which no delta was tried, by reason";

@@ -15,6 +15,7 @@ use std::io;
 
 use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::Batch;
+use crate::model::lineage::{Origin, RestoreRecord};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
@@ -127,6 +128,22 @@ pub(crate) fn renumber_events(before: &Pending, first: u64) -> io::Result<Option
     apply.tx.finish().map(Some)
 }
 
+/// Returns the batch that records a restore into `lineage`. Call it before [`begin`] removes the members.
+pub(crate) fn record_restore(before: &Pending, lineage: &str, at_ms: u64) -> io::Result<Batch> {
+    let mut apply = Apply::new(before, 0);
+    let members = apply
+        .nodes()?
+        .into_iter()
+        .map(|node| (node.region.to_string(), node.peer));
+    let record = RestoreRecord {
+        index: Origin::of(lineage).restored_at,
+        at_ms,
+        members: members.collect(),
+    };
+    apply.tx.put_json(keys::RESTORE.to_vec(), &record)?;
+    apply.tx.finish()
+}
+
 /// Returns the final batch, which starts the lineage. Call it after the holder records of all other
 /// nodes have been deleted.
 pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
@@ -134,6 +151,7 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     let cluster = apply.tx.message::<pb::ClusterRecord>(keys::CLUSTER)?;
     let mut cluster = cluster.ok_or_else(|| invalid("the metadata contains no cluster record"))?;
     cluster.lineage.clone_from(&new_lineage.lineage);
+    cluster.maintenance = None;
     cluster.collection_pause = Some(new_lineage.pause.clone());
     apply.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
     apply.reset_pull_coverage();

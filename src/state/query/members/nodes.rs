@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::model::lineage::{Kinship, Origin};
+use crate::model::lineage::{Kinship, Origin, RestoreRecord};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -109,6 +109,15 @@ impl View {
     /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
     pub(crate) fn may_be_restored(&self) -> io::Result<bool> {
         Ok(self.tree.has_prefix(keys::REMOVED_NODES)? && self.nodes()?.len() == 1)
+    }
+
+    pub(crate) fn restore_record(&self) -> io::Result<Option<RestoreRecord>> {
+        let index = self
+            .cluster()?
+            .map(|it| Origin::of(&it.lineage).restored_at);
+        Ok(self
+            .json::<RestoreRecord>(keys::RESTORE)?
+            .filter(|it| Some(it.index) == index))
     }
 
     /// Returns the regions that store blobs and are not draining.
