@@ -18,18 +18,19 @@ pub(super) fn save(metadata: &Metadata, data_dir: &Path) {
         .map(|own| own.lineage)
         .unwrap_or_default();
     let own = metadata.view().node(identity.node()).ok().flatten();
+    let role = own.map_or(identity.role(), |own| own.target_role());
     let reset = "move `meta` and `peer` out of the data directory (on Kubernetes, delete the Pod's PersistentVolumeClaims)";
     let text = if metadata.peers().is_excluded() {
         format!(
             "a recovery has replaced this node's lineage {lineage:.8}, and may lack its last pushes; save them with `roadstead recover export`, then {reset}, and start it as a new node"
         )
-    } else if own.map_or(identity.role(), |own| own.target_role()) == Role::Standby {
+    } else if role == Role::Standby {
         format!(
             "this standby was removed; to add it again, {reset}, and start it; without cluster.regions, it needs a token from `roadstead region add-node {region}`"
         )
     } else {
         format!(
-            "an administrator removed this node; to add it again, {reset}, run `roadstead region add {region}` in another region, and start it"
+            "an administrator removed this node; to add it again, {reset}, run `roadstead region add {region} --role {role}` in another region, and start it"
         )
     };
     if let Err(error) = may_block(|| write_private(&data_dir.join(FILE), text.as_bytes())) {

@@ -235,6 +235,20 @@ pub(crate) struct RegionList {
     pub remote_regions: std::collections::BTreeMap<String, u64>,
 }
 
+/// Response of `POST /api/v1/regions/NAME/join-token`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "JoinInvitation")]
+pub(crate) struct Invitation {
+    #[serde(flatten)]
+    pub invitation: JoinInvitation,
+    /// Whether the nodes have a region list, and so join without the token.
+    #[serde(default)]
+    pub is_listed: bool,
+    /// Whether a node that joins without the token gets its configured role instead of `role`.
+    #[serde(default)]
+    pub is_role_open: bool,
+}
+
 /// Response of `/api/v1/regions/NAME/replacement`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Replacement {

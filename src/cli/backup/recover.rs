@@ -155,6 +155,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         Command::Plan { out, from, lost } => {
             let plan = recover::create_plan(&out, &from, &lost).await;
             let plan = plan.map_err(|error| failure(&error))?;
+            warn(&recover::plan_warnings(&out));
             format.show(&plan, |plan| render_plan(plan, &out))
         }
         Command::Apply {
@@ -168,7 +169,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                 ));
             }
             let data_dir = existing_data_dir(connection.data_dir)?;
-            let confirm = &mut |_: &Plan, _: &ImageList| true;
+            let confirm = &mut |_: &Plan, _: &[String], _: &ImageList| true;
             let applied = recover::apply_with_role(&plan, &data_dir, confirm);
             let (applied, role) = with_data_dir(&data_dir, applied).await?;
             let report = AppliedReport { applied, role };
@@ -225,12 +226,19 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     }
 }
 
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::eprint(&format!("warning: {warning}\n"));
+    }
+}
+
 async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), Failure> {
     let mut old_lineage = String::new();
-    let mut confirm = |plan: &Plan, images: &ImageList| {
+    let mut confirm = |plan: &Plan, warnings: &[String], images: &ImageList| {
         old_lineage.clone_from(&plan.old_lineage);
         let is_shown = format != Format::Table
             || output::print(&(describe_plan(plan) + &render_images(images))).is_ok();
+        warn(warnings);
         is_shown && output::confirm("Continue without the lost nodes?", args.yes).unwrap_or(false)
     };
     let applied = with_data_dir(

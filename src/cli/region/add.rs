@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use reqwest::Method;
 
 use crate::api::types::{
-    CanceledJoin, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
+    CanceledJoin, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
 };
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
@@ -31,7 +31,7 @@ const KEY_PLACEHOLDER: &str = "KEY.pem";
 pub struct Args {
     /// Name of the new region (lowercase letters, digits and '-')
     region: RegionName,
-    /// Set the role of the new region [default: voter]
+    /// Set the role of the new region [default: the node's configured role, or voter with a join token]
     #[arg(long, value_enum)]
     role: Option<Role>,
     /// Set the `on-unmet` policy for all repositories, which applies when a push cannot reach enough regions.
@@ -110,14 +110,27 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         dry_run,
     };
     let path = format!("/api/v1/regions/{region}/join-token");
-    let invitation: JoinInvitation = client.send(Method::POST, &path, &request).await?;
+    let Invitation {
+        invitation,
+        is_listed,
+        is_role_open,
+    } = client.send(Method::POST, &path, &request).await?;
     let advertise = peer_advertise.as_deref().unwrap_or(ADDRESS_PLACEHOLDER);
     let command = serve_command(&invitation, &node_data_dir, advertise);
     let added = Added {
         invitation: &invitation,
         command,
     };
-    format.show(&added, |added| render(added, hours, dry_run))?;
+    format.show(&added, |added| {
+        let mut text = render_effect(&invitation);
+        if is_role_open && (is_listed || !dry_run && invitation.token.is_none()) {
+            text += "if the node is configured with another role, it keeps that role\n";
+        }
+        if is_listed && !dry_run && peer_advertise.is_none() && role != Some(Role::Standby) {
+            return text + &format!("\nnext: within {hours} h, start the node of {region}\n");
+        }
+        text + &render(added, hours, dry_run)
+    })?;
     let regions = invitation.tolerance.data_regions;
     // With exactly two data regions, the loss of either one leaves pushes under-replicated.
     let needs_policy_choice = regions.after == 2 && regions.before < 2 && !dry_run;
@@ -234,13 +247,9 @@ pub(super) fn serve_command(
     Some(command.into_iter().map(str::to_owned).collect())
 }
 
-fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
-    let Added {
-        invitation,
-        command,
-    } = added;
+fn render_effect(invitation: &JoinInvitation) -> String {
     let JoinInvitation { region, role, .. } = invitation;
-    let mut text = match role {
+    match role {
         Role::Standby => {
             let warnings = invitation.tolerance.warnings.iter();
             let warnings = String::from_iter(warnings.map(|text| format!("warning: {text}\n")));
@@ -250,7 +259,16 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
             "{region} will join as a {role}\n{}",
             render_tolerance(&invitation.tolerance)
         ),
-    };
+    }
+}
+
+fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
+    let Added {
+        invitation,
+        command,
+    } = added;
+    let JoinInvitation { region, role, .. } = invitation;
+    let mut text = String::new();
     let mut warnings = invitation.tolerance.warnings.iter();
     let has_no_tokens = warnings.any(|warning| warning.starts_with(NO_JOIN_TOKENS));
     match command {
@@ -294,6 +312,10 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
+        render_effect(added.invitation) + &super::render(added, hours, dry_run)
+    }
     use crate::api::types::{FromTo, Tolerance};
 
     fn invitation(token: Option<&str>) -> JoinInvitation {

@@ -13,7 +13,7 @@ use crate::api::admin::call::{
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::types::{
-    CanceledJoin, Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS,
+    CanceledJoin, Cancelled, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS,
 };
 use crate::cluster::enrollment::{new_join_token, signing_ca};
 use crate::model::proto::state::v1 as pb;
@@ -30,7 +30,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::post(JOIN_TOKEN_PATH, create, Access::GlobalAdmin("region-add"))
             .summary("Create a join token for a new region or for a region's standby nodes")
-            .response::<JoinInvitation>()
+            .response::<Invitation>()
             .path_param("name", "Region name", "r9")
             .body::<JoinTokenRequest>()
             .errors(&[409]),
@@ -60,7 +60,7 @@ async fn create(
     caller: Caller,
     Path(name): Path<String>,
     body: Bytes,
-) -> ApiResult<JoinInvitation> {
+) -> ApiResult<Invitation> {
     let region = name.parse::<RegionName>();
     let region = region.map_err(|error| ApiError::invalid(error, HINT))?;
     let request = if body.is_empty() {
@@ -70,7 +70,17 @@ async fn create(
     };
     let request = request.map_err(|error| ApiError::invalid(error, HINT))?;
     let hours = request.hours.unwrap_or(DEFAULT_LIFETIME_HOURS);
-    let role = request.role.unwrap_or(Role::Voter);
+    let expected = api.metadata.view().expected_region(&name)?;
+    let chosen = request.role.or(expected.map(|it| it.role));
+    let role = chosen.unwrap_or(Role::Voter);
+    let is_listed = api.metadata.identity().is_listed();
+    let respond = |invitation| {
+        Ok(Json(Invitation {
+            invitation,
+            is_listed,
+            is_role_open: chosen.is_none(),
+        }))
+    };
     let max_hours = match role {
         Role::Standby => MAX_STANDBY_LIFETIME_HOURS,
         _ => MAX_LIFETIME_HOURS,
@@ -101,22 +111,24 @@ async fn create(
             }
             invitation.tolerance.warnings.push(warning);
         }
-        return Ok(Json(invitation));
+        return respond(invitation);
     }
     if signing_ca(&api.metadata)?.is_none()
         && api.metadata.view().is_region_blocked(region.as_str())?
     {
-        expect_role(&api, &caller, &region, role).await?;
+        if chosen.is_some() {
+            expect_role(&api, &caller, &region, role).await?;
+        }
         set_blocked(&caller, "region-add", &region, false).await?;
-        return Ok(Json(invitation));
+        return respond(invitation);
     }
     let token = create_token(&api, &caller, &region, role, hours).await?;
-    if api.metadata.view().expected_region(&name)?.is_some() {
+    if expected.is_some() || is_listed && chosen == Some(Role::Voter) {
         expect_role(&api, &caller, &region, role).await?;
     }
     invitation.token = Some(token.expose());
     invitation.expires_at_ms = Some(token.expires_at_ms);
-    Ok(Json(invitation))
+    respond(invitation)
 }
 
 /// Records the previewed role where no token does, or where `region replace` has recorded another.

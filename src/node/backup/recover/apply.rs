@@ -31,11 +31,11 @@ use crate::node::backup::recover::collect::open_offline_store;
 use crate::node::backup::recover::files::{
     FORMAT_VERSION, INVENTORY_FILE, PLAN_FILE, load, refused, verify_snapshot,
 };
-use crate::node::backup::recover::plan::{Plan, Survivor};
+use crate::node::backup::recover::plan::{Plan, Survivor, plan_warnings};
 use crate::node::backup::recover::probe::responding_members;
 use crate::node::backup::{data_dir, images};
 
-pub(crate) type Confirm<'a> = &'a mut (dyn FnMut(&Plan, &ImageList) -> bool + Send);
+pub(crate) type Confirm<'a> = &'a mut (dyn FnMut(&Plan, &[String], &ImageList) -> bool + Send);
 
 /// The result of applying a plan to a data directory.
 #[derive(Clone, Debug, Serialize)]
@@ -54,7 +54,7 @@ pub struct Applied {
 
 /// Applies the plan in `dir` to `data_dir`. The caller must hold the data directory lock.
 pub async fn apply(dir: &Path, data_dir: &Path) -> Result<Applied, Error> {
-    Ok(apply_with_role(dir, data_dir, &mut |_, _| true).await?.0)
+    Ok(apply_with_role(dir, data_dir, &mut |_, _, _| true).await?.0)
 }
 
 /// Like [`apply`], and also returns the node's role in the new lineage. The first node asks
@@ -95,7 +95,7 @@ pub(crate) async fn apply_with_role(
     }
     check_unchanged(&plan.first, &plan, &local)?;
     let images = build_new_lineage(dir, data_dir, &plan, &local, offline_store).await?;
-    if !confirm(&plan, &images) {
+    if !confirm(&plan, &plan_warnings(dir), &images) {
         let staged = data_dir.join("meta.part");
         std::fs::remove_dir_all(&staged).map_err(Error::io("delete", &staged))?;
         return Err(refused(

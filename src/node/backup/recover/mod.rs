@@ -26,5 +26,6 @@ pub(crate) use apply::apply_with_role;
 pub use apply::{Applied, apply};
 pub use collect::{Collected, collect};
 pub(crate) use export::export;
+pub(crate) use plan::plan_warnings;
 pub use plan::{Plan, create_plan};
 pub(crate) use reinstate::reinstate;

@@ -72,6 +72,7 @@ impl Plan {
     }
 }
 
+const WARNINGS_FILE: &str = "warnings.json";
 const COLLECT_AGAIN_HINT: &str = "run `roadstead recover collect` again on every surviving node, and pass each result with `--from`";
 const LIST_LOST_HINT: &str = "list the regions without a surviving node in `--lost`; if several nodes survive, pass each one to `roadstead recover plan` with `--from`";
 
@@ -114,8 +115,25 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
     merge_inventories(&inventories, &list)
         .map_err(Error::io("write the list of surviving blobs to", &list))?;
     plan.new_lineage = Origin::of(&plan.old_lineage).recovered().new_lineage();
+    let (state, mut warnings) = (&survivors[newest], Vec::new());
+    let mut in_region = state
+        .members
+        .iter()
+        .filter(|it| it.region == plan.first.region);
+    if !in_region.any(|it| state.quorums.concat().contains(&it.node)) {
+        warnings.push(format!(
+            "no voter with blobs survives, so the learner {} becomes a voter and the leader",
+            plan.first.region
+        ));
+    }
+    save(&warnings, &out.join(WARNINGS_FILE))?;
     save(&plan, &out.join(PLAN_FILE))?;
     Ok(plan)
+}
+
+/// Returns the consequences of the plan in `dir` that [`Plan`] does not show.
+pub(crate) fn plan_warnings(dir: &Path) -> Vec<String> {
+    load(dir, WARNINGS_FILE, "a recovery plan").unwrap_or_default()
 }
 
 /// Returns the index of the survivor with the newest log, and the plan. Performs no I/O.
@@ -181,10 +199,17 @@ fn build_plan(survivors: &[Collected], lost: &[String]) -> Result<(usize, Plan),
     let has_blobs =
         |collected: &Collected| active().any(|member| member.region == collected.region);
     let is_active = |collected: &Collected| active().any(|member| member.node == collected.node);
+    let votes = |collected: &Collected| {
+        active().any(|member| {
+            member.region == collected.region
+                && newest_state.quorums.concat().contains(&member.node)
+        })
+    };
     let mut ranked: Vec<&Collected> = survivors.iter().collect();
     ranked.sort_by_key(|collected| {
         (
             has_blobs(collected),
+            votes(collected),
             is_active(collected),
             collected.last,
             collected.blobs.bytes,

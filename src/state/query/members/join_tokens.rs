@@ -11,7 +11,9 @@ use crate::state::keys;
 use crate::state::machine::extension::RegionSettings;
 use crate::state::machine::members::joining;
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::version::VERSION_WITH_BLOCKED_REGIONS;
+use crate::state::machine::version::{
+    VERSION_WITH_BLOCKED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
+};
 use crate::state::query::view::View;
 
 /// Returns whether `region` has a node other than standbys. Only its removal ends that, because a
@@ -52,6 +54,9 @@ impl View {
             .iter()
             .max_by_key(|token| token.expires_at_ms)
             .map(|token| token.role().into());
+        // A token is for a voter by default. An explicit choice of that role is in the expected settings.
+        let records_choice = self.supports(VERSION_WITH_REGION_REPLACEMENT)?;
+        let by_token = by_token.filter(|role| *role != Role::Voter || !records_choice);
         let role = self
             .expected_region(region)?
             .map(|settings| settings.role)
