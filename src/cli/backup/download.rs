@@ -56,7 +56,7 @@ fn body_stream(response: Response) -> Chunks<'static> {
 /// Downloads a snapshot from the first server that is available.
 pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Failure> {
     let mut unavailable = None;
-    for server in client.servers() {
+    for server in client.responsive_first() {
         let request = client.get_stream(server, "/api/v1/backup/metadata", SNAPSHOT_TIMEOUT);
         let response = match request.await {
             Ok(Some(response)) => response,
@@ -90,7 +90,7 @@ pub async fn blob(
 ) -> Result<bool, Failure> {
     let path = format!("/api/v1/backup/blobs/{digest}");
     let mut has_response = false;
-    for server in client.servers() {
+    for server in client.responsive_first() {
         let response = client.get_stream(server, &path, BLOB_TIMEOUT).await;
         if response
             .as_ref()

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a credential is sent only to the server that it was given or stored for.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,6 +76,8 @@ pub struct Client {
     timeout: Duration,
     /// Suppresses the "waiting for" message, for commands that show their own progress.
     is_quiet: bool,
+    /// The server that last gave a final response. Clones share it.
+    responder: Arc<Mutex<String>>,
 }
 
 impl Client {
@@ -89,11 +92,22 @@ impl Client {
             credentials,
             timeout: DEFAULT_TIMEOUT,
             is_quiet: false,
+            responder: Arc::default(),
         }
     }
 
     pub fn servers(&self) -> &[String] {
         &self.servers
+    }
+
+    /// Returns the servers in the order in which to try them.
+    pub fn responsive_first(&self) -> Vec<&String> {
+        let (mut servers, responder) = (
+            Vec::from_iter(&self.servers),
+            self.responder.lock().expect("no panic while held"),
+        );
+        servers.sort_by_key(|server| **server != *responder);
+        servers
     }
 
     /// Uses `credential` for every server.
@@ -257,7 +271,7 @@ impl Client {
         body: Option<&Value>,
     ) -> Result<BufferedResponse, Failure> {
         let (mut errors, mut unavailable) = (Vec::new(), None);
-        for server in &self.servers {
+        for server in self.responsive_first() {
             let mut request = self
                 .request(method.clone(), &format!("{server}{path}"))
                 .timeout(self.timeout);
@@ -283,6 +297,10 @@ impl Client {
                             })?,
                     };
                     if !response.allows_failover(&method) {
+                        self.responder
+                            .lock()
+                            .expect("no panic while held")
+                            .clone_from(server);
                         if !method.is_safe() {
                             response.print_effects();
                         }

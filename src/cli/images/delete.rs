@@ -221,7 +221,7 @@ pub async fn delete_reference(
     reference: &str,
 ) -> Result<(), Failure> {
     let mut errors = Vec::new();
-    for server in client.servers() {
+    for server in client.responsive_first() {
         let url = format!("{server}/v2/{repository}/manifests/{reference}");
         let request = client
             .request(Method::DELETE, &url)
