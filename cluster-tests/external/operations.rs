@@ -169,7 +169,7 @@ impl Scenario {
     }
 
     /// Stands in for systemd. The nodes run as root, so a stop gives their files to the service
-    /// user, and a start checks that they still belong to it.
+    /// user, and a start checks that they still belong to it and takes them back.
     async fn systemctl(&mut self, i: usize, action: &str) {
         let dir = self.machines.data_dir(i);
         if action == "stop" {
@@ -181,10 +181,11 @@ impl Scenario {
             let foreign =
                 run_checked(
                     Command::new("find")
-                        .arg(dir)
+                        .arg(&dir)
                         .args(["!", "-uid", SERVICE_USER]),
                 );
             assert_eq!(foreign, "", "the service cannot open these files");
+            run_checked(Command::new("chown").args(["-R", "0"]).arg(dir));
         }
         let config = self.localize(i, "/etc/roadstead/roadstead.toml");
         self.machines.reset(i);

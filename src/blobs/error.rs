@@ -42,7 +42,7 @@ pub enum OpenError {
     #[error(
         "the blob store at {path} belongs to node {found}, but the metadata belongs to node \
          {expected}; mount the matching volumes, or start with both empty; if this node replaces \
-         the removed node {found}, use `--adopt-blobs` to adopt its intact blobs"
+         the removed node {found}, start once with `adopt_blobs = true` under [node] (`--adopt-blobs`) to adopt its intact blobs"
     )]
     OtherNode {
         path: PathBuf,

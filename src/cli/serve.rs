@@ -1,6 +1,7 @@
 //! `roadstead serve`: builds the configuration and runs a node until it is shut down.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::time::Instant;
 
@@ -87,6 +88,7 @@ pub struct Args {
 
 pub fn run(args: Args) -> Result<(), Failure> {
     let (config, extended) = configure(args, std::env::vars_os())?;
+    refuse_foreign_directory(&config.data_dir)?;
     harden_process();
     let traces = config.traces.as_deref();
     let traces = traces.map(|collector| Traces::to(collector, config.region.as_ref()));
@@ -129,6 +131,37 @@ pub fn run(args: Args) -> Result<(), Failure> {
             Failure::other(message, error.next_step_for(&config))
         }
     })
+}
+
+/// Refuses to run as root on the data of another user, who could not read the new files.
+fn refuse_foreign_directory(data_dir: &Path) -> Result<(), Failure> {
+    let owner = |path: &Path| std::fs::metadata(path).ok().map(|it| it.uid());
+    // A container that always runs as root may have a volume that belongs to any user.
+    let under_sudo = || std::env::var_os("SUDO_UID").and_then(|_| owner(data_dir));
+    let (Some(uid @ 1..), true) = (
+        owner(&data_dir.join("meta")).or_else(under_sudo),
+        rustix::process::geteuid().is_root(),
+    ) else {
+        return Ok(());
+    };
+    // Some file systems give every file to one user.
+    let probe = data_dir.join("owner.probe");
+    let new_owner = std::fs::create_dir(&probe)
+        .ok()
+        .and_then(|()| owner(&probe));
+    let _ = std::fs::remove_dir(probe);
+    if new_owner == Some(uid) {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        format!(
+            "{} belongs to user {uid}, who could not use it after a run as root",
+            data_dir.display()
+        ),
+        format!(
+            "put the options in the configuration file and start the service, or run the command with `sudo -u '#{uid}'`"
+        ),
+    ))
 }
 
 /// Keeps secrets private. Disables core dumps and tracing by other processes of the same user,

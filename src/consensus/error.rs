@@ -81,7 +81,7 @@ pub(crate) fn replacement_steps(region: &str, data_dir: &Path) -> String {
         ""
     };
     format!(
-        "if other regions are running, rejoin as a new node: start any that are down, and there run `roadstead region replace {region}` (if this region has standbys, only `roadstead region add-node {region}`); here, run \
-         `cd '{dir}' && mv meta{peer} $(mktemp -d damaged.XXXX)`, then start the node as that command says"
+        "if other regions are running, rejoin as a new node: start any that are down, and there run `roadstead region replace {region}` (if this region has standbys, only `roadstead region add-node {region}`); here, stop the service, run \
+         `sudo sh -c 'cd \"{dir}\" && mv meta{peer} $(mktemp -d damaged.XXXX)'`, then start the node as that command says"
     )
 }

@@ -45,7 +45,7 @@ pub(super) fn check_mounted(root: &Path, metadata: &Metadata) -> io::Result<()> 
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "no volume is mounted at {}, where this node's blobs were; mount it, or pass `--adopt-blobs` once to continue with an empty directory",
+        "no volume is mounted at {}, where this node's blobs were; mount it, or start once with `adopt_blobs = true` under [node] (`--adopt-blobs`) to continue with an empty directory",
         recorded.display()
     )))
 }

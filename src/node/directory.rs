@@ -156,26 +156,25 @@ pub(super) async fn check_founder(
 
 /// Makes `root` a symbolic link to `blob_dir`, so that every command that is given the data
 /// directory finds the blobs. Fails rather than hide existing blobs.
-fn link_blob_dir(root: &Path, blob_dir: &Path) -> io::Result<()> {
+pub(crate) fn link_blob_dir(root: &Path, blob_dir: &Path) -> io::Result<()> {
     if root.exists() && root.canonicalize().ok() == blob_dir.canonicalize().ok() {
         return Ok(());
     }
-    let occupied = |kind, problem: String| {
+    let occupied = |problem: String| {
         let blob_dir = blob_dir.display();
-        io::Error::new(kind, format!("{problem}; move them to {blob_dir} first"))
+        io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!("{problem}; move them to {blob_dir} first"),
+        )
     };
     if let Ok(target) = std::fs::read_link(root) {
         let problem = format!("it is a symbolic link to the blobs in {}", target.display());
-        return Err(occupied(io::ErrorKind::AlreadyExists, problem));
+        return Err(occupied(problem));
     }
     // Only an empty directory may be replaced.
     if root.is_dir() {
-        std::fs::remove_dir(root).map_err(|error| {
-            occupied(
-                error.kind(),
-                "the directory already contains blobs".to_owned(),
-            )
-        })?;
+        std::fs::remove_dir(root)
+            .map_err(|_| occupied("the directory already contains blobs".to_owned()))?;
     }
     std::fs::create_dir_all(blob_dir)?;
     std::os::unix::fs::symlink(blob_dir, root)

@@ -126,7 +126,7 @@ impl NodeError {
             }
             NodeError::Blobs(blobs::OpenError::PrefixInUse { .. }) => {
                 "set blobs.store to an unused prefix; only if this node replaces the prefix's owner, \
-                 and that owner is permanently stopped, pass `--adopt-blobs` instead"
+                 and that owner is permanently stopped, start once with `adopt_blobs = true` under [node] (`--adopt-blobs`)"
             }
             NodeError::Blobs(blobs::OpenError::OwnerIsLive { .. }) => {
                 "set blobs.store to an unused prefix, or stop and remove the prefix's owner first"
@@ -216,7 +216,7 @@ impl NodeError {
             NodeError::Store(kv::OpenError::Damaged { .. })
             | NodeError::Metadata(consensus::StartError::Kv(kv::OpenError::Damaged { .. })) => {
                 format!(
-                    "{steps}; if this is the only node, run `roadstead recover salvage --data-dir '{dir}'`"
+                    "{steps}; if this is the only node, run `sudo roadstead recover salvage --data-dir '{dir}'`"
                 )
             }
             NodeError::Identity(IdentityError::Removed { .. }) => {
@@ -227,7 +227,7 @@ impl NodeError {
                 if config.peer_tls.is_none() && config.data_dir.join("peer/key.pem").exists() =>
             {
                 format!(
-                    "if the key is corrupt, run `cd '{dir}/peer' && mv key.pem key.damaged`, and start the node again; otherwise, {}",
+                    "if the key is corrupt, run `sudo mv '{dir}/peer/key.pem' '{dir}/peer/key.damaged'`, and start the node again; otherwise, {}",
                     self.next_step()
                 )
             }
@@ -250,14 +250,24 @@ impl NodeError {
         matches!(self, NodeError::Store(kv::OpenError::Index { .. }))
     }
 
-    /// Returns whether the error is caused by the configuration rather than by a machine failure.
+    /// Returns whether the error lasts until an operator acts, so that a restart is useless.
     pub fn is_refusal(&self) -> bool {
         if let NodeError::Listen(error) = self {
             return !error.may_be_temporary();
         }
-        matches!(
+        let mut causes =
+            std::iter::successors(Some::<&dyn std::error::Error>(self), |it| it.source());
+        causes.any(|it| {
+            it.downcast_ref::<io::Error>()
+                .is_some_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
+        }) || matches!(
             self,
             NodeError::InUse { .. }
+                | NodeError::Store(kv::OpenError::Damaged { .. })
+                | NodeError::Metadata(
+                    consensus::StartError::Kv(kv::OpenError::Damaged { .. })
+                        | consensus::StartError::TooOld { .. }
+                )
                 | NodeError::Identity(
                     IdentityError::OtherRegion { .. } | IdentityError::Removed { .. },
                 )

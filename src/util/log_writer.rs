@@ -71,6 +71,9 @@ pub(crate) fn close() {
     }
 }
 
+/// The exit code after which systemd does not restart the node.
+pub(crate) const NEEDS_OPERATOR: i32 = 2;
+
 /// Flushes the lines logged so far and exits the process.
 pub fn exit(code: i32) -> ! {
     close();

@@ -144,7 +144,7 @@ async fn refused_start_changes_nothing_and_salvage_loses_only_the_corrupt_push()
     let damaged = data_files(&dir);
     for _ in 0..2 {
         cluster.run(0);
-        assert!(!cluster.wait_for_exit(0, TIMEOUT).await.success());
+        assert_eq!(cluster.wait_for_exit(0, TIMEOUT).await.code(), Some(2));
         assert_eq!(data_files(&dir), damaged);
     }
     let advice = format!("roadstead recover salvage --data-dir '{}'", dir.display());

@@ -156,7 +156,7 @@ fn render(report: &Report, data_dir: &str) -> String {
             "this backup contains only metadata (`--no-blobs`), so {} image(s) need the blobs of an old region\nthe full list is in {}\n",
             list.incomplete, list.list
         );
-        text += "to adopt them, stop the old cluster, set `blobs.store` to that region's bucket prefix (or move its blob directory here), and start once with `--adopt-blobs`\n";
+        text += "to adopt them, stop the old cluster, set `blobs.store` to that region's bucket prefix (or move its blob directory here), and start once with `adopt_blobs = true` under [node] (`--adopt-blobs`)\n";
         text += "if no old blobs survive, restore a generation that `roadstead backup list` shows as `complete`, with `--generation ID`\n";
     } else {
         text += &render_images(list);

@@ -117,7 +117,7 @@ fn check_announced(node: &RaftNode) -> bool {
              directory is or was running elsewhere; stop one of the two and rejoin it \
              with an empty data directory"
         );
-        log_writer::exit(1);
+        log_writer::exit(log_writer::NEEDS_OPERATOR);
     }
     recorded == identity.boot()
 }

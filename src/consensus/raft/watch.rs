@@ -108,7 +108,6 @@ pub(crate) fn exit_with_lost_log(node: &RaftNode, reason: &str) -> ! {
         node = %node.id(),
         what = %reason,
         "this node's metadata store is corrupt: acknowledged entries were lost; {}",
-        replacement_steps(node.identity.region().as_str(), data_dir)
-    );
-    log_writer::exit(1);
+        replacement_steps(node.identity.region().as_str(), data_dir) );
+    log_writer::exit(log_writer::NEEDS_OPERATOR);
 }

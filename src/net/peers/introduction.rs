@@ -19,6 +19,7 @@ use crate::net::certs::{
     ClientHello, Material, PeerFiles, PeerTls, Wire, join_secret_material, rejection_reason,
 };
 use crate::net::peers::connect::Connector;
+use crate::net::peers::ping::DATE_ERRORS;
 
 /// The node that the TLS server name of an introduction asks for.
 pub(crate) const ANY_NODE: NodeId = NodeId(0);
@@ -110,6 +111,11 @@ impl Introducer {
         };
         let answer = timeout(limit, call).await.map_err(|_| "no response")?;
         answer.map_err(|error| match (rejection_reason(&error), &self.trust) {
+            (Some(reason), Trust::JoinSecret(_))
+                if DATE_ERRORS.iter().any(|it| reason.contains(it)) =>
+            {
+                "its clock and this machine's clock differ; correct the wrong one".to_owned()
+            }
             (Some(reason), Trust::JoinSecret(_)) if !reason.contains("is for region") => {
                 "it does not have the same join secret".to_owned()
             }

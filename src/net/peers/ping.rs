@@ -36,7 +36,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval on the channels whose pings only keep a connection open.
 const WARM_INTERVAL: Duration = Duration::from_secs(30);
 /// rustls reports a certificate that is not valid yet to its owner as `CertificateExpired`.
-const DATE_ERRORS: [&str; 3] = ["not valid yet", "certificate expired", "CertificateExpired"];
+pub(super) const DATE_ERRORS: [&str; 3] =
+    ["not valid yet", "certificate expired", "CertificateExpired"];
 
 impl Peers {
     /// Creates the client and starts pinging peers. `connector` opens every connection and chooses
