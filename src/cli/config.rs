@@ -162,6 +162,13 @@ pub fn read(path: &Path) -> Result<Config, Failure> {
     validate(draft(Some(path))?, path)
 }
 
+/// Like [`read`], and also returns `secrets.key_file`.
+pub fn read_with_key_file(path: &Path) -> Result<(Config, Option<PathBuf>), Failure> {
+    let draft = draft(Some(path))?;
+    let key_file = draft.extended.secrets_key_file.clone();
+    Ok((validate(draft, path)?, key_file))
+}
+
 /// Converts configuration problems into a failure that lists one problem per line.
 pub fn invalid_config(problems: &[Problem]) -> Failure {
     let lines: Vec<String> = problems.iter().map(Problem::to_string).collect();

@@ -156,7 +156,7 @@ pub(super) async fn check_founder(
 
 /// Makes `root` a symbolic link to `blob_dir`, so that every command that is given the data
 /// directory finds the blobs. Fails rather than hide existing blobs.
-pub(crate) fn link_blob_dir(root: &Path, blob_dir: &Path) -> io::Result<()> {
+pub(super) fn link_blob_dir(root: &Path, blob_dir: &Path) -> io::Result<()> {
     if root.exists() && root.canonicalize().ok() == blob_dir.canonicalize().ok() {
         return Ok(());
     }

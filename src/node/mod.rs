@@ -21,7 +21,6 @@ mod rivals;
 mod rollout;
 mod run;
 
-pub(crate) use directory::link_blob_dir;
 pub use directory::lock_data_dir;
 pub use error::NodeError;
 pub use run::run;

@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
+use crate::blobs::Backend;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{failure, location_failure, render_digests, render_images};
-use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress, error_chain};
+use crate::cli::{config, output};
 use crate::model::topology::RegionName;
 use crate::node;
 use crate::node::backup;
@@ -26,12 +27,15 @@ pub struct Args {
     /// Restore this generation from `backup list` instead of the newest
     #[arg(long, value_name = "ID")]
     generation: Option<String>,
+    /// Take the data directory, region, peer address, key file and blob directory from this node configuration
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// Set the region of the restored node
-    #[arg(long)]
-    region: RegionName,
+    #[arg(long, required_unless_present = "config")]
+    region: Option<RegionName>,
     /// Set the address that other regions use to reach the restored node
-    #[arg(long, value_name = "HOST:PORT")]
-    peer_advertise: String,
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "config")]
+    peer_advertise: Option<String>,
     /// Read the key of an encrypted backup from this file, which the node needs as secrets.key_file
     #[arg(long, value_name = "FILE", env = "ROADSTEAD_SECRETS__KEY_FILE")]
     key_file: Option<PathBuf>,
@@ -56,16 +60,45 @@ struct Report {
     restored: Restored,
 }
 
-pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Result<(), Failure> {
+pub async fn run(
+    mut args: Args,
+    mut data_dir: Option<PathBuf>,
+    format: Format,
+) -> Result<(), Failure> {
+    let mut blob_dir = None;
+    if let Some(path) = &args.config {
+        let (config, key_file) = config::read_with_key_file(path)?;
+        if !config.role.stores_blobs() {
+            return Err(Failure::refused(
+                format!("a {} stores no blobs", config.role),
+                "restore on the server of a voter",
+            ));
+        }
+        let listen = Some(config.peer_listen)
+            .filter(|it| !it.ip().is_unspecified())
+            .map(|it| it.to_string());
+        args.peer_advertise = args.peer_advertise.or(config.peer_advertise).or(listen);
+        (args.region, args.key_file) = (args.region.or(config.region), args.key_file.or(key_file));
+        data_dir.get_or_insert(config.data_dir);
+        if let Some(Backend::Directory(dir)) = config.store {
+            blob_dir = Some(dir);
+        }
+    }
+    let (Some(region), Some(peer)) = (args.region, args.peer_advertise) else {
+        return Err(Failure::refused(
+            "the configuration lacks node.region or peer.advertise",
+            "pass `--region` and `--peer-advertise`",
+        ));
+    };
     let Some(data_dir) = data_dir else {
         return Err(Failure::refused(
             "no data directory specified",
             "specify an empty directory with `--data-dir DIR`",
         ));
     };
-    if args.peer_advertise.rsplit_once(':').is_none() {
+    if peer.rsplit_once(':').is_none() {
         return Err(Failure::refused(
-            format!("invalid address {:?}", args.peer_advertise),
+            format!("invalid address {peer:?}"),
             "pass `--peer-advertise HOST:PORT` with the address that other regions use to reach the node",
         ));
     }
@@ -94,14 +127,20 @@ pub async fn run(args: Args, data_dir: Option<PathBuf>, format: Format) -> Resul
     let options = backup::Restore {
         backup: args.location.location.as_ref(),
         data_dir: &data_dir,
-        region: args.region,
-        peer: args.peer_advertise,
+        region,
+        peer,
     };
     let restored =
         backup::restore_generation(&store, &generation, options, keys, |blobs, bytes| {
             progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
         });
-    let restored = with_data_dir(&data_dir, restored).await;
+    let restored = with_data_dir(&data_dir, async {
+        if let Some(dir) = &blob_dir {
+            backup::use_blob_dir(&data_dir, dir)?;
+        }
+        restored.await
+    })
+    .await;
     progress.finish();
     let (restored, lost) = restored?;
     let report = Report {
@@ -180,7 +219,7 @@ fn render(report: &Report, data_dir: &str) -> String {
         text += "the cluster is no longer encrypted; run `roadstead secrets encrypt` with a new key before you enter credentials\n";
     }
     text + &format!(
-        "next: roadstead serve --region {} --data-dir {data_dir} …, then start the other regions with empty data directories; without cluster.regions, run `roadstead region add` for each\ngarbage collection is paused until you run `roadstead gc resume`\nwebhooks, and replication rules other than overwriting exports, run as soon as the node starts\n",
+        "next: start the node of {}, then start the other regions with empty data directories; without cluster.regions, run `roadstead region add` for each\ngarbage collection is paused until you run `roadstead gc resume`\nwebhooks, and replication rules other than overwriting exports, run as soon as the node starts\n",
         restored.region
     )
 }

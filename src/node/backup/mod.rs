@@ -32,7 +32,7 @@ pub(crate) use location::{parse_location, refuse_backup_as_data_dir, refuse_blob
 pub use manifest::{BLOB_LIST_FILE, BLOBS_DIR, Count, MANIFEST_FILE, Manifest, Snapshot};
 pub(crate) use ownership::give_to_owner;
 pub(crate) use prune::Pruned;
-pub(crate) use restore::{Keys, restore_generation};
+pub(crate) use restore::{Keys, restore_generation, use_blob_dir};
 pub use restore::{Restore, Restored, restore};
 pub use snapshot::{checksum, list_blobs};
 pub(crate) use store::{Chunks, Store};

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::pin::pin;
 
@@ -31,6 +32,7 @@ use crate::node::backup::manifest::BLOBS_DIR;
 use crate::node::backup::recover::probe;
 use crate::node::backup::store::Store;
 use crate::node::backup::{data_dir, images, inventory, snapshot};
+use crate::node::directory::link_blob_dir;
 use crate::state::COMMAND_VERSION;
 use crate::state::machine::secrets::LOST_CA;
 use crate::util::clock::wall_ms;
@@ -236,6 +238,23 @@ async fn refuse_address_of_live_cluster(snapshot: &Path, address: &str) -> Resul
                docs/operate/regions.md; to restore the whole cluster, stop all of its nodes first; \
                to test the backup, use another address",
     })
+}
+
+/// Makes a restore into the empty `data_dir` write its blobs to the empty `blob_dir`.
+pub(crate) fn use_blob_dir(data_dir: &Path, blob_dir: &Path) -> Result<(), Error> {
+    ensure_empty(data_dir)?;
+    if blob_dir.exists() {
+        ensure_empty(blob_dir)?;
+    }
+    let link = || {
+        link_blob_dir(&data_dir.join(BLOBS_DIR), blob_dir)?;
+        let owner = data_dir.metadata()?;
+        if rustix::process::geteuid().is_root() {
+            lchown(blob_dir, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        Ok(())
+    };
+    link().map_err(Error::io("use", blob_dir))
 }
 
 fn ensure_empty(data_dir: &Path) -> Result<(), Error> {
