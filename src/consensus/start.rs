@@ -123,7 +123,7 @@ impl Metadata {
         let raft_config =
             raft_config(timing).map_err(|error| StartError::Raft(error.to_string()))?;
         let mut machine = StateMachine::new(&kv, state, metrics.clone())?;
-        machine.committed = Some(log.committed_file());
+        machine.log = Some(log.clone());
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));

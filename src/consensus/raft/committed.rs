@@ -2,8 +2,8 @@
 //! node applies its log up to that entry even if no peer is reachable.
 //!
 //! The file never claims more than was committed. The state machine writes it before it applies
-//! entries, so a node that crashed returns to the state that it served. It is never synced, because that
-//! would delay the log's own syncs, and may therefore lag or be empty after a power cut.
+//! entries, so a node that crashed returns to the state that it served. It is synced only for a change of
+//! access, because that delays the log's own syncs, and may therefore lag or be empty after a power cut.
 
 use std::fs::File;
 use std::io;
@@ -101,6 +101,13 @@ impl CommittedFile {
     /// Writes the latest log ID if [`Self::set`] has skipped it.
     pub fn flush(&self) -> io::Result<()> {
         self.write(&mut self.state())
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.flush()?;
+        self.file
+            .as_ref()
+            .map_or(Ok(()), |file| may_block(|| file.sync_data()))
     }
 
     fn write(&self, state: &mut State) -> io::Result<()> {

@@ -252,8 +252,13 @@ impl LogStore {
         self.id_at(id.index).is_ok_and(|found| found == Some(id))
     }
 
-    pub(crate) fn committed_file(&self) -> Arc<CommittedFile> {
-        self.committed.clone()
+    /// Makes the committed entries, and the fact that they are committed, durable.
+    pub(crate) async fn sync_committed(&self) -> io::Result<()> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.log
+            .sync_then(Box::new(move |result| drop(sender.send(result))));
+        receiver.await.map_err(io::Error::other)??;
+        self.committed.sync()
     }
 
     /// Writes the latest commit index to its file, which otherwise lags. Also writes it to the

@@ -3,7 +3,7 @@
 //! Entries that are committed together are applied as one atomic batch, which also updates the
 //! applied index and the state hash. A received snapshot replaces the whole state atomically.
 //!
-//! Applying entries syncs nothing: after a crash, the state is rebuilt from the latest snapshot and
+//! Applying entries syncs no state: after a crash, the state is rebuilt from the latest snapshot and
 //! the log. An entry may therefore be purged only once a snapshot covers it, and an installed
 //! snapshot must have its final name before the log is purged up to it.
 //!
@@ -19,7 +19,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use prost::Message;
 use tokio::sync::{broadcast, watch};
 
-use crate::consensus::raft::committed::CommittedFile;
+use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::{
     LogId, SnapshotMeta, SnapshotOf, StoredMembership, TypeConfig, applied_from_pb, entry_to_pb,
 };
@@ -34,9 +34,12 @@ use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
+use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::applied::{last_applied, state_hash};
+use crate::state::machine::carrier::Decoded;
 use crate::state::machine::commands;
 use crate::state::machine::commands::ApplyError;
+use crate::state::machine::extension::Extension;
 use crate::state::machine::transaction::Pending;
 use crate::util::disk_io::may_block;
 use crate::util::telemetry::Metrics;
@@ -52,8 +55,8 @@ pub struct StateMachine {
     /// Whether the last snapshot was postponed for lack of free space.
     is_snapshot_postponed: bool,
     pub(super) progress: Progress,
-    /// Written before each change becomes visible.
-    pub(crate) committed: Option<Arc<CommittedFile>>,
+    /// Its commit index is written before each change becomes visible.
+    pub(crate) log: Option<LogStore>,
     metrics: Metrics,
 }
 
@@ -64,6 +67,43 @@ fn is_tick(entry: &pb::Entry) -> bool {
             matches!(command.body, Some(pb::command::Body::Tick(_)))
         }
         _ => false,
+    }
+}
+
+/// Returns whether `entry` can take access away. A power failure must not undo that.
+fn may_revoke(entry: &pb::Entry) -> bool {
+    use pb::command::Body;
+    let Some(pb::entry::Payload::Command(pb::Command {
+        body: Some(body), ..
+    })) = &entry.payload
+    else {
+        return false;
+    };
+    match Decoded::from(body) {
+        Decoded::Extension(it) => {
+            matches!(it, Extension::SetBlock { .. } | Extension::SetSigner { .. })
+        }
+        Decoded::Protobuf(it) => {
+            changes_access(it)
+                || matches!(
+                    it,
+                    Body::SetPassword(_)
+                        | Body::SignIn(_)
+                        | Body::SetNetworks(_)
+                        | Body::PutSigningKey(_)
+                        | Body::PutIssuerKeys(_)
+                        | Body::SetPolicy(_)
+                        | Body::UnsetPolicy(_)
+                        | Body::ChangeDelegatedPolicy(_)
+                        | Body::ApplyConfiguration(_)
+                        | Body::PutUpstream(_)
+                        | Body::RemoveUpstream(_)
+                        | Body::RemoveScanner(_)
+                        | Body::RevokeJoinToken(_)
+                        | Body::BlockRegion(_)
+                        | Body::Remove(_)
+                )
+        }
     }
 }
 
@@ -83,7 +123,7 @@ impl StateMachine {
             store,
             builds_inline: matches!(kv, Kv::Memory(_)),
             is_snapshot_postponed: false,
-            committed: None,
+            log: None,
             progress: Progress {
                 applied: watch::Sender::new(applied),
                 installed: watch::Sender::new(0),
@@ -131,8 +171,8 @@ impl StateMachine {
                 });
             }
         }
-        if let Some(committed) = &self.committed {
-            committed.flush()?;
+        if let Some(log) = &self.log {
+            log.flush_committed()?;
         }
         let batch = pending.into_batch();
         let changes = changes_in(&batch);
@@ -187,6 +227,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 } else {
                     None
                 };
+            }
+            if let Some(log) = &self.log
+                && entries.iter().any(may_revoke)
+            {
+                log.sync_committed().await?;
             }
             let outcomes = may_block(|| self.apply_group(&entries)).map_err(io::Error::other)?;
             for (responder, outcome) in responders.into_iter().zip(outcomes) {

@@ -627,7 +627,7 @@ async fn last_commit_of_a_burst_reaches_its_file_before_it_is_served() {
         let entry = entry_from_pb(entry_at(index)).unwrap();
         log.save_committed(Some(entry.log_id)).await.unwrap();
     }
-    machine.committed = Some(log.committed_file());
+    machine.log = Some(log.clone());
     machine.apply_group(&[0, 1, 2].map(entry_at)).unwrap();
     let recorded = CommittedFile::open(Some(dir.path())).unwrap().get();
     assert_eq!(recorded, entry_at(2).id);
