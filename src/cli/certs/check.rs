@@ -6,7 +6,7 @@
 //! clients. `Report` is a parsed X.509 certificate, and `Material` is a validated set of peer
 //! certificate, key and CA bundle.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateDer;
@@ -15,11 +15,13 @@ use tokio::net::TcpStream;
 use crate::cli::certs::issue::{DAY, file_failure, format_date};
 use crate::cli::output::{Failure, Format};
 use crate::cli::{config, output};
+use crate::model::topology::RegionName;
 use crate::net::certs::chain::{Chain, ClientNames};
 use crate::net::certs::{
     CertFiles, Material, PeerFiles, PeerTls, Report, Store, certificates, certified,
     rejection_reason,
 };
+use crate::node::config::Config;
 use crate::util::clock::wall_ms;
 
 /// A certificate that expires within this time fails the check.
@@ -92,6 +94,9 @@ fn inspect(
         check.warnings.extend(chain.warning(names, None).or(alone));
     }
     check.problems.extend(fault.or(soon));
+    if check.problems.is_empty() && chain.lifetime().is_due(now_ms) {
+        check.warnings.push("is due for renewal".to_owned());
+    }
     let date = |at_ms: u64| format_date(SystemTime::UNIX_EPOCH + Duration::from_millis(at_ms));
     let issuer = chain.earlier_issuer().filter(|it| it.is_due(now_ms));
     check.warnings.extend(
@@ -111,11 +116,18 @@ fn inspect(
 }
 
 /// Checks a peer certificate's chain, key, region and client and server usages, and each CA.
-fn inspect_peer(files: &PeerFiles) -> Result<Vec<CertificateCheck>, Failure> {
+fn inspect_peer(
+    files: &PeerFiles,
+    region: Option<&RegionName>,
+) -> Result<Vec<CertificateCheck>, Failure> {
     let chain = certificates(&files.own.cert).map_err(file_failure)?;
-    let problem = Material::load(files)
-        .err()
-        .map(|error| output::error_chain(&error));
+    let problem = match Material::load(files) {
+        Ok(material) => material
+            .leaf()
+            .filter(|leaf| region.is_some_and(|own| *own != leaf.region))
+            .map(|leaf| format!("is for region {}", leaf.region)),
+        Err(error) => Some(output::error_chain(&error)),
+    };
     let label = format!("peer: {}", files.own.cert.display());
     let mut checks = vec![inspect(label, &chain, None, problem)];
     for ca in certificates(&files.ca).map_err(file_failure)? {
@@ -139,19 +151,20 @@ fn inspect_registry((files, names): &RegistryFiles) -> Result<CertificateCheck, 
 /// Returns the peer and registry certificate files of the node with this configuration file.
 ///
 /// Falls back to the peer certificate issued by the cluster if none is configured.
-fn configured_files(path: &Path) -> Result<(Option<PeerFiles>, Option<RegistryFiles>), Failure> {
-    let config = config::read(path)?;
+fn configured_files(config: Config) -> (Option<PeerFiles>, Option<RegistryFiles>) {
     let names = config.client_names();
     let issued = Store::new(&config.data_dir);
     let peer = config
         .peer_tls
         .or_else(|| issued.has_certificate().then(|| issued.files()));
-    Ok((peer, config.registry_tls.zip(Some(names))))
+    (peer, config.registry_tls.zip(Some(names)))
 }
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
-    let (peer, registry) = match (args.config, args.ca, args.cert, args.key) {
-        (Some(path), ..) => configured_files(&path)?,
+    let config = args.config.as_deref().map(config::read).transpose()?;
+    let region = config.as_ref().and_then(|it| it.region.clone());
+    let (peer, registry) = match (config, args.ca, args.cert, args.key) {
+        (Some(config), ..) => configured_files(config),
         (None, Some(ca), Some(cert), Some(key)) => {
             let own = CertFiles { cert, key };
             (Some(PeerFiles { ca, own }), None)
@@ -165,7 +178,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     };
     let mut checks = Vec::new();
     if let Some(files) = &peer {
-        checks.extend(inspect_peer(files)?);
+        checks.extend(inspect_peer(files, region.as_ref())?);
     }
     if let Some(files) = &registry {
         checks.push(inspect_registry(files)?);
@@ -269,7 +282,7 @@ mod tests {
         let failure = init_ca(&ca, Format::Json).unwrap_err();
         assert!(failure.message().contains("already exists"));
         issue(&ca, &names(), DAY * 30, &out, Format::Json).unwrap();
-        let files = |dir: &Path| Args {
+        let files = |dir: &std::path::Path| Args {
             config: None,
             ca: Some(dir.join("ca.pem")),
             cert: Some(dir.join("cert.pem")),

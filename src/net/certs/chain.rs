@@ -46,6 +46,8 @@ pub(crate) struct Chain {
     der: CertificateDer<'static>,
     pub leaf: Report,
     issuers: Vec<Report>,
+    /// Whether the file has a current certificate outside the path.
+    has_stray: bool,
 }
 
 fn lifetime(report: &Report) -> Lifetime {
@@ -82,6 +84,7 @@ impl Chain {
             issuers.push(rest.remove(found));
         }
         Some(Chain {
+            has_stray: rest.iter().any(|it| it.not_after > leaf.not_before),
             der: der.clone(),
             leaf,
             issuers,
@@ -171,7 +174,14 @@ impl Chain {
                 .collect(),
             is_behind_proxy: false,
         };
+        let is_root = self.leaf.issuer == new.leaf.issuer && self.intermediate().is_none();
+        let expired = !is_root
+            && new
+                .issuers
+                .first()
+                .is_some_and(|it| lifetime(it).end_ms <= now_ms);
         new.fault(&covered, now_ms)
+            .or(expired.then(|| "has an issuer that has expired".to_owned()))
             .filter(|_| self.fault(&covered, now_ms).is_none())
     }
 
@@ -207,7 +217,9 @@ impl Chain {
             it.iter_extensions()
                 .any(|it| it.oid == OID_PKIX_AUTHORITY_INFO_ACCESS)
         });
-        let needs_issuer = has_issuer_url || previous.is_some_and(|it| it.intermediate().is_some());
+        let needs_issuer = has_issuer_url
+            || self.has_stray
+            || previous.is_some_and(|it| it.intermediate().is_some());
         (needs_issuer && self.lacks_issuer()).then(|| {
             "may lack its intermediate; append its issuer's certificate to the file".to_owned()
         })
@@ -286,6 +298,14 @@ mod tests {
                 (None, None)
             );
         }
+        let expired = chain(&[leaf, ("ca", "root", 0, 5)]);
+        assert!(old.refuses(&expired, &names, 50_000).is_some());
+        assert_eq!(chain(&[leaf]).refuses(&expired, &names, 50_000), None);
+        assert!(
+            chain(&[leaf, ("other", "root", 0, 99)])
+                .warning(&names, None)
+                .is_some()
+        );
         let cross = chain(&[leaf, ca, ("root", "old", 0, 20)]);
         assert_eq!(
             (cross.fault(&names, 50_000), cross.earlier_issuer()),

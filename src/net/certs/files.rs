@@ -67,7 +67,7 @@ pub enum FileError {
     #[error("{path} contains no private key; use a PEM file with one unencrypted key")]
     NoKey { path: PathBuf },
     #[error(
-        "the key in {key} does not match the certificate in {cert}; use a matching key and certificate"
+        "the key in {key} does not match the certificate in {cert}; use a matching key and certificate, and put any issuers after it"
     )]
     Mismatch { cert: PathBuf, key: PathBuf },
     #[error("the certificate in {path} cannot be used: {why}")]
