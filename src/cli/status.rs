@@ -152,7 +152,7 @@ fn regions_up(status: &Status) -> usize {
 fn unhealthy(message: &str, status: &Status) -> Failure {
     Failure::other(
         format!("{message}: {}", status.reasons.join("; ")),
-        "add or start the regions that these reasons need, or check the logs of the regions that they name",
+        "follow these reasons: add or start the regions that they need, or check the logs of the regions that they name",
     )
 }
 

@@ -1,5 +1,7 @@
 //! Whether a node serves pulls and pushes, and why not.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,12 +36,18 @@ pub(crate) struct Service {
     pub pushes: Availability,
     /// The conditions that stop requests, or that may do so.
     pub causes: Vec<String>,
+    /// Those of `causes` that stop pulls.
+    #[serde(default)]
+    pub pull_causes: BTreeSet<String>,
 }
 
 impl Service {
     pub fn add(&mut self, cause: &str, (pulls, pushes): (Availability, Availability)) {
         self.pulls = self.pulls.max(pulls);
         self.pushes = self.pushes.max(pushes);
+        if pulls != Availability::Yes {
+            self.pull_causes.insert(cause.to_owned());
+        }
         if !self.causes.iter().any(|known| known == cause) {
             self.causes.push(cause.to_owned());
         }

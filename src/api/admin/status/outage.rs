@@ -235,8 +235,12 @@ impl StatusInputs {
                 {
                     service.add("auth_max_stale", (Availability::Degraded, Availability::No));
                 }
-                (service.pulls != Availability::Yes)
-                    .then(|| (node.region.to_string(), service.causes.join(", ")))
+                (service.pulls != Availability::Yes).then(|| {
+                    (
+                        node.region.to_string(),
+                        Vec::from_iter(service.pull_causes).join(", "),
+                    )
+                })
             })
             .collect()
     }
