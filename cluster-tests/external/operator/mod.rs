@@ -2,7 +2,8 @@
 //! with a region list, a join secret, a key file, accounts, buckets and wrong clocks.
 //!
 //! The seed chooses the steps, their regions and their options. After each step, every image must be
-//! pullable, and no revoked secret may work.
+//! pullable, and no revoked secret may work. At the end, the printed hints must lead to a healthy status, a
+//! backup and a passed drill.
 
 mod site;
 mod steps;
@@ -16,6 +17,8 @@ use crate::harness::{rounds, seed};
 enum Step {
     Revoke,
     Replace,
+    /// A region with the only replica of an image is replaced, and the tag is rebuilt.
+    LoseImage,
     /// All metadata is lost, and a new cluster is started on one region's blobs before the restore.
     LoseMetadata,
     RestoreWithoutKey,
@@ -33,6 +36,7 @@ async fn run(seed: u64, steps: &[Step]) {
         match step {
             Revoke => site.revoke().await,
             Replace => site.replace(i).await,
+            LoseImage => site.lose_image(i).await,
             LoseMetadata => site.lose_metadata(i).await,
             RestoreWithoutKey => site.restore_beside(i, true).await,
             RestoreElsewhere => site.restore_beside(i, false).await,
@@ -41,6 +45,8 @@ async fn run(seed: u64, steps: &[Step]) {
         }
         site.check_guarantees().await;
     }
+    site.back_up("").await;
+    site.pass_drill().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,10 +65,16 @@ async fn disasters_respect_earlier_decisions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn disasters_with_a_real_loss_end_healthy() {
+    run(seed("disasters"), &[LoseImage]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn random_disasters_break_no_guarantee() {
     let all = [
         Revoke,
         Replace,
+        LoseImage,
         LoseMetadata,
         RestoreWithoutKey,
         RestoreElsewhere,

@@ -12,7 +12,8 @@ use crate::harness::object_stores::TestObjectStore;
 use crate::harness::wait::eventually;
 
 const PASSWORD: &str = "the-admin-password";
-const ENV: [(&str, &str); 5] = [
+const ENV: [(&str, &str); 6] = [
+    ("ROADSTEAD_DRILLS__ENABLED", "true"),
     ("ROADSTEAD_ADMIN_PASSWORD", PASSWORD),
     ("ROADSTEAD_TEST__GC_GRACE", "5"),
     ("ROADSTEAD_TEST__RECEIPT_TTL", "5"),
@@ -141,7 +142,37 @@ impl Site {
         self.assert_pullable(i, 1).await;
     }
 
+    /// Runs what `status` and `risk` suggest, until the cluster is healthy.
+    async fn follow_hints(&self) {
+        eventually("the hints lead to a healthy cluster", TIMEOUT, || async {
+            let (is_healthy, status) = self.attempt(0, "status --check").await;
+            if status.contains("`roadstead risk`") {
+                let risk = self.attempt(0, "risk").await.1;
+                let hint = risk
+                    .split('`')
+                    .find_map(|it| it.strip_prefix("roadstead image "))?;
+                self.attempt(0, &format!("image {hint} --yes")).await;
+            }
+            is_healthy.then_some(())
+        })
+        .await;
+    }
+
+    pub async fn pass_drill(&self) {
+        let servers = Vec::from_iter(
+            self.fleet.ports[..3]
+                .iter()
+                .map(|it| format!("http://{}", it.registry)),
+        )
+        .join(",");
+        let line =
+            format!("drill run leader-move --for 3s --server {servers} --user admin:{PASSWORD}");
+        let output = run_async(&Vec::from_iter(line.split(' '))).await;
+        assert!(output.status.success(), "{}", output_text(&output));
+    }
+
     pub async fn check_guarantees(&mut self) {
+        self.follow_hints().await;
         self.settle().await;
         let writer = self.rng.usize(..3);
         self.push(writer).await;

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use super::site::Site;
+use crate::harness::client::Image;
 use crate::harness::ports::free_port;
 
 const DAY: i64 = 86_400;
@@ -29,7 +30,7 @@ impl Site {
         before
     }
 
-    async fn back_up(&self, options: &str) {
+    pub async fn back_up(&self, options: &str) {
         let _ = fs::remove_dir_all(self.fleet.path("backup"));
         self.until(
             0,
@@ -76,10 +77,45 @@ impl Site {
             "can join again",
         )
         .await;
+        let (is_healthy, status) = self.attempt((i + 1) % 3, "status --check").await;
+        assert!(!is_healthy && status.contains("awaits its replacement"));
         self.fleet.start(i);
         if self.is_revoked {
             self.fleet.logs(i, "or was removed").await;
         }
+    }
+
+    pub async fn lose_image(&mut self, i: usize) {
+        let other = (i + 1) % 3;
+        let [lost, rebuilt] = [(); 2].map(|()| Image::small(&self.rng.u64(..).to_string()));
+        self.until(
+            i,
+            &format!("policy set only regions=r{i} ack=1 copies=1"),
+            "",
+        )
+        .await;
+        assert_eq!(self.client(i).push("only", "v1", &lost).await.unwrap(), 201);
+        self.fleet.lose_volume(i);
+        self.use_disk(i);
+        self.until(
+            other,
+            &format!("region replace r{i} --yes"),
+            "can join again",
+        )
+        .await;
+        self.fleet.start(i);
+        self.fleet.logs(i, "running as a cluster member").await;
+        self.until(other, "policy unset only regions ack copies", "")
+            .await;
+        assert_eq!(
+            self.client(other)
+                .push("only", "v1", &rebuilt)
+                .await
+                .unwrap(),
+            201
+        );
+        self.until(other, "risk", "(untagged)").await;
+        self.back_up("").await;
     }
 
     pub async fn lose_metadata(&mut self, i: usize) {
@@ -165,6 +201,8 @@ impl Site {
                 .await;
             others.into_iter().for_each(|i| self.fleet.start(i));
         }
+        self.assert_yields(i).await;
+        self.until(i, "gc resume", "").await;
         self.assert_yields(i).await;
         self.push(others[0]).await;
 
@@ -262,6 +300,14 @@ impl Site {
             .until(other, "status", &format!("check the clock of r{i}"))
             .await;
         assert!(!status.contains("second cluster"));
+        self.fleet.nodes.remove(&i);
+        self.rename(&format!("r{i}"), "original");
+        self.set_clock(i, -2 * DAY);
+        self.fleet.start(i);
+        self.fleet.logs(i, "this machine's clock differ").await;
+        self.fleet.lose_volume(i);
+        self.rename("original", &format!("r{i}"));
         self.set_clock(i, 0);
+        self.fleet.start(i);
     }
 }

@@ -349,6 +349,17 @@ mod tests {
     }
 
     #[test]
+    fn a_voter_starts_with_the_newer_state_of_a_learner() {
+        let survivors = [("r1", 5), ("r4", 9)].map(|(region, index)| {
+            let mut survivor = collected(region, &["r1", "r2", "r3", "r4"], (1, index));
+            survivor.quorums[0].pop();
+            survivor
+        });
+        let (_, plan) = build_plan(&survivors, &["r2".into(), "r3".into()]).unwrap();
+        assert_eq!([plan.first.region, plan.newest], ["r1", "r4"]);
+    }
+
+    #[test]
     fn rejects_invalid_survivor_sets() {
         let members = ["r1", "r2", "r3"];
         let [r1, r2] = ["r1", "r2"].map(|region| collected(region, &members, (1, 5)));

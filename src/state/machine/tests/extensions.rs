@@ -143,3 +143,24 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
     assert_eq!(replica.view().ci_session("job").unwrap(), 0);
     replica.record_on_request();
 }
+
+#[test]
+fn a_region_is_awaited_until_the_operator_gives_up() {
+    let mut replica = Replica::new();
+    let settings = json!({"role": crate::model::topology::Role::Voter, "is_remote": false});
+    for (json, awaited) in [
+        (
+            json!({"AwaitRegion": {"region": "not a name", "settings": settings}}),
+            0,
+        ),
+        (
+            json!({"AwaitRegion": {"region": "r9", "settings": settings}}),
+            1,
+        ),
+        (json!({"ExpectRegion": {"region": "r9"}}), 0),
+    ] {
+        replica.propose(1, serde_json::from_value::<Extension>(json).unwrap().into());
+        assert_eq!(replica.view().awaited_nodes().unwrap().len(), awaited);
+    }
+    replica.record_on_request();
+}
