@@ -1,4 +1,4 @@
-//! Compares the predictions of `roadstead risk` with real pushes and pulls, in random layouts.
+//! Compares the predictions of `roadstead risk`, drains, removals and role changes with real pushes and pulls, in random layouts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use fastrand::Rng;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::harness::client::{Image, random_bytes};
+use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, output_text, run_async};
 use crate::harness::object_stores::TestObjectStore;
@@ -122,6 +122,89 @@ async fn report_consumers(
     consumers
 }
 
+/// Pushes under each prefix, and returns those that fail.
+async fn failing_pushes(client: &Client, rng: &mut Rng) -> BTreeSet<&'static str> {
+    let pushes =
+        PREFIXES.map(|(prefix, repository)| {
+            let image = image(rng);
+            async move {
+                (client.push(repository, "v2", &image).await.unwrap() != 201).then_some(prefix)
+            }
+        });
+    join_all(pushes).await.into_iter().flatten().collect()
+}
+
+async fn attempt(cluster: &Cluster, node: usize, line: &str) -> (bool, String) {
+    let line = format!("{line} --server {}", cluster.registry(node));
+    let output = run_async(&Vec::from_iter(line.split(' '))).await;
+    println!("{line}: {}", output_text(&output));
+    (output.status.success(), output_text(&output))
+}
+
+/// While `victim` is down, a voter may stop voting only if a quorum remains.
+async fn check_demotion(cluster: &Cluster, sites: &[Site], victim: usize, observer: usize) {
+    let region = if victim == 0 { "r2" } else { "r1" };
+    let voters = sites.iter().filter(|site| site.role != "learner").count() - 1;
+    let has_quorum = voters - usize::from(sites[victim].role != "learner") > voters / 2;
+    for line in [
+        format!("region remove {region} --force --dry-run"),
+        format!("region demote {region}"),
+    ] {
+        let output = attempt(cluster, observer, &line).await.1;
+        assert_eq!(output.contains("a quorum requires"), !has_quorum);
+    }
+    run(cluster, observer, &format!("region promote {region}")).await;
+}
+
+/// Drains and removes `region`, and compares the warnings with real pushes.
+async fn check_departure(cluster: &Cluster, region: &str, observer: usize, rng: &mut Rng) {
+    let warned = |output: &str| {
+        let named = output.lines().filter_map(|line| {
+            Some(
+                line.split_once("pushes to ")?
+                    .1
+                    .split_once(" would stop")?
+                    .0,
+            )
+        });
+        let named = named.collect::<Vec<_>>().join(" ");
+        let is_named = |prefix: &&str| {
+            named
+                .split([',', ' '])
+                .any(|word| word == *prefix || word == "more")
+        };
+        BTreeSet::from_iter(PREFIXES.iter().map(|it| it.0).filter(is_named))
+    };
+    let client = cluster.client(observer);
+    let removal = attempt(
+        cluster,
+        observer,
+        &format!("region remove {region} --force --dry-run"),
+    )
+    .await
+    .1;
+    let (is_draining, drain) = attempt(
+        cluster,
+        observer,
+        &format!("region drain {region} --grace 0s"),
+    )
+    .await;
+    if is_draining {
+        let failing = failing_pushes(&client, rng).await;
+        assert_eq!(warned(&drain), failing);
+    }
+    let (is_removed, _) = attempt(
+        cluster,
+        observer,
+        &format!("region remove {region} --force"),
+    )
+    .await;
+    if is_removed {
+        wait_until_writable(cluster, observer).await;
+        assert_eq!(warned(&removal), failing_pushes(&client, rng).await);
+    }
+}
+
 async fn check_layout(seed: u64, is_restored: bool) {
     let rng = &mut Rng::with_seed(seed);
     let mut sites = Vec::from_iter((0..rng.usize(3..=4)).map(|i| {
@@ -170,6 +253,8 @@ async fn check_layout(seed: u64, is_restored: bool) {
     }
     settle(&cluster, &sites).await;
     // A restored region deletes the copies that a policy excludes, which would outdate a prediction.
+    // A new policy starts that pass, which otherwise pauses for minutes on a busy machine.
+    run(&cluster, sites[0].node, "policy set unused regions=r1,r2").await;
     for (repository, _) in &images {
         eventually("r1 has only replicas", TIMEOUT, || async {
             let report = run(
@@ -184,6 +269,7 @@ async fn check_layout(seed: u64, is_restored: bool) {
         .await;
     }
 
+    run(&cluster, sites[0].node, "policy unset unused regions").await;
     let mut nodes = Vec::from_iter(data.iter().map(|i| sites[*i].node));
     let consumers = report_consumers(&cluster, &mut nodes, rng).await;
     let victim = rng.usize(..sites.len());
@@ -235,13 +321,7 @@ async fn check_layout(seed: u64, is_restored: bool) {
         })
         .await;
     }
-    let pushes =
-        join_all(PREFIXES.map(|(prefix, repository)| {
-            let image = image(rng);
-            async move {
-                (client.push(repository, "v2", &image).await.unwrap() != 201).then_some(prefix)
-            }
-        }));
+    let pushes = failing_pushes(client, rng);
     let (pulls, pushes) = tokio::join!(pulls, pushes);
     let mut cut_off = json!({});
     for (name, nodes) in consumers.iter().enumerate() {
@@ -260,7 +340,7 @@ async fn check_layout(seed: u64, is_restored: bool) {
     }
     let actual = (
         json!(BTreeSet::from_iter(pulls.iter().flatten())),
-        json!(BTreeSet::from_iter(pushes.iter().flatten())),
+        json!(pushes),
         cut_off,
     );
     assert_eq!(predicted, actual, "{layout}");
@@ -275,6 +355,13 @@ async fn check_layout(seed: u64, is_restored: bool) {
         pulls.iter().all(Option::is_none) || status.contains("pulls degraded"),
         "{status}"
     );
+    println!("{layout}");
+    if voters > 2 {
+        check_demotion(&cluster, &sites, victim, observer).await;
+    }
+    cluster.run(sites[victim].node);
+    settle(&cluster, &sites).await;
+    check_departure(&cluster, &lost, observer, rng).await;
     println!(
         "round {seed}: {layout}: {}, {} and {} stop",
         actual.0, actual.1, actual.2
