@@ -5,12 +5,16 @@
 //! pullable, and no revoked secret may work. At the end, the printed hints must lead to a healthy status, a
 //! backup and a passed drill.
 
+mod runbooks;
 mod site;
 mod steps;
 
 use Step::*;
 use site::Site;
 
+use crate::harness::cluster::Cluster;
+use crate::harness::fleet::TIMEOUT;
+use crate::harness::images::run_checked;
 use crate::harness::{rounds, seed};
 
 #[derive(Clone, Copy, Debug)]
@@ -86,4 +90,22 @@ async fn random_disasters_break_no_guarantee() {
         let mut rng = fastrand::Rng::with_seed(!seed);
         run(seed, &[(); 4].map(|()| all[rng.usize(..all.len())])).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_does_not_take_over_the_directory_of_the_service() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.stop(0);
+    run_checked(
+        std::process::Command::new("chown")
+            .args(["-R", "65534"])
+            .arg(cluster.data_dir(0)),
+    );
+    cluster.run(0);
+    assert_eq!(cluster.wait_for_exit(0, TIMEOUT).await.code(), Some(2));
+    assert!(
+        std::fs::read_to_string(cluster.log_file(0))
+            .unwrap()
+            .contains("belongs to user 65534")
+    );
 }

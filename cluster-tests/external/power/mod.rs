@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
+use crate::harness::admin::{call, expect_ok, token};
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::disks::{Disk, FailingDisk, Host};
@@ -204,4 +205,36 @@ async fn region_stops_on_sync_failure_and_recovers() {
         "power: a sync failed after {} images; 0 lost",
         images.len() - 1
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_survives_power_loss_without_a_quorum() {
+    let mut cluster = Cluster::start_with_accounts(2, &[]).await;
+    let host = Host::new(cluster.dir());
+    let disks = attach_disks(&mut cluster, &host).await;
+    let (admin, mut robots) = (cluster.client(1), Vec::new());
+    for name in ["kept", "revoked"] {
+        robots.push(admin.logged_in(name, &token(&admin, name, &["a:pull"]).await));
+    }
+    rustix::fs::syncfs(std::fs::File::open(cluster.data_dir(1)).unwrap()).unwrap();
+    expect_ok(
+        call(
+            &admin,
+            reqwest::Method::DELETE,
+            "/api/v1/accounts/revoked",
+            &serde_json::Value::Null,
+        )
+        .await,
+    );
+    (0..2).for_each(|i| cluster.pause(i));
+    disks[1].lose_power();
+    (0..2).for_each(|i| cluster.kill(i));
+    disks[1].power_on();
+    cluster.run(1);
+    eventually("the other robot works", TIMEOUT, || async {
+        (robots[0].get("/v2/").await.ok()?.status() == 200).then_some(())
+    })
+    .await;
+    assert_ne!(robots[1].get("/v2/").await.unwrap().status(), 200);
+    cluster.kill(1);
 }
