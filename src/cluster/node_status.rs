@@ -5,6 +5,7 @@ use std::io;
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::NodeStatusResponse;
+use crate::model::service::ServiceReport;
 use crate::net::peers::extension::StatusExtras;
 use crate::registry::Registry;
 
@@ -52,7 +53,11 @@ pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) ->
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
         notices: metadata.peers().notices(),
-        service: metadata.peers().service_report(),
+        service: ServiceReport {
+            halt: metadata.halt(),
+            has_lease: metadata.is_fresh(),
+            ..metadata.peers().service_report()
+        },
         rollout: metadata.peers().rollout().map(|report| report.rollout),
     }
 }

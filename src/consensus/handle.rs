@@ -238,8 +238,8 @@ impl Metadata {
         Ok(Ok(()))
     }
 
-    /// Returns the write path, whose outcomes include refusals. Only for the deprecated API in the
-    /// `compat` module.
+    /// Returns the write path, whose outcomes include refusals. Only the `compat` module writes
+    /// through it directly.
     pub(crate) fn write_path(&self) -> &Arc<WritePath> {
         &self.inner.writes
     }

@@ -24,6 +24,7 @@ mod erase;
 mod error;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
+mod halt;
 mod handle;
 mod in_flight;
 mod leader;

@@ -22,6 +22,7 @@ use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::handle::StateHandle;
 use crate::consensus::state_machine::machine::StateMachine;
 use crate::db::kv::store::Kv;
+use crate::model::halt::Halt;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Identity, Peers};
 use crate::state::query::view::View;
@@ -49,6 +50,18 @@ pub struct KnownLeader {
     pub term: u64,
 }
 
+/// Whether a log entry that cannot be applied affects this node.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum LogState {
+    Running,
+    /// This node has started halted, and has not asked its peers yet.
+    Undecided,
+    /// No quorum is known to get past the entry, whether or not this node does.
+    Stuck(Halt),
+    /// A quorum continues without this node.
+    LeftBehind(Halt),
+}
+
 /// This node's Raft instance, with the storage, network and clock that it runs on.
 pub(crate) struct RaftNode {
     pub raft: Shared<Raft>,
@@ -72,6 +85,8 @@ pub(crate) struct RaftNode {
     pub stop: CancellationToken,
     /// Published by `raft/watch.rs` from openraft's metrics.
     pub leader: watch::Sender<KnownLeader>,
+    /// Published by `halt.rs`.
+    pub log_state: watch::Sender<LogState>,
 }
 
 impl RaftNode {
@@ -130,8 +145,23 @@ impl RaftNode {
             Err(Status::unavailable("this node is stopping"))
         } else if self.volume.is_stalled() {
             Err(Status::unavailable(STALLED))
+        } else if self.state.is_halted() {
+            Err(Status::unavailable("this node cannot apply a log entry"))
         } else {
             Ok(())
+        }
+    }
+
+    /// Returns whether this node takes no part in Raft, whose metrics are then outdated.
+    pub fn is_withdrawn(&self) -> bool {
+        self.volume.is_stalled() || self.state.is_halted()
+    }
+
+    /// Returns the entry that stops this node's writes.
+    pub fn blocking_entry(&self) -> Option<Halt> {
+        match &*self.log_state.borrow() {
+            LogState::Stuck(halt) => Some(halt.clone()),
+            _ => self.state.halt().borrow().clone(),
         }
     }
 

@@ -26,7 +26,7 @@ use crate::consensus::error::Error;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::lease::downtime;
 use crate::consensus::lease::holder::HeldLease;
-use crate::consensus::node::RaftNode;
+use crate::consensus::node::{LogState, RaftNode};
 use crate::db::kv::tree::Tree;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
@@ -207,6 +207,7 @@ impl ReadPath {
     pub async fn catch_up_after_start(&self) {
         while self.node.clock.now() < self.started_at + self.failover_time
             && !self.confirmations().has_succeeded
+            && !matches!(*self.node.log_state.borrow(), LogState::Stuck(_))
             && self.may_reach_majority()
             && !self.node.sleep_or_stop(CATCH_UP_POLL_INTERVAL).await
         {}
@@ -247,6 +248,8 @@ impl ReadPath {
     fn unconfirmable_reason(&self) -> Option<&'static str> {
         if self.node.volume.is_stalled() {
             Some("its metadata volume is stalled")
+        } else if self.node.blocking_entry().is_some() {
+            Some("a log entry cannot be applied")
         } else if self.has_outlasted_failover() && !self.may_reach_majority() {
             Some("it has no contact with a quorum")
         } else {

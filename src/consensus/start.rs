@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::consensus::erase::{erase_plain_text, reload_keys};
 use crate::consensus::error::{Error, StartError};
+use crate::consensus::halt::watch_halts;
 use crate::consensus::handle::{Components, Metadata};
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
@@ -24,7 +25,7 @@ use crate::consensus::membership::change::Reconciler;
 use crate::consensus::membership::divergence::compare_states;
 use crate::consensus::membership::join::Admission;
 use crate::consensus::membership::{bootstrap, identity};
-use crate::consensus::node::{Raft, RaftNode};
+use crate::consensus::node::{LogState, Raft, RaftNode};
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::network::Network;
 use crate::consensus::raft::server::RaftServer;
@@ -124,6 +125,7 @@ impl Metadata {
             raft_config(timing).map_err(|error| StartError::Raft(error.to_string()))?;
         let mut machine = StateMachine::new(&kv, state, metrics.clone())?;
         machine.log = Some(log.clone());
+        machine.tuning = tuning.clone();
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
@@ -152,6 +154,11 @@ impl Metadata {
         let monitor = |dir: &Path| Volume::monitor(dir, &tasks);
         let volume = kv.directory().map_or_else(Volume::default, monitor);
         let node = Arc::new(RaftNode {
+            log_state: watch::Sender::new(if state.is_halted() {
+                LogState::Undecided
+            } else {
+                LogState::Running
+            }),
             raft: share(raft),
             kv,
             volume,
@@ -204,6 +211,7 @@ impl Metadata {
         }
         if node.kv.directory().is_some() {
             tasks.spawn(keep_index_flushed(node.clone()));
+            tasks.spawn_until_stop(watch_halts(node.clone(), reads.clone()));
             tasks.spawn(reads.clone().save_age(local.clone()));
             tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender.clone()));
         }
@@ -251,6 +259,19 @@ impl Metadata {
             }
         }
         identity::record_removed(&self.inner.node.kv).await
+    }
+
+    /// Waits until a quorum continues past an entry that this node cannot apply.
+    pub(crate) async fn until_left_behind(&self) -> StartError {
+        let mut state = self.inner.node.log_state.subscribe();
+        loop {
+            if let LogState::LeftBehind(halt) = &*state.borrow_and_update() {
+                let remedy =
+                    "the other nodes continue, so start this one with their release, or replace it";
+                return io::Error::other(format!("{halt}; {remedy}")).into();
+            }
+            let _ = state.changed().await;
+        }
     }
 
     /// Waits until the store is found to be damaged while in use.

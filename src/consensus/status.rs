@@ -12,8 +12,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::consensus::handle::Metadata;
-use crate::consensus::node::{member_nodes, progress};
+use crate::consensus::node::{LogState, member_nodes, progress};
 use crate::consensus::write::DISPLACED;
+use crate::model::halt::Halt;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::{Node, NodeId};
 use crate::state::machine::version::COMMAND_VERSION;
@@ -50,7 +51,7 @@ impl Metadata {
         let metrics = self.inner.node.raft_metrics();
         let membership = &metrics.membership_config;
         // Raft stops updating its metrics while it waits for a stalled volume.
-        let current = Some(&metrics).filter(|_| !self.metadata_volume().is_stalled());
+        let current = Some(&metrics).filter(|_| !self.inner.node.is_withdrawn());
         let leader = current.and_then(|metrics| metrics.current_leader.map(NodeId));
         let has_quorum = self.leader_responded_within(WRITABLE_WINDOW);
         RaftStatus {
@@ -137,18 +138,37 @@ impl Metadata {
     /// explain that. Unlike [`Self::is_fresh`], the result does not change during a failover.
     pub(crate) fn check_fresh(&self) -> Result<(), &'static str> {
         self.check_volume()?;
+        self.check_not_halted()?;
         if self.inner.reads.is_stale() {
             return Err("this node is stale: no leader has confirmed that it is up to date");
         }
         Ok(())
     }
 
-    /// Fails with the reason if another lineage with a quorum lists the address of a member.
+    /// Fails with the reason if another lineage with a quorum lists the address of a member, or if a
+    /// quorum may be continuing without this halted node.
     pub(crate) fn check_not_displaced(&self) -> Result<(), &'static str> {
         if self.inner.node.peers.is_displaced() {
             return Err(DISPLACED);
         }
-        Ok(())
+        match *self.inner.node.log_state.borrow() {
+            LogState::Undecided | LogState::LeftBehind(_) => {
+                Err("this node cannot apply a log entry")
+            }
+            LogState::Running | LogState::Stuck(_) => Ok(()),
+        }
+    }
+
+    /// Returns the log entry that this node cannot apply.
+    pub(crate) fn halt(&self) -> Option<Halt> {
+        self.inner.node.state.halt().borrow().clone()
+    }
+
+    /// Fails if this node, or too many others for a quorum, cannot apply a log entry.
+    pub(crate) fn check_not_halted(&self) -> Result<(), &'static str> {
+        self.write_path()
+            .check_not_halted()
+            .map_err(|_| "a log entry cannot be applied; see `roadstead status`")
     }
 
     /// Fails with the reason if writes to the metadata volume hang.

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::consensus::error::Error;
 use crate::consensus::in_flight::InFlight;
 use crate::consensus::leader::propose::{Proposed, Proposer};
-use crate::consensus::node::{RaftNode, STALLED};
+use crate::consensus::node::{LogState, RaftNode, STALLED};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::propose_response::Result as Proposal;
 use crate::model::proto::state::v1 as pb;
@@ -152,7 +152,17 @@ impl WritePath {
         self.node.tasks.run_to_completion(write).await
     }
 
+    pub fn check_not_halted(&self) -> Result<(), Error> {
+        let refuse = |halt| {
+            Err(Error::Unavailable(format!(
+                "writes have stopped, because {halt}; see `roadstead status`"
+            )))
+        };
+        self.node.blocking_entry().map_or(Ok(()), refuse)
+    }
+
     async fn run(self: Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
+        self.check_not_halted()?;
         // Another node could commit the write, but this node could not apply it.
         let booted = self.node.volume.guard(self.wait_for_boot(budget)).await;
         booted.map_err(|_| stalled())??;
@@ -199,10 +209,16 @@ impl WritePath {
         let volume = &self.node.volume;
         let mut request = PendingRequest::new(self);
         let started_at = Instant::now();
-        let result = match volume.guard(self.propose(&mut request, body, budget)).await {
-            Ok(result) => result,
-            Err(_) if request.sent => Err(Error::OutcomeUnknown),
-            Err(_) => Err(stalled()),
+        let mut log_state = self.node.log_state.subscribe();
+        let proposed = tokio::select! {
+            biased;
+            result = volume.guard(self.propose(&mut request, body, budget)) => result.ok(),
+            _ = log_state.wait_for(|it| *it != LogState::Running) => None,
+        };
+        let result = match proposed {
+            Some(result) => result,
+            None if request.sent => Err(Error::OutcomeUnknown),
+            None => self.check_not_halted().and(Err(stalled())),
         };
         let seconds = started_at.elapsed().as_secs_f64();
         self.node.metrics.write_seconds.observe(seconds);

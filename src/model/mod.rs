@@ -8,6 +8,7 @@ pub(crate) mod consumer;
 pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod fault;
+pub(crate) mod halt;
 pub(crate) mod lineage;
 pub mod oci;
 pub(crate) mod origin;

@@ -93,6 +93,8 @@ pub struct NodeReport {
     /// Whether a regression affects more than the connections between regions.
     pub harms_clients: bool,
     pub seconds_without_writes: u64,
+    /// Whether a log entry has stopped all writes.
+    pub is_halted: bool,
     /// The revision whose turns keep going unused.
     pub rejected: Option<String>,
     pub regions: BTreeMap<String, Endpoint>,
@@ -284,6 +286,7 @@ impl Verifier {
             regions: self.baseline.regions.clone(),
             lacks_url: !self.baseline.passing.contains(&Check::Url),
             has_tls: false,
+            is_halted: false,
         }
     }
 }

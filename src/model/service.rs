@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::expiry::Expiry;
+use crate::model::halt::Halt;
 
 /// Whether all, some or none of the requests of one kind work.
 #[derive(
@@ -66,4 +67,6 @@ pub(crate) struct ServiceReport {
     pub expiries: Vec<Expiry>,
     /// Whether `registry.auth_max_stale` is set.
     pub logins_need_quorum: bool,
+    pub halt: Option<Halt>,
+    pub has_lease: bool,
 }

@@ -390,12 +390,13 @@ impl Node {
         NodeError::Store(self.member.metadata().until_damaged().await)
     }
 
-    /// Waits until the cluster removes this node or its metadata store is found to be corrupt.
+    /// Waits until the cluster removes this node or leaves it behind, or its metadata store is found to be corrupt.
     pub async fn wait_for_fatal_error(&self) -> NodeError {
         let metadata = self.member.metadata();
         let removal = tokio::select! {
             removal = metadata.until_removed() => removal,
             damaged = self.wait_for_damage() => return damaged,
+            behind = metadata.until_left_behind() => return behind.into(),
         };
         if let Some(data_dir) = self.admin_socket.parent().filter(|_| removal.is_ok()) {
             remedy::save(metadata, data_dir);
@@ -473,6 +474,7 @@ fn check_readiness(
         (Purpose::Fresh, _) => metadata.check_fresh(),
         (Purpose::Reads, Some(registry)) => registry.check_pulls(),
         (Purpose::Writes, Some(registry)) => registry.check_pushes(),
+        (Purpose::Reads, None) if metadata.check_not_halted().is_err() => Ok(()),
         (Purpose::Reads, None) => check_leader(),
         (Purpose::Writes, None) => metadata.check_volume().and_then(|()| check_leader()),
     }

@@ -213,6 +213,8 @@ impl Monitor {
         let without_writes = staleness.max(self.log_time.1.elapsed());
         NodeReport {
             has_tls: self.api.has_registry_tls,
+            is_halted: self.api.metadata.check_not_halted().is_err()
+                && self.api.metadata.check_not_displaced().is_ok(),
             ..self
                 .verifier
                 .report(&self.region, without_writes.as_secs(), now())

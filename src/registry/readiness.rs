@@ -33,6 +33,11 @@ impl Registry {
         }
     }
 
+    /// Fails if no write can succeed, so that a client does not upload its layers first.
+    pub(crate) fn check_writes(&self) -> Result<(), Error> {
+        Ok(self.metadata().write_path().check_not_halted()?)
+    }
+
     /// Returns whether a client is sending an upload to this node, or is between two requests of one.
     pub(crate) fn has_active_uploads(&self) -> bool {
         self.inner.uploads.sessions.any_is_active()
@@ -68,6 +73,7 @@ impl Registry {
             return Err("the blob volume is stalled");
         }
         metadata.check_volume()?;
+        metadata.check_not_halted()?;
         if !metadata.has_recent_quorum() {
             Err("this node has no contact with a leader that has a quorum")
         } else if !*metadata.boot_applied().borrow() {

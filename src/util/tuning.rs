@@ -84,6 +84,10 @@ pub(crate) struct Tuning {
     pub cert_lifetime: Duration,
     /// Replaces the requested lifetime of a join token.
     pub join_token_lifetime_ms: Option<u64>,
+    /// A push to this tag fails in the state machine.
+    pub fail_apply_tag: Option<String>,
+    /// A push to this tag panics in the state machine.
+    pub panic_apply_tag: Option<String>,
     /// An offset that is added to the wall clock of the whole process.
     clock_ahead_ms: Option<u64>,
     /// Replaces the disk space reserve of every volume that the process writes to.
@@ -125,6 +129,8 @@ impl Default for Tuning {
             quarantine_retention: 30 * DAY,
             cert_lifetime: 365 * DAY,
             join_token_lifetime_ms: None,
+            fail_apply_tag: None,
+            panic_apply_tag: None,
             clock_ahead_ms: None,
             reserve_bytes: None,
             applied: BTreeSet::new(),
@@ -165,11 +171,16 @@ impl Tuning {
 
     /// Applies one override. Returns `None` if the name is unknown or the value is invalid.
     fn set(&mut self, name: &str, value: &str) -> Option<()> {
-        if (name, value) == ("REPAIR", "off") {
-            self.is_repair_enabled = false;
-            return Some(());
+        match name {
+            "REPAIR" if value == "off" => self.is_repair_enabled = false,
+            "FAIL_APPLY_TAG" => self.fail_apply_tag = Some(value.to_owned()),
+            "PANIC_APPLY_TAG" => self.panic_apply_tag = Some(value.to_owned()),
+            _ => return self.set_number(name, value.parse().ok()?),
         }
-        let number: u64 = value.parse().ok()?;
+        Some(())
+    }
+
+    fn set_number(&mut self, name: &str, number: u64) -> Option<()> {
         let (millis, seconds) = (Duration::from_millis(number), Duration::from_secs(number));
         let seconds_as_ms = number.checked_mul(1000);
         match name {

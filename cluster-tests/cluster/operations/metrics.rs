@@ -64,6 +64,7 @@ async fn exported_and_documented_metrics_match() {
         .collect();
     // These nodes serve plain HTTP. If they export this metric, it is reported as undocumented.
     assert!(referenced.remove("roadstead_registry_certificate_expires_timestamp_seconds"));
+    assert!(referenced.remove("roadstead_halted_log_index"));
     // Per-region metrics appear only after the node has contacted a peer.
     let exported = eventually(
         &format!("a node has all of {referenced:?}"),

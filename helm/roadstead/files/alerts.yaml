@@ -99,6 +99,12 @@ alerts:
     annotations:
       summary: Regions have different metadata at the same log index
       description: Run `roadstead verify --metadata` to see which regions differ. A node stops automatically if it disagrees with most of the others, but no node has stopped in this case.
+  - alert: RoadsteadLogHalted
+    expr: roadstead_halted_log_index > 0
+    labels: {severity: critical}
+    annotations:
+      summary: '{{ $labels.instance }} cannot apply log entry {{ printf "%.0f" $value }} ({{ $labels.kind }})'
+      description: Pulls continue, but pushes and revocations have stopped. Leave the nodes running, and install a fixed release.
   - alert: RoadsteadOldClusterRunning
     expr: roadstead_old_cluster_running > 0
     for: 2m

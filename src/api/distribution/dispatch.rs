@@ -134,6 +134,9 @@ async fn handle_repository_route(
     if matches!(route, Route::GetBlob(..) | Route::StartUpload(_)) {
         registry.check_starts_transfers()?;
     }
+    if !request.method.is_safe() {
+        registry.check_writes()?;
+    }
     let auditor = Auditor {
         audit: login.audit().of(&caller.principal),
         actor: repository.actor().to_owned(),

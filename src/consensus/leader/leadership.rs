@@ -74,7 +74,7 @@ impl Leader {
     /// The Raft metrics are read under the lock, so that terms are observed in order and each term
     /// gets exactly one [`Leadership`].
     pub fn leadership(&self) -> Option<Arc<Leadership>> {
-        if self.node.volume.is_stalled() {
+        if self.node.is_withdrawn() {
             return None;
         }
         let mut current = self.leadership.lock().expect("no panic while held");

@@ -47,14 +47,14 @@ pub(crate) async fn watch_raft(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     }
 }
 
-/// Publishes the current leader. A node whose volume is stalled cannot follow elections, and so
+/// Publishes the current leader. A stalled or halted node cannot follow elections, and so
 /// knows no leader.
 pub(crate) fn publish_leader(node: &RaftNode) {
     // The metrics are read under the lock, so that concurrent calls cannot publish an older leader.
     node.leader.send_if_modified(|known| {
         let metrics = node.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let leader = metrics.current_leader.filter(|_| !node.volume.is_stalled());
+        let leader = metrics.current_leader.filter(|_| !node.is_withdrawn());
         let current = KnownLeader {
             node: leader.map(NodeId),
             term: metrics.current_term,
@@ -68,7 +68,7 @@ pub(crate) fn publish_leader(node: &RaftNode) {
 }
 
 /// Gives the peer client the addresses of the current members, and drops all others.
-fn update_peer_addresses(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
+pub(crate) fn update_peer_addresses(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
     let own_id = node.id();
     let members = node.members().into_iter().collect();
     node.peers.retain_members(&members);
@@ -84,6 +84,7 @@ fn update_peer_addresses(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
 fn exit_if_raft_failed(node: &RaftNode, metrics: &RaftMetrics<TypeConfig>) {
     if let Err(error) = &metrics.running_state
         && !node.stop.is_cancelled()
+        && !node.state.is_halted()
     {
         // `Metadata::until_damaged` then shuts the node down, which saves the state for the repair.
         if node.kv.corruption().is_some() {

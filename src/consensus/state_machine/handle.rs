@@ -9,6 +9,7 @@ use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::tree::Tree;
+use crate::model::halt::Halt;
 use crate::model::oci::Digest;
 
 /// The blobs that an applied entry changed, for the tasks that manage replicas. A subscriber that
@@ -46,6 +47,15 @@ impl StateHandle {
         self.progress.installed.subscribe()
     }
 
+    /// Subscribes to the entry that this node cannot apply.
+    pub(crate) fn halt(&self) -> watch::Receiver<Option<Halt>> {
+        self.progress.halt.subscribe()
+    }
+
+    pub(crate) fn is_halted(&self) -> bool {
+        self.progress.halt.borrow().is_some()
+    }
+
     pub fn events(&self) -> broadcast::Receiver<AppliedEvent> {
         self.progress.events.subscribe()
     }
@@ -70,6 +80,7 @@ impl StateHandle {
 pub(super) struct Progress {
     pub applied: watch::Sender<u64>,
     pub installed: watch::Sender<u64>,
+    pub halt: watch::Sender<Option<Halt>>,
     pub events: broadcast::Sender<AppliedEvent>,
     pub hashes: RecentHashes,
     pub changes: Arc<Changes>,

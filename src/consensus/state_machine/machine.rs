@@ -27,6 +27,8 @@ use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::build::{SnapshotBuilder, to_raft_snapshot};
 use crate::consensus::state_machine::changes::changes_in;
+use crate::consensus::state_machine::entries::{body, may_revoke};
+use crate::consensus::state_machine::guard;
 use crate::consensus::state_machine::handle::{AppliedEvent, Progress, StateHandle};
 use crate::consensus::state_machine::hashes::RecentHashes;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
@@ -34,15 +36,12 @@ use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::applied::{last_applied, state_hash};
-use crate::state::machine::carrier::Decoded;
-use crate::state::machine::commands;
 use crate::state::machine::commands::ApplyError;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::transaction::Pending;
 use crate::util::disk_io::may_block;
 use crate::util::telemetry::Metrics;
+use crate::util::tuning::Tuning;
 
 /// Entries are grouped into one write until they reach this size.
 const MAX_GROUP_BYTES: usize = 1 << 20;
@@ -57,54 +56,14 @@ pub struct StateMachine {
     pub(super) progress: Progress,
     /// Its commit index is written before each change becomes visible.
     pub(crate) log: Option<LogStore>,
+    pub(crate) tuning: Arc<Tuning>,
+    kv: Kv,
     metrics: Metrics,
 }
 
 /// Returns whether `entry` is the leader's periodic `Tick`, after which the state hash is recorded.
 fn is_tick(entry: &pb::Entry) -> bool {
-    match &entry.payload {
-        Some(pb::entry::Payload::Command(command)) => {
-            matches!(command.body, Some(pb::command::Body::Tick(_)))
-        }
-        _ => false,
-    }
-}
-
-/// Returns whether `entry` can take access away. A power failure must not undo that.
-fn may_revoke(entry: &pb::Entry) -> bool {
-    use pb::command::Body;
-    let Some(pb::entry::Payload::Command(pb::Command {
-        body: Some(body), ..
-    })) = &entry.payload
-    else {
-        return false;
-    };
-    match Decoded::from(body) {
-        Decoded::Extension(it) => {
-            matches!(it, Extension::SetBlock { .. } | Extension::SetSigner { .. })
-        }
-        Decoded::Protobuf(it) => {
-            changes_access(it)
-                || matches!(
-                    it,
-                    Body::SetPassword(_)
-                        | Body::SignIn(_)
-                        | Body::SetNetworks(_)
-                        | Body::PutSigningKey(_)
-                        | Body::PutIssuerKeys(_)
-                        | Body::SetPolicy(_)
-                        | Body::UnsetPolicy(_)
-                        | Body::ChangeDelegatedPolicy(_)
-                        | Body::ApplyConfiguration(_)
-                        | Body::PutUpstream(_)
-                        | Body::RemoveUpstream(_)
-                        | Body::RemoveScanner(_)
-                        | Body::RevokeJoinToken(_)
-                        | Body::BlockRegion(_)
-                        | Body::Remove(_)
-                )
-        }
-    }
+    matches!(body(entry), Some(pb::command::Body::Tick(_)))
 }
 
 impl StateMachine {
@@ -124,9 +83,12 @@ impl StateMachine {
             builds_inline: matches!(kv, Kv::Memory(_)),
             is_snapshot_postponed: false,
             log: None,
+            tuning: Arc::default(),
+            kv: kv.clone(),
             progress: Progress {
                 applied: watch::Sender::new(applied),
                 installed: watch::Sender::new(0),
+                halt: watch::Sender::default(),
                 events: broadcast::Sender::new(4096),
                 hashes: RecentHashes::default(),
                 changes: Arc::default(),
@@ -144,16 +106,30 @@ impl StateMachine {
     }
 
     /// Applies `entries` as one atomic write, and returns the outcome of each.
+    ///
+    /// Halts at an entry that cannot be applied. That entry and all later ones have no effect and no outcome.
     pub(super) fn apply_group(
         &self,
         entries: &[pb::Entry],
     ) -> Result<Vec<pb::Outcome>, ApplyError> {
+        if self.progress.halt.borrow().is_some() {
+            return Ok(Vec::new());
+        }
         let tree = self.store.tree();
         let mut pending = Pending::new(tree);
         let (mut outcomes, mut events) = (Vec::new(), Vec::new());
-        let mut index = 0;
+        let (mut index, mut halt) = (*self.progress.applied.borrow(), None);
         for entry in entries {
-            let applied = commands::apply(&pending, entry)?;
+            let applied = match guard::apply(&pending, entry, &self.tuning)? {
+                Ok(applied) => applied,
+                Err(failure) if self.kv.corruption().is_some() || self.kv.directory().is_none() => {
+                    return Err(io::Error::other(failure).into());
+                }
+                Err(failure) => {
+                    halt = Some(failure);
+                    break;
+                }
+            };
             pending.add(applied.batch);
             index = entry.id.unwrap_or_default().index;
             if is_tick(entry) {
@@ -179,12 +155,15 @@ impl StateMachine {
         tree.apply(batch)?;
         self.progress.changes.publish(&changes);
         self.publish(index);
-        for entry in entries {
+        for entry in &entries[..outcomes.len()] {
             self.progress.recent_manifests.record(entry);
         }
         for event in events {
             // There are no subscribers yet during startup.
             let _ = self.progress.events.send(event);
+        }
+        if halt.is_some() {
+            self.progress.halt.send_replace(halt);
         }
         Ok(outcomes)
     }

@@ -3,6 +3,8 @@
 
 mod build;
 pub(super) mod changes;
+pub(super) mod entries;
+pub(super) mod guard;
 pub(crate) mod handle;
 pub(super) mod hashes;
 pub(super) mod legacy;

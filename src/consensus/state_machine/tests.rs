@@ -21,7 +21,7 @@ use crate::consensus::state_machine::machine::StateMachine;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
-use crate::state::machine::applied::last_applied;
+use crate::state::machine::applied::{last_applied, state_hash};
 use crate::state::machine::commands;
 use crate::state::machine::transaction::Pending;
 use crate::util::telemetry::Metrics;
@@ -631,4 +631,44 @@ async fn last_commit_of_a_burst_reaches_its_file_before_it_is_served() {
     machine.apply_group(&[0, 1, 2].map(entry_at)).unwrap();
     let recorded = CommittedFile::open(Some(dir.path())).unwrap().get();
     assert_eq!(recorded, entry_at(2).id);
+}
+
+#[test]
+fn halts_within_a_group_and_keeps_the_earlier_entries() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [mut halting, expected] = dirs.each_ref().map(|dir| {
+        let kv = crate::consensus::open_store(dir.path(), 1).unwrap();
+        StateMachine::open(&kv, &dir.path().join("snapshots"), Metrics::new()).unwrap()
+    });
+    let mut entries = [
+        membership(0),
+        manifest_entry(1, 1, false),
+        manifest_entry(2, 2, false),
+        manifest_entry(3, 3, false),
+    ];
+    if let Some(pb::entry::Payload::Command(command)) = &mut entries[2].payload
+        && let Some(pb::command::Body::PutManifest(put)) = &mut command.body
+    {
+        put.tags.push("bad".into());
+    }
+    std::sync::Arc::get_mut(&mut halting.tuning)
+        .unwrap()
+        .panic_apply_tag = Some("bad".into());
+    assert_eq!(
+        halting.apply_group(&entries).unwrap(),
+        expected.apply_group(&entries[..2]).unwrap()
+    );
+    assert_eq!(halting.apply_group(&entries[3..]).unwrap(), []);
+    assert_eq!(
+        state_hash(halting.store.tree()).unwrap(),
+        state_hash(expected.store.tree()).unwrap()
+    );
+    let halt = halting.handle().halt().borrow().clone().unwrap();
+    assert_eq!((halt.index, &*halt.kind), (2, "PutManifest"));
+
+    entries[2].payload = None;
+    assert!(
+        expected.apply_group(&entries[2..]).is_err(),
+        "an old release must stop"
+    );
 }

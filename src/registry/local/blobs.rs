@@ -180,7 +180,11 @@ impl LocalBlobs {
     /// check the bucket, so the caller must just have written, listed or confirmed the object.
     pub async fn issue_receipt(&self, digest: &Digest) -> io::Result<Option<Receipt>> {
         let is_announced = *self.node.metadata.boot_applied().borrow();
-        if !is_announced || !self.node.is_inventory_current() || !self.node.is_active() {
+        if !is_announced
+            || self.node.metadata.halt().is_some()
+            || !self.node.is_inventory_current()
+            || !self.node.is_active()
+        {
             return Ok(None);
         }
         let _lock = self.node.blobs.lock_unless_stalled(digest).await?;

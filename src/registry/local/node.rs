@@ -42,7 +42,11 @@ pub(crate) struct LocalNode {
 impl LocalNode {
     /// Returns the reason why this node may delete no blob now, if any.
     pub fn deletion_blocker(&self) -> io::Result<Option<String>> {
-        if let Err(reason) = self.metadata.check_not_displaced() {
+        if let Err(reason) = self
+            .metadata
+            .check_not_displaced()
+            .and(self.metadata.check_not_halted())
+        {
             return Ok(Some(reason.to_owned()));
         }
         match self.blobs.deletion_blocker() {

@@ -6,7 +6,7 @@
 //! This code must be deterministic: the same state and entry produce byte-identical writes on
 //! every node. It must not use clocks, randomness or unordered iteration. A refused command is an
 //! ordinary outcome. Only a store failure or an entry from a newer release is an error, and then
-//! the node stops instead of skipping the entry.
+//! the node stops or halts instead of skipping the entry.
 
 pub(crate) mod access;
 pub(crate) mod applied;

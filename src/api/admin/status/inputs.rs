@@ -204,7 +204,9 @@ impl StatusInputs {
     /// Returns the leader, if it responds and has a majority.
     pub(super) fn leader(&self) -> Option<NodeId> {
         // A new cluster can elect its leader after the members were read.
-        let is_live = |id: &NodeId| self.statuses.contains_key(id) && self.region_of(*id).is_some();
+        let is_live = |id: &NodeId| {
+            self.statuses.contains_key(id) && self.region_of(*id).is_some() && !self.is_halted(*id)
+        };
         let leader = self.raft.leader.filter(is_live);
         // Raft notices a lost quorum only some seconds after the leader's own requests fail.
         let (reachable, needed) = self.voter_counts();
@@ -223,7 +225,10 @@ impl StatusInputs {
     }
 
     fn is_working(&self, id: NodeId) -> bool {
-        self.statuses.contains_key(&id) && !self.is_stalled(id) && !self.is_stopping(id)
+        self.statuses.contains_key(&id)
+            && !self.is_stalled(id)
+            && !self.is_halted(id)
+            && !self.is_stopping(id)
     }
 
     /// Returns the regions that can store the blobs of a push now.
@@ -304,7 +309,7 @@ impl StatusInputs {
 
     /// Lists the reasons why the cluster is unhealthy.
     fn reasons(&self, regions: &[Region], leader: Option<NodeId>, writable: bool) -> Vec<String> {
-        let mut reasons = Vec::new();
+        let mut reasons = Vec::from_iter(self.halt_reason());
         if leader.is_none() {
             reasons.push(self.no_leader_reason());
         } else if !writable {

@@ -10,6 +10,7 @@ use crate::api::admin::status::inputs::{StatusInputs, shortfall};
 use crate::api::admin::status::{object_storage, rivals};
 use crate::api::types::Region;
 use crate::model::expiry::{Expiry, ExpiryKind, Lifetime};
+use crate::model::halt::HALT_REMEDY;
 use crate::model::policy::Prefix;
 use crate::model::proto::peer::v1::CertificateStatus;
 use crate::model::service::Availability::{self, Degraded, No, Yes};
@@ -26,6 +27,24 @@ fn lifetime(certificate: &CertificateStatus) -> Lifetime {
 }
 
 impl StatusInputs {
+    pub(super) fn is_halted(&self, id: NodeId) -> bool {
+        self.reports.get(&id).is_some_and(|it| it.halt.is_some())
+    }
+
+    pub(super) fn halt_reason(&self) -> Option<String> {
+        let halt = self
+            .reports
+            .values()
+            .filter_map(|it| it.halt.as_ref())
+            .max_by_key(|it| it.index)?;
+        let halted = self.nodes.iter().filter(|it| self.is_halted(it.id));
+        let regions =
+            Vec::from_iter(BTreeSet::from_iter(halted.map(|it| it.region.as_str()))).join(", ");
+        Some(format!(
+            "the log has halted in {regions}, because {halt}; {HALT_REMEDY}"
+        ))
+    }
+
     /// Returns the effects of the node's own conditions.
     pub(super) fn own_service(&self, id: NodeId) -> Service {
         let mut service = self
@@ -70,6 +89,11 @@ impl StatusInputs {
         let has_failing_bucket =
             |node: &NodeInfo| node.id == id && object_storage::blocks_pushes(regions, node);
         for (applies, cause, effect) in [
+            (
+                self.is_halted(id) || !has_quorum && self.halt_reason().is_some(),
+                "log_entry",
+                (tag_reads, No),
+            ),
             (!has_quorum, "quorum", (tag_reads, No)),
             (
                 has_quorum && id == self.local_id && self.is_stale,

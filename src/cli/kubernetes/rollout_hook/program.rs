@@ -58,7 +58,7 @@ impl Hook {
         }
         if rule::has_lost_writes(&nodes) {
             let slot = self.check_slot(&nodes[0]).await;
-            slot.context("no write has been possible for ten minutes")?;
+            slot.context("no write has been possible for ten minutes, or the log has halted")?;
             return Ok(Outcome::Proceed(
                 "no write is possible, and this region is next in the fixed order",
             ));

@@ -123,7 +123,10 @@ pub fn exemption(
 }
 
 pub fn has_lost_writes(nodes: &[NodeReport]) -> bool {
-    nodes.iter().map(|it| it.seconds_without_writes).min() >= Some(OUTAGE_SECONDS)
+    !nodes.is_empty()
+        && nodes
+            .iter()
+            .all(|it| it.is_halted || it.seconds_without_writes >= OUTAGE_SECONDS)
 }
 
 /// Returns the time until `region` may start a change in a cluster without writes.

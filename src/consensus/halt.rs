@@ -1,0 +1,134 @@
+//! Takes a halted node out of Raft, and decides whether the cluster is stuck or continues without it.
+//!
+//! A halted node serves like an isolated one. A node that has not halted watches its peers too, so that its
+//! writes fail with the reason.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::consensus::node::{LogState, RaftNode};
+use crate::consensus::raft::core_state::is_quorum;
+use crate::consensus::raft::watch::{publish_leader, update_peer_addresses};
+use crate::consensus::read::ReadPath;
+use crate::consensus::state_machine::guard::record_halt;
+use crate::model::halt::{HALT_REMEDY, Halt};
+use crate::model::service::ServiceReport;
+use crate::util::disk_io::may_block;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a halted leader keeps replicating, so that its followers apply every earlier entry.
+const SHUTDOWN_DELAY: Duration = Duration::from_millis(500);
+/// A peer that holds read leases for this long has a leader with a quorum.
+const QUORUM_PROOF: Duration = Duration::from_secs(10);
+
+/// Runs until a quorum continues without this node.
+pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
+    let mut halts = node.state.halt();
+    let own = async { halts.wait_for(Option::is_some).await.ok()?.clone() };
+    let halt = tokio::select! {
+        biased;
+        Some(halt) = own => halt,
+        () = watch_peers(&node, &reads) => return,
+    };
+    node.raft.runtime_config().elect(false);
+    publish_leader(&node);
+    reads.lease().invalidate();
+    node.metrics
+        .halted_log_index
+        .get_or_create(&[("kind", halt.kind.clone())])
+        .set(halt.index.cast_signed());
+    tracing::error!(
+        "{halt}; this node serves its earlier state unless the others continue; {HALT_REMEDY}"
+    );
+    let leave_raft = async {
+        record(&node, Some(&halt));
+        if let Err(error) = node.log.sync_committed().await {
+            tracing::warn!(%error, "failed to record the commit index");
+        }
+        sleep(SHUTDOWN_DELAY).await;
+        let _ = node.raft.shutdown().await;
+    };
+    tokio::join!(biased; leave_raft, wait_until_left_behind(&node, &halt));
+}
+
+fn record(node: &RaftNode, halt: Option<&Halt>) {
+    if let Some(Err(error)) = node
+        .kv
+        .directory()
+        .map(|dir| may_block(|| record_halt(dir, halt)))
+    {
+        tracing::warn!(%error, "failed to record whether the log is halted");
+    }
+}
+
+/// Returns the ID, applied index and report of each other member that responds.
+async fn survey(node: &RaftNode) -> Vec<(u64, u64, ServiceReport)> {
+    let others = node.members().into_iter().filter(|id| *id != node.id());
+    let requests = others.map(|id| async move {
+        let (status, extras) = node
+            .peers
+            .status_and_extras(id, STATUS_TIMEOUT)
+            .await
+            .ok()?;
+        Some((id.0, status.applied, extras.service))
+    });
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+/// Returns whether the `peers` that have applied `index` and still run form a quorum, with this node unless it is halted.
+fn has_quorum(node: &RaftNode, peers: &[(u64, u64, ServiceReport)], index: u64) -> bool {
+    let running = peers
+        .iter()
+        .filter(|(_, applied, report)| *applied >= index && report.halt.is_none());
+    let mut ids = BTreeSet::from_iter(running.map(|(id, ..)| *id));
+    ids.extend((!node.state.is_halted()).then_some(node.id().0));
+    is_quorum(node.raft_metrics().membership_config.membership(), &ids)
+}
+
+/// Publishes whether halted peers keep this node from having a quorum. Never returns.
+async fn watch_peers(node: &RaftNode, reads: &ReadPath) {
+    record(node, None);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let mut halt = None;
+        if !reads.is_current() && node.is_member(node.id()) {
+            let peers = survey(node).await;
+            if !has_quorum(node, &peers, 0) && !reads.is_current() {
+                halt = peers.into_iter().find_map(|(.., report)| report.halt);
+            }
+        }
+        node.log_state
+            .send_replace(halt.map_or(LogState::Running, LogState::Stuck));
+    }
+}
+
+async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
+    // openraft publishes the members just after it starts.
+    let _ = node
+        .raft
+        .wait(Some(STATUS_TIMEOUT))
+        .metrics(|it| it.membership_config.log_id().is_some(), "members")
+        .await;
+    update_peer_addresses(node, &node.raft_metrics());
+    let mut stuck_at = Instant::now();
+    loop {
+        let peers = survey(node).await;
+        // The leases reveal a quorum that this node does not know or reach in full.
+        if !peers.iter().any(|(.., report)| report.has_lease) {
+            stuck_at = Instant::now();
+        }
+        if has_quorum(node, &peers, halt.index) || stuck_at.elapsed() >= QUORUM_PROOF {
+            record(node, None);
+            node.log_state
+                .send_replace(LogState::LeftBehind(halt.clone()));
+            return;
+        }
+        node.log_state.send_replace(LogState::Stuck(halt.clone()));
+        sleep(POLL_INTERVAL).await;
+    }
+}
