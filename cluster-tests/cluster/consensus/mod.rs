@@ -3,6 +3,7 @@
 mod catch_up;
 mod damage_matrix;
 mod freshness;
+mod halted;
 mod leader_loss;
 mod log_growth;
 mod restart;

@@ -162,9 +162,10 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             plan,
             i_accept_loss,
         } => {
+            warn(&recover::plan_warnings(&plan));
             if !i_accept_loss {
                 return Err(Failure::refused(
-                    "confirmation required: the cluster continues without the data that is stored only in the lost regions",
+                    "confirmation required: the cluster continues without the data that is stored only in the lost regions, or that the plan drops",
                     "review the plan, then run the command again with `--i-accept-loss`",
                 ));
             }
@@ -239,7 +240,7 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
         let is_shown = format != Format::Table
             || output::print(&(describe_plan(plan) + &render_images(images))).is_ok();
         warn(warnings);
-        is_shown && output::confirm("Continue without the lost nodes?", args.yes).unwrap_or(false)
+        is_shown && output::confirm("Continue with these losses?", args.yes).unwrap_or(false)
     };
     let applied = with_data_dir(
         data_dir,
@@ -295,13 +296,20 @@ fn describe_plan(plan: &Plan) -> String {
     let lost = plan.lost.iter();
     let lost: Vec<String> = lost.map(|node| label(&node.region, &node.peer)).collect();
     let mut text = format!(
-        "{} will start lineage {} from the state of {}\nthe log ends at index {}, term {}; any later changes existed only in the lost regions, and their number is unknown\npermanently lost  {}\n",
+        "{} will start lineage {} from the state of {}\nthe log ends at index {}, term {}{}\n",
         label(&plan.first.region, &plan.first.peer),
         plan.new_lineage,
         plan.newest,
         plan.end.index,
         plan.end.term,
-        lost.join(", "),
+        if lost.is_empty() {
+            String::new()
+        } else {
+            format!(
+                "; any later changes existed only in the lost regions, and their number is unknown\npermanently lost  {}",
+                lost.join(", ")
+            )
+        },
     );
     if !others.is_empty() {
         text += &format!("must rejoin       {}\n", others.join(", "));

@@ -5,3 +5,4 @@ pub(super) mod leadership;
 pub(super) mod placement;
 pub(super) mod propose;
 mod read_round;
+pub(super) mod trial;

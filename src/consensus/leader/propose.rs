@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 
 use crate::consensus::leader::leadership::{Leader, not_leader};
 use crate::consensus::leader::placement::LeaderPlacement;
+use crate::consensus::leader::trial::Trials;
 use crate::consensus::lease::grantor::PendingWrite;
 use crate::consensus::node::{RaftNode, progress};
 use crate::consensus::raft::types::Membership;
@@ -49,6 +50,7 @@ pub enum Proposed {
 
 /// Appends commands to the log while this node is the leader.
 pub(crate) struct Proposer {
+    pub trials: Trials,
     node: Arc<RaftNode>,
     leader: Arc<Leader>,
     placement: Arc<LeaderPlacement>,
@@ -59,6 +61,7 @@ pub(crate) struct Proposer {
 impl Proposer {
     pub fn new(node: Arc<RaftNode>, leader: Arc<Leader>, placement: Arc<LeaderPlacement>) -> Self {
         Proposer {
+            trials: Trials::default(),
             node,
             leader,
             placement,
@@ -168,6 +171,9 @@ impl Proposer {
     /// Appends a command to the Raft log and waits until it is applied. The append runs to
     /// completion in its own task, so it holds its permits even if the caller stops waiting.
     async fn append(&self, command: pb::Command) -> Proposed {
+        if let Some(message) = self.trials.refusal(&self.node, &command) {
+            return Proposed::Decided(refusal(pb::Reason::Invalid, message));
+        }
         let kib = u32::try_from(command.encoded_len() / 1024 + 1).unwrap_or(MAX_IN_FLIGHT_KIB);
         let in_flight = self.in_flight.clone();
         let Ok(permits) = in_flight

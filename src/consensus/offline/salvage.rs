@@ -17,6 +17,8 @@ use crate::consensus::raft::log::Log;
 use crate::consensus::raft::types::node_from_pb;
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::state_machine::entries::{describe_change, describe_push};
+use crate::consensus::state_machine::guard;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::decode::{decode, invalid};
 use crate::db::kv::salvage_from_journal;
@@ -26,15 +28,15 @@ use crate::db::wal::acknowledged::AcknowledgedFile;
 use crate::db::wal::segment::Segment;
 use crate::db::wal::survey::Survey;
 use crate::model::proto::state::v1 as pb;
-use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::entry::Payload;
 use crate::model::topology::{Node, NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::applied::last_applied;
+use crate::state::machine::salvage;
 use crate::state::machine::salvage::Survivor;
 use crate::state::machine::transaction::Pending;
-use crate::state::machine::{commands, salvage};
 use crate::state::query::view::View;
+use crate::util::tuning::Tuning;
 
 /// The salvaged state of a node.
 pub(crate) struct Salvaged {
@@ -183,6 +185,7 @@ struct Replay<'a> {
     may_lack_policy: bool,
     /// The last push that was applied, which tells an operator when a loss occurred.
     last_push: Option<String>,
+    tuning: Tuning,
     survivor: &'a Survivor,
 }
 
@@ -195,6 +198,7 @@ impl<'a> Replay<'a> {
             lost: Vec::from_iter(remains.loss()),
             may_lack_policy: remains.loss().is_some(),
             last_push: None,
+            tuning: Tuning::load(),
             survivor,
         }
     }
@@ -254,8 +258,21 @@ impl<'a> Replay<'a> {
         if let (Some(Payload::Command(command)), true) = (&entry.payload, is_after_loss) {
             salvage::prepare(&self.tree, command, self.survivor)?;
         }
-        let applied =
-            commands::apply(&Pending::new(&self.tree), entry).map_err(io::Error::other)?;
+        let applied = match guard::apply(&Pending::new(&self.tree), entry, &self.tuning)
+            .map_err(io::Error::other)?
+        {
+            Ok(applied) => applied,
+            Err(halt) => {
+                salvage::change(&self.tree, |apply| apply.suspect_command(&halt.kind))?;
+                self.lost.push(format!(
+                    "{}, because {halt}",
+                    describe_change(entry).unwrap_or_else(|| "a change".to_owned())
+                ));
+                self.may_lack_policy |= describe_push(entry).is_none();
+                self.last = entry.id;
+                return Ok(());
+            }
+        };
         self.tree.apply(applied.batch)?;
         self.last = entry.id;
         self.last_push = describe_push(entry).or(self.last_push.take());
@@ -271,20 +288,4 @@ impl<'a> Replay<'a> {
         }
         Ok(())
     }
-}
-
-/// Describes an entry that pushes a manifest. Its text may be corrupt, so it is escaped.
-fn describe_push(entry: &pb::Entry) -> Option<String> {
-    let Some(Payload::Command(pb::Command {
-        body: Some(Body::PutManifest(put)),
-        ..
-    })) = &entry.payload
-    else {
-        return None;
-    };
-    let name = match put.tags.is_empty() {
-        true => format!("{}@{}", put.repository, put.digest),
-        false => format!("{}:{}", put.repository, put.tags.join(",")),
-    };
-    Some(format!("push of {}", name.escape_debug()))
 }

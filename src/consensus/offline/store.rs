@@ -3,7 +3,7 @@
 //! The export applies the node's whole log, as if the node were elected now. That includes entries
 //! that were never committed, because the survivors cannot tell them from committed ones. The store
 //! is not modified, apart from the repairs when it is opened. As at startup, a store that has
-//! lost acknowledged entries is rejected (A18).
+//! lost acknowledged entries is rejected (A18). The export of a halted node ends before the entry that it cannot apply.
 
 use std::io;
 use std::path::Path;
@@ -11,26 +11,30 @@ use std::path::Path;
 use crate::consensus::error::StartError;
 use crate::consensus::membership::{identity, known_members};
 use crate::consensus::open::SNAPSHOTS;
-use crate::consensus::raft::log_store::LogStore;
+use crate::consensus::raft::log_store::{LogStore, purged};
 use crate::consensus::raft::types::entry_to_pb;
 use crate::consensus::repair;
 use crate::consensus::repair::{MissingSnapshot, Stores};
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::state_machine::entries::describe_change;
+use crate::consensus::state_machine::guard;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::decode::invalid;
 use crate::db::kv::batch::Batch;
 use crate::db::kv::layered::sidecar::Checked;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
+use crate::model::halt::{Halt, History};
 use crate::model::lineage::Decisions;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::machine::applied::last_applied;
-use crate::state::machine::commands;
+use crate::state::machine::salvage;
 use crate::state::machine::transaction::Pending;
 use crate::state::query::view::View;
+use crate::util::tuning::Tuning;
 
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const PAGE_SIZE: usize = 16;
@@ -126,7 +130,20 @@ impl OfflineStore {
     /// Applies the whole log to a copy of the state in the empty store `work`, and writes the
     /// result to `dir` as a snapshot.
     pub fn export(&self, work: &Kv, dir: &Path) -> io::Result<Exported> {
-        let tree = self.replayed(work, EXPORT_TREE)?.tree;
+        Ok(self.export_until_halt(work, dir)?.0)
+    }
+
+    /// Like [`Self::export`], and also returns the entry before which the state ends.
+    pub(crate) fn export_until_halt(
+        &self,
+        work: &Kv,
+        dir: &Path,
+    ) -> io::Result<(Exported, Option<Halt>)> {
+        let tree = work.tree(EXPORT_TREE)?;
+        let halt = self.replay(&tree)?;
+        if let Some(halt) = &halt {
+            salvage::change(&tree, |apply| apply.suspect_command(&halt.kind))?;
+        }
         let applied = last_applied(&tree)?;
         let file = content::write_tree(dir, &tree)?;
         let view = View::new(tree.clone());
@@ -142,17 +159,42 @@ impl OfflineStore {
         let membership = applied.membership.unwrap_or_default();
         let sets = membership.membership.unwrap_or_default().configs;
         let quorum = |set: pb::VoterSet| set.nodes.into_iter().map(NodeId).collect();
-        Ok(Exported {
-            file,
-            members,
-            quorums: sets.into_iter().map(quorum).collect(),
+        let quorums = sets.into_iter().map(quorum).collect();
+        Ok((
+            Exported {
+                file,
+                members,
+                quorums,
+            },
+            halt,
+        ))
+    }
+
+    /// Lists the changes in the retained log.
+    pub(crate) fn history(&self, halt: Option<Halt>) -> io::Result<History> {
+        let first = purged(&self.kv)?.map_or(0, |index| index + 1);
+        let (mut next, mut changes) = (first, Vec::new());
+        while let entries @ [_, ..] = &self.log.read(next, u64::MAX, MAX_READ_BYTES)?[..] {
+            for entry in entries.iter().map(entry_to_pb) {
+                next = entry.id.unwrap_or_default().index + 1;
+                changes.extend(describe_change(&entry).map(|text| (next - 1, text)));
+            }
+        }
+        let applied = halt
+            .as_ref()
+            .map_or(self.log.committed_index(), |it| it.index.saturating_sub(1));
+        Ok(History {
+            halt,
+            first,
+            applied,
+            changes,
         })
     }
 
     /// Returns the state with the whole log applied, which it builds in an empty tree of `work`.
     pub(crate) fn replayed(&self, work: &Kv, tree_name: &str) -> io::Result<View> {
         let tree = work.tree(tree_name)?;
-        copy_tree(self.state.tree(), &tree, |_| true)?;
+
         self.replay(&tree)?;
         Ok(View::new(tree))
     }
@@ -208,13 +250,18 @@ impl OfflineStore {
         Ok(replicas)
     }
 
-    /// Applies the log entries that `tree` does not contain yet.
-    fn replay(&self, tree: &Tree) -> io::Result<()> {
+    /// Copies the state to `tree`, and applies the rest of the log, unless it halts.
+    fn replay(&self, tree: &Tree) -> io::Result<Option<Halt>> {
+        copy_tree(self.state.tree(), tree, |_| true)?;
+        let (recorded, tuning) = (
+            self.kv.directory().and_then(guard::recorded_halt),
+            Tuning::load(),
+        );
         let mut next = last_applied(tree)?.last.map_or(0, |last| last.index + 1);
         loop {
             let entries = self.log.read(next, u64::MAX, MAX_READ_BYTES)?;
             if entries.is_empty() {
-                return Ok(());
+                return Ok(None);
             }
             for entry in &entries {
                 let entry = entry_to_pb(entry);
@@ -224,8 +271,15 @@ impl OfflineStore {
                         "log entry {next} is missing; the next entry found is {index}"
                     )));
                 }
-                let applied = commands::apply(&Pending::new(tree), &entry);
-                tree.apply(applied.map_err(io::Error::other)?.batch)?;
+                if recorded.as_ref().is_some_and(|it| it.index == index) {
+                    return Ok(recorded);
+                }
+                match guard::apply(&Pending::new(tree), &entry, &tuning)
+                    .map_err(io::Error::other)?
+                {
+                    Ok(applied) => tree.apply(applied.batch)?,
+                    Err(halt) => return Ok(Some(halt)),
+                }
                 next += 1;
             }
         }

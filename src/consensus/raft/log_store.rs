@@ -252,6 +252,10 @@ impl LogStore {
         self.id_at(id.index).is_ok_and(|found| found == Some(id))
     }
 
+    pub(crate) fn committed_index(&self) -> u64 {
+        self.committed.get().map_or(0, |id| id.index)
+    }
+
     /// Makes the committed entries, and the fact that they are committed, durable.
     pub(crate) async fn sync_committed(&self) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();

@@ -4,6 +4,7 @@ use std::fmt::{self, Debug, Write};
 
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::proto::state::v1::entry::Payload;
 use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::carrier::Decoded;
@@ -70,4 +71,70 @@ pub fn may_revoke(entry: &pb::Entry) -> bool {
                 )
         }
     }
+}
+
+/// Describes an entry that pushes a manifest. Its text may be corrupt, so it is escaped.
+pub fn describe_push(entry: &pb::Entry) -> Option<String> {
+    let Some(Body::PutManifest(put)) = body(entry) else {
+        return None;
+    };
+    let name = match put.tags.is_empty() {
+        true => format!("{}@{}", put.repository, put.digest),
+        false => format!("{}:{}", put.repository, put.tags.join(",")),
+    };
+    Some(format!("push of {}", name.escape_debug()))
+}
+
+fn describe_extension(extension: &Extension) -> String {
+    match extension {
+        Extension::SetBlock {
+            digest,
+            block: Some(_),
+        } => format!("block of {digest}"),
+        Extension::SetSigner { name, .. } => format!("change of signer {name}"),
+        other => variant(other),
+    }
+}
+
+fn describe_step(step: &Step) -> String {
+    match Decoded::from(step) {
+        Decoded::Extension(it) => describe_extension(&it),
+        Decoded::Protobuf(Step::RemoveAccount(it)) => format!("revocation of {}", it.name),
+        Decoded::Protobuf(Step::UpdateAccount(it)) => format!("change of account {}", it.name),
+        Decoded::Protobuf(other) => variant(other),
+    }
+}
+
+/// Describes an entry whose loss an operator must make up for: a push, a deletion or a change of access.
+pub fn describe_change(entry: &pb::Entry) -> Option<String> {
+    let text = match body(entry)? {
+        Body::PutManifest(_) => return describe_push(entry),
+        Body::DeleteTag(it) => format!("deletion of {}:{}", it.repository, it.tag),
+        Body::DeleteManifest(it) => format!("deletion of {}@{}", it.repository, it.digest),
+        Body::RemoveAccount(it) => format!("revocation of {}", it.name),
+        Body::PutAccount(it) => format!("change of account {}", it.name),
+        Body::RotateSecret(it) => format!("new secret of {}", it.name),
+        Body::SetPassword(it) => format!("new password of {}", it.name),
+        Body::SetGrant(it) => format!("change of the grants of {}{}", it.account, it.group),
+        Body::SetNetworks(it) => format!("change of the networks of {}{}", it.account, it.prefix),
+        Body::SetMember(it) => format!("change of {} in group {}", it.account, it.group),
+        Body::RemoveGroup(it) => format!("removal of group {}", it.name),
+        Body::RemoveProvider(it) => format!("removal of provider {}", it.name),
+        Body::SetPolicy(pb::SetPolicy { prefix, .. })
+        | Body::UnsetPolicy(pb::UnsetPolicy { prefix, .. }) => format!("change of policy {prefix}"),
+        Body::ApplyConfiguration(it) => Vec::from_iter(
+            it.steps
+                .iter()
+                .flat_map(|step| &step.body)
+                .map(describe_step),
+        )
+        .join(", "),
+        Body::DeleteImages(_) | Body::SetHold(_) => kind(entry),
+        _ if !may_revoke(entry) => return None,
+        other => match Decoded::from(other) {
+            Decoded::Extension(it) => describe_extension(&it),
+            Decoded::Protobuf(it) => variant(it),
+        },
+    };
+    Some(text.escape_debug().to_string())
 }

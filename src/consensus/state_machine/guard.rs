@@ -87,3 +87,7 @@ pub fn record_halt(dir: &Path, halt: Option<&Halt>) -> io::Result<()> {
     }
     sync_dir(dir)
 }
+
+pub fn recorded_halt(dir: &Path) -> Option<Halt> {
+    serde_json::from_slice(&std::fs::read(dir.join(HALT_FILE)).ok()?).ok()
+}

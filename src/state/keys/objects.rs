@@ -92,6 +92,7 @@ pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
 }
 
 pub(crate) const RESTORE: &[u8] = b"]";
+pub(crate) const SUSPECT_COMMANDS: &[u8] = b"{";
 pub(crate) const AWAITED_REGIONS: &[u8] = b"[";
 
 pub(crate) fn expected_region(region: &str) -> Vec<u8> {

@@ -26,6 +26,9 @@ pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
         // The report travels in a header.
         report.warnings.push(format!("{warning:.800}"));
     };
+    if let Some(warning) = api.metadata.proposer().trials.warning() {
+        warn("refused_command", warning);
+    }
     let tls = api.registry.as_ref().and_then(|registry| registry.tls());
     for (kind, error) in [
         ("registry", tls.and_then(|it| it.reload_error.get())),

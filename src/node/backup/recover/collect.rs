@@ -22,7 +22,8 @@ use crate::node::backup::data_dir;
 use crate::node::backup::error::Error;
 use crate::node::backup::manifest::{BLOBS_DIR, Count, Snapshot};
 use crate::node::backup::recover::files::{
-    COLLECTED_FILE, FORMAT_VERSION, INVENTORY_FILE, LogPosition, Member, refused, save,
+    COLLECTED_FILE, FORMAT_VERSION, HISTORY_FILE, INVENTORY_FILE, LogPosition, Member, refused,
+    save,
 };
 use crate::node::backup::snapshot::checksum;
 
@@ -69,8 +70,12 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
     }
     let work = out.join("work");
     let kv = data_dir::create_store(&work).await?;
-    let exported = offline_store.export(&kv, out);
-    let exported = exported.map_err(Error::io("export the metadata in", data_dir))?;
+    let exported = offline_store.export_until_halt(&kv, out);
+    let (exported, halt) = exported.map_err(Error::io("export the metadata in", data_dir))?;
+    let history = offline_store
+        .history(halt)
+        .map_err(Error::io("read the log in", data_dir))?;
+    save(&history, &out.join(HISTORY_FILE))?;
     let is_local = |member: &&store::Member| member.node == local.node;
     let role = exported.members.iter().find(is_local);
     let role = role.map_or(local.role, |member| member.role);

@@ -15,6 +15,7 @@ use crate::node::backup::snapshot::checksum;
 
 /// The file that marks a directory as the output of `recover collect`.
 pub const COLLECTED_FILE: &str = "collected.json";
+pub(super) const HISTORY_FILE: &str = "history.json";
 /// The file that marks a directory as the output of `recover plan`.
 pub const PLAN_FILE: &str = "plan.json";
 /// The blobs of one survivor or, in a plan, of all survivors, as sorted `DIGEST SIZE` lines.

@@ -7,7 +7,7 @@
 //! its blobs, and may have standbys, which are spare nodes.
 //!
 //! Invariants: every region of the newest state has a surviving node or is declared lost by name,
-//! and the survivors have no quorum. A node that was not collected counts as lost.
+//! and the survivors that have not halted have no quorum. A node that was not collected counts as lost.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,14 +17,15 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::halt::History;
 use crate::model::lineage::Origin;
 use crate::node::backup::data_dir;
 use crate::node::backup::error::Error;
 use crate::node::backup::manifest::Snapshot;
 use crate::node::backup::recover::collect::Collected;
 use crate::node::backup::recover::files::{
-    COLLECTED_FILE, FORMAT_VERSION, INVENTORY_FILE, LogPosition, Member, PLAN_FILE, load, refused,
-    save, verify_snapshot,
+    COLLECTED_FILE, FORMAT_VERSION, HISTORY_FILE, INVENTORY_FILE, LogPosition, Member, PLAN_FILE,
+    load, refused, save, verify_snapshot,
 };
 use crate::node::backup::recover::probe::responding_members;
 
@@ -79,7 +80,7 @@ const LIST_LOST_HINT: &str = "list the regions without a surviving node in `--lo
 /// Creates a plan from the collected directories `from` and the regions declared `lost`. Writes it
 /// to `out`, along with the newest snapshot and the inventory of all surviving blobs.
 pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Result<Plan, Error> {
-    let mut survivors = Vec::new();
+    let (mut survivors, mut histories) = (Vec::new(), Vec::new());
     for dir in from {
         let collected: Collected = load(
             dir,
@@ -91,8 +92,14 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
             return Err(refused(reason, COLLECT_AGAIN_HINT));
         }
         survivors.push(collected);
+        // Earlier releases collect no history.
+        histories.push(if dir.join(HISTORY_FILE).exists() {
+            load(dir, HISTORY_FILE, "a collected state")?
+        } else {
+            History::default()
+        });
     }
-    let (newest, mut plan) = build_plan(&survivors, lost)?;
+    let (newest, mut plan) = build_plan(&histories, &survivors, lost)?;
     let responding = responding_members(&plan.lost).await;
     if !responding.is_empty() {
         return Err(refused(
@@ -116,6 +123,12 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
         .map_err(Error::io("write the list of surviving blobs to", &list))?;
     plan.new_lineage = Origin::of(&plan.old_lineage).recovered().new_lineage();
     let (state, mut warnings) = (&survivors[newest], Vec::new());
+    warnings.extend(
+        histories[newest]
+            .halt
+            .iter()
+            .flat_map(|it| it.losses(&histories)),
+    );
     let mut in_region = state
         .members
         .iter()
@@ -136,9 +149,16 @@ pub(crate) fn plan_warnings(dir: &Path) -> Vec<String> {
     load(dir, WARNINGS_FILE, "a recovery plan").unwrap_or_default()
 }
 
-/// Returns the index of the survivor with the newest log, and the plan. Performs no I/O.
-fn build_plan(survivors: &[Collected], lost: &[String]) -> Result<(usize, Plan), Error> {
-    let Some(newest) = (0..survivors.len()).max_by_key(|index| survivors[*index].last) else {
+/// Returns the index of the survivor that halted last or else has the newest log, and the plan. Performs no I/O.
+fn build_plan(
+    histories: &[History],
+    survivors: &[Collected],
+    lost: &[String],
+) -> Result<(usize, Plan), Error> {
+    let halted_at = |survivor: usize| Some(histories.get(survivor)?.halt.as_ref()?.index);
+    let Some(newest) =
+        (0..survivors.len()).max_by_key(|index| (halted_at(*index), survivors[*index].last))
+    else {
         return Err(refused(
             "no surviving node was specified",
             COLLECT_AGAIN_HINT,
@@ -173,9 +193,10 @@ fn build_plan(survivors: &[Collected], lost: &[String]) -> Result<(usize, Plan),
     }
     let lost = find_lost_members(newest_state, &by_node, lost)?;
     let is_majority = |quorum: &Vec<String>| {
-        let surviving = quorum
+        let surviving = survivors
             .iter()
-            .filter(|node| by_node.contains_key(node.as_str()));
+            .enumerate()
+            .filter(|(i, it)| quorum.contains(&it.node) && halted_at(*i).is_none());
         surviving.count() > quorum.len() / 2
     };
     // A membership change has two voter sets, and an election needs a majority of both.
@@ -228,7 +249,11 @@ fn build_plan(survivors: &[Collected], lost: &[String]) -> Result<(usize, Plan),
         old_lineage: newest_state.lineage.clone(),
         new_lineage: String::new(),
         newest: newest_state.region.clone(),
-        end: newest_state.last,
+        end: LogPosition {
+            index: halted_at(newest)
+                .map_or(newest_state.last.index, |index| index.saturating_sub(1)),
+            ..newest_state.last
+        },
         term: vote_terms.max().unwrap_or_default(),
         first: survivor(first),
         others: ranked.into_iter().rev().map(survivor).collect(),
@@ -328,7 +353,7 @@ mod tests {
     /// Returns the error message with which the plan is rejected.
     fn rejection(survivors: &[Collected], lost: &[&str]) -> String {
         let lost: Vec<String> = lost.iter().map(|name| (*name).to_owned()).collect();
-        build_plan(survivors, &lost).unwrap_err().to_string()
+        build_plan(&[], survivors, &lost).unwrap_err().to_string()
     }
 
     #[test]
@@ -339,7 +364,7 @@ mod tests {
             collected("witness", &members, (4, 80)),
         ];
         let lost = ["r2", "r3", "r4"].map(str::to_owned);
-        let (newest, plan) = build_plan(&survivors, &lost).unwrap();
+        let (newest, plan) = build_plan(&[], &survivors, &lost).unwrap();
         assert_eq!((newest, plan.newest.as_str()), (1, "witness"));
         assert_eq!(plan.metadata.file, "witness.snap");
         assert_eq!((plan.first.region.as_str(), plan.term), ("r1", 5));
@@ -355,7 +380,7 @@ mod tests {
             survivor.quorums[0].pop();
             survivor
         });
-        let (_, plan) = build_plan(&survivors, &["r2".into(), "r3".into()]).unwrap();
+        let (_, plan) = build_plan(&[], &survivors, &["r2".into(), "r3".into()]).unwrap();
         assert_eq!([plan.first.region, plan.newest], ["r1", "r4"]);
     }
 
@@ -408,7 +433,7 @@ mod tests {
         ];
         for lost in [&["r2", "r3"][..], &["r1", "r2", "r3"]] {
             let lost: Vec<String> = lost.iter().map(|name| (*name).to_owned()).collect();
-            let (newest, plan) = build_plan(&survivors, &lost).unwrap();
+            let (newest, plan) = build_plan(&[], &survivors, &lost).unwrap();
             assert_eq!((newest, plan.first.node.as_str()), (0, "node of r1"));
             let lost: Vec<&str> = plan.lost.iter().map(|lost| lost.peer.as_str()).collect();
             assert_eq!(lost, ["b:5010", "r2:5010", "r3:5010"]);
@@ -419,7 +444,7 @@ mod tests {
     #[test]
     fn the_newest_standby_starts_the_lineage_if_the_active_node_is_lost() {
         let survivors = [with_standbys("a", (1, 9)), with_standbys("b", (1, 5))];
-        let (_, plan) = build_plan(&survivors, &["r2", "r3"].map(str::to_owned)).unwrap();
+        let (_, plan) = build_plan(&[], &survivors, &["r2", "r3"].map(str::to_owned)).unwrap();
         assert_eq!(plan.first.node, "a");
         assert!(plan.is_standby("b", "r1"));
     }
@@ -429,7 +454,7 @@ mod tests {
         let mut r2 = with_standbys("node of r2", (1, 1));
         r2.region = "r2".to_owned();
         let survivors = [with_standbys("b", (1, 5)), with_standbys("a", (1, 9)), r2];
-        let (_, plan) = build_plan(&survivors, &["r3".to_owned()]).unwrap();
+        let (_, plan) = build_plan(&[], &survivors, &["r3".to_owned()]).unwrap();
         assert_eq!(plan.first.region, "r2");
         assert!(!plan.is_standby("a", "r1") && plan.is_standby("b", "r1"));
     }
@@ -439,6 +464,6 @@ mod tests {
         let mut r1 = collected("r1", &["r1", "r2", "r3"], (1, 5));
         r1.quorums.push(vec!["node of r1".to_owned()]);
         let lost = ["r2", "r3"].map(str::to_owned);
-        assert!(build_plan(&[r1], &lost).is_ok());
+        assert!(build_plan(&[], &[r1], &lost).is_ok());
     }
 }

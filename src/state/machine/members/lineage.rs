@@ -10,7 +10,7 @@
 //!   old lineage looks newer (A24).
 //! - The IDs of the removed members are rejected from then on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::db::decode::{decode, invalid};
@@ -207,4 +207,13 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     };
     apply.tx.put_message(keys::APPLIED.to_vec(), &applied);
     apply.tx.finish()
+}
+
+impl Apply<'_> {
+    /// Makes the leader try each command of this kind before it appends it.
+    pub(crate) fn suspect_command(&mut self, kind: &str) -> io::Result<()> {
+        let mut kinds: BTreeSet<String> = self.tx.json(keys::SUSPECT_COMMANDS)?.unwrap_or_default();
+        kinds.insert(kind.to_owned());
+        self.tx.put_json(keys::SUSPECT_COMMANDS.to_vec(), &kinds)
+    }
 }

@@ -120,6 +120,11 @@ impl View {
             .filter(|it| Some(it.index) == index))
     }
 
+    /// Returns the kinds of commands at which an earlier lineage halted.
+    pub(crate) fn suspect_commands(&self) -> io::Result<Option<BTreeSet<String>>> {
+        self.json(keys::SUSPECT_COMMANDS)
+    }
+
     /// Returns the regions that store blobs and are not draining.
     pub fn regions_with_blobs(&self) -> io::Result<BTreeSet<RegionName>> {
         Ok(placements::data_regions(
