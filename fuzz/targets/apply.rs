@@ -3,11 +3,14 @@
 //! Applying entries one by one or in batches must give identical state, the incremental hash must
 //! match that state, and the invariants must hold. Most commands draw on a few names so that they
 //! interact. Some are decoded directly from the input.
+//! An input that starts with `log` mutates a recorded log instead.
 
 #![cfg_attr(fuzzing, no_main)]
 
 #[path = "apply/commands.rs"]
 mod commands;
+#[path = "apply/mutations.rs"]
+mod mutations;
 
 use arbitrary::Result;
 use arbitrary::Unstructured;
@@ -336,6 +339,9 @@ fn check_batched_replay(replica: &Replica, batch_size: usize) {
 }
 
 pub fn run(bytes: &[u8]) {
+    if let Some(rest) = bytes.strip_prefix(b"log") {
+        return mutations::run(&mut Unstructured::new(rest));
+    }
     let mut u = Unstructured::new(bytes);
     let batch_size = u.int_in_range(1..=12).unwrap_or(1);
     let mut replica = Replica::from_template();
