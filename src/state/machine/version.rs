@@ -178,6 +178,8 @@ pub(crate) const VERSION_WITH_ROBOT_EXTENSION: u32 = 16;
 
 /// A region that awaits its replacement still counts toward the `ack` that pushes need.
 pub(crate) const VERSION_WITH_AWAITED_REGIONS: u32 = 16;
+/// A coordinate of `i32::MIN` is refused.
+pub(crate) const VERSION_WITH_CHECKED_LOCATIONS: u32 = 16;
 
 /// A blob without any replica no longer keeps a drained region from being removed.
 pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;

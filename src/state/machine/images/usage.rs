@@ -72,7 +72,7 @@ impl Apply<'_> {
             self.change_usage(prefix, |usage| {
                 if is_added {
                     usage.blobs += 1;
-                    usage.bytes += size;
+                    usage.bytes = size.wrapping_add(usage.bytes);
                 } else {
                     usage.blobs = usage.blobs.saturating_sub(1);
                     usage.bytes = usage.bytes.saturating_sub(size);
@@ -168,7 +168,8 @@ impl Apply<'_> {
             let mut bytes = 0;
             for (blob, size) in new.blobs.iter().filter(|_| max_bytes.is_some()) {
                 if !self.is_linked_under(prefix, blob, "")? {
-                    bytes += size;
+                    // Released builds wrap too. No receipt has such a size, so the push fails later.
+                    bytes = size.wrapping_add(bytes);
                 }
             }
             let mut tags = 0;
@@ -179,7 +180,9 @@ impl Apply<'_> {
                 (Key::Quota, usage.bytes, bytes, max_bytes),
                 (Key::QuotaTags, usage.tags, tags, max_tags),
             ] {
-                if let Some(limit) = limit.filter(|limit| added > 0 && used + added > *limit) {
+                if let Some(limit) =
+                    limit.filter(|limit| added > 0 && used.wrapping_add(added) > *limit)
+                {
                     return Ok(Some(refusal::over_quota(prefix, key, (used, added), limit)));
                 }
             }
@@ -240,7 +243,7 @@ impl Apply<'_> {
         for prefix in prefixes {
             self.change_usage(prefix, |usage| {
                 usage.blobs += 1;
-                usage.bytes += size;
+                usage.bytes = size.wrapping_add(usage.bytes);
             })?;
         }
         Ok(found.len())

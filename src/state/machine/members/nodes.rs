@@ -15,6 +15,7 @@ use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
+use crate::state::machine::version::VERSION_WITH_CHECKED_LOCATIONS;
 
 /// The maximum that one tick advances log time, however long the leader was silent.
 const MAX_TICK_MS: u64 = 120_000;
@@ -133,8 +134,11 @@ impl Apply<'_> {
 
     /// Sets or clears a region's geographic location, in ten-thousandths of a degree.
     pub fn set_region_location(&mut self, put: &pb::PlaceRegion) -> Decision {
+        let is_checked = self.supports(VERSION_WITH_CHECKED_LOCATIONS)?;
+        let is_within =
+            |value: i32, limit| value.checked_abs().map_or(!is_checked, |it| it <= limit);
         let is_valid_location = |place: &pb::Place| {
-            place.latitude.abs() <= 900_000 && place.longitude.abs() <= 1_800_000
+            is_within(place.latitude, 900_000) && is_within(place.longitude, 1_800_000)
         };
         if !put.place.as_ref().is_none_or(is_valid_location) {
             return Err(refusal::bad_location().into());
