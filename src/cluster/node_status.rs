@@ -56,6 +56,8 @@ pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) ->
         service: ServiceReport {
             halt: metadata.halt(),
             has_lease: metadata.is_fresh(),
+            serves_pulls: registry.is_some_and(|it| it.check_pulls().is_ok() && !it.is_stopping()),
+            is_stuck: metadata.check_not_halted().is_err(),
             ..metadata.peers().service_report()
         },
         rollout: metadata.peers().rollout().map(|report| report.rollout),

@@ -12,15 +12,22 @@ use tokio::time::{Instant, sleep};
 
 use crate::consensus::node::{LogState, RaftNode};
 use crate::consensus::raft::core_state::is_quorum;
+use crate::consensus::raft::types::{entry_to_pb, vote_to_pb};
 use crate::consensus::raft::watch::{publish_leader, update_peer_addresses};
 use crate::consensus::read::ReadPath;
 use crate::consensus::state_machine::guard::record_halt;
 use crate::model::halt::{HALT_REMEDY, Halt};
+use crate::model::proto::peer::v1::AppendRequest;
+use crate::model::proto::state::v1::Vote;
 use crate::model::service::ServiceReport;
+use crate::model::topology::NodeId;
+use crate::net::peers::Channel;
 use crate::util::disk_io::may_block;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_APPEND_BYTES: usize = 1 << 20;
 /// The time that a halted leader keeps replicating, so that its followers apply every earlier entry.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(500);
 /// A peer that holds read leases for this long has a leader with a quorum.
@@ -95,15 +102,22 @@ async fn watch_peers(node: &RaftNode, reads: &ReadPath) {
     record(node, None);
     loop {
         sleep(POLL_INTERVAL).await;
-        let mut halt = None;
+        let mut state = LogState::Running;
         if !reads.is_current() && node.is_member(node.id()) {
             let peers = survey(node).await;
             if !has_quorum(node, &peers, 0) && !reads.is_current() {
-                halt = peers.into_iter().find_map(|(.., report)| report.halt);
+                let own = *node.applied().borrow();
+                let halted = peers.into_iter().filter_map(|(_, applied, report)| {
+                    Some((report.serves_pulls && applied > own, report.halt?))
+                });
+                state = match halted.max_by_key(|(is_ahead, _)| *is_ahead) {
+                    Some((true, halt)) => LogState::Lagging(halt),
+                    Some((false, halt)) => LogState::Stuck(halt),
+                    None => LogState::Running,
+                };
             }
         }
-        node.log_state
-            .send_replace(halt.map_or(LogState::Running, LogState::Stuck));
+        node.log_state.send_replace(state);
     }
 }
 
@@ -118,17 +132,63 @@ async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
     let mut stuck_at = Instant::now();
     loop {
         let peers = survey(node).await;
-        // The leases reveal a quorum that this node does not know or reach in full.
-        if !peers.iter().any(|(.., report)| report.has_lease) {
+        let is_replaced = peers
+            .iter()
+            .any(|(.., report)| report.has_lease && report.serves_pulls);
+        if !is_replaced {
             stuck_at = Instant::now();
         }
-        if has_quorum(node, &peers, halt.index) || stuck_at.elapsed() >= QUORUM_PROOF {
+        // The leases also reveal a quorum that this node does not know or reach in full.
+        if is_replaced && has_quorum(node, &peers, halt.index) || stuck_at.elapsed() >= QUORUM_PROOF
+        {
             record(node, None);
             node.log_state
                 .send_replace(LogState::LeftBehind(halt.clone()));
             return;
         }
         node.log_state.send_replace(LogState::Stuck(halt.clone()));
+        for (id, applied, report) in peers {
+            if report.is_stuck
+                && report.halt.is_none()
+                && let Some(append) = may_block(|| missed_entries(node, id, applied, halt))
+            {
+                // The next survey shows the result.
+                let _ = node
+                    .peers
+                    .append(NodeId(id), Channel::Append, append, APPEND_TIMEOUT)
+                    .await;
+            }
+        }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the entries between `applied` and the halt, unless they are purged. They are all committed, so
+/// the peer `to` can take them as a delayed append of the last leader.
+fn missed_entries(node: &RaftNode, to: u64, applied: u64, halt: &Halt) -> Option<AppendRequest> {
+    let id_at = |index: u64| entry_to_pb(node.log.read(index, index + 1, 0).ok()?.first()?).id;
+    let failed = id_at(halt.index).filter(|it| applied + 1 < it.index)?;
+    let author = Vote {
+        term: failed.term,
+        node: failed.node,
+        committed: true,
+    };
+    let vote = Some(vote_to_pb(&node.raft_metrics().vote))
+        .filter(|it| it.committed)
+        .unwrap_or(author);
+    let previous = id_at(applied).filter(|_| vote.node != to)?;
+    let entries = Vec::from_iter(
+        node.log
+            .read(applied + 1, halt.index, MAX_APPEND_BYTES)
+            .ok()?
+            .iter()
+            .map(entry_to_pb),
+    );
+    Some(AppendRequest {
+        vote: Some(vote),
+        previous: Some(previous),
+        committed: entries.last()?.id,
+        entries,
+        ..Default::default()
+    })
 }

@@ -58,6 +58,8 @@ pub(crate) enum LogState {
     Undecided,
     /// No quorum is known to get past the entry, whether or not this node does.
     Stuck(Halt),
+    /// Like `Stuck`, but a halted peer serves newer state than this node has.
+    Lagging(Halt),
     /// A quorum continues without this node.
     LeftBehind(Halt),
 }
@@ -160,7 +162,7 @@ impl RaftNode {
     /// Returns the entry that stops this node's writes.
     pub fn blocking_entry(&self) -> Option<Halt> {
         match &*self.log_state.borrow() {
-            LogState::Stuck(halt) => Some(halt.clone()),
+            LogState::Stuck(halt) | LogState::Lagging(halt) => Some(halt.clone()),
             _ => self.state.halt().borrow().clone(),
         }
     }

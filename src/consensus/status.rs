@@ -146,7 +146,7 @@ impl Metadata {
     }
 
     /// Fails with the reason if another lineage with a quorum lists the address of a member, or if a
-    /// quorum may be continuing without this halted node.
+    /// halted log has left this node behind the others.
     pub(crate) fn check_not_displaced(&self) -> Result<(), &'static str> {
         if self.inner.node.peers.is_displaced() {
             return Err(DISPLACED);
@@ -155,6 +155,7 @@ impl Metadata {
             LogState::Undecided | LogState::LeftBehind(_) => {
                 Err("this node cannot apply a log entry")
             }
+            LogState::Lagging(_) => Err("this node lacks changes from before the log halted"),
             LogState::Running | LogState::Stuck(_) => Ok(()),
         }
     }

@@ -69,4 +69,7 @@ pub(crate) struct ServiceReport {
     pub logins_need_quorum: bool,
     pub halt: Option<Halt>,
     pub has_lease: bool,
+    pub serves_pulls: bool,
+    /// Whether this node knows that a halted log stops its writes.
+    pub is_stuck: bool,
 }

@@ -214,7 +214,8 @@ impl Monitor {
         NodeReport {
             has_tls: self.api.has_registry_tls,
             is_halted: self.api.metadata.check_not_halted().is_err()
-                && self.api.metadata.check_not_displaced().is_ok(),
+                && (self.api.metadata.halt().is_none()
+                    || self.api.metadata.check_not_displaced().is_ok()),
             ..self
                 .verifier
                 .report(&self.region, without_writes.as_secs(), now())

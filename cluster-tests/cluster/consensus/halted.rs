@@ -119,7 +119,8 @@ async fn assert_stuck(fleet: &Fleet, i: usize, revoked: &str) {
 async fn halt(fault: &str, faulty: usize) -> Fleet {
     let (mut fleet, revoked) = start(fault, faulty).await;
     let is_done = Arc::new(AtomicBool::new(false));
-    let pulls = tokio::spawn(pull_continuously(
+    let mut pulls = tokio::task::JoinSet::new();
+    pulls.spawn(pull_continuously(
         [0, 1, 2].map(|i| fleet.client(i)),
         is_done.clone(),
     ));
@@ -142,7 +143,7 @@ async fn halt(fault: &str, faulty: usize) -> Fleet {
         503
     );
     is_done.store(true, Ordering::Relaxed);
-    let longest = pulls.await.unwrap();
+    let longest = pulls.join_all().await[0];
     println!("the longest time without a pull was {longest:?}");
     assert!(longest < Duration::from_secs(5));
     fleet
@@ -267,4 +268,25 @@ async fn a_node_that_halts_alone_leaves_the_load_balancer() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returning_node_gets_the_changes_from_before_the_halt() {
+    let (mut fleet, _) = start("FAIL", 3).await;
+    let revoked = token(&fleet.client(0), "gone", &["app:pull"]).await;
+    fleet.nodes.remove(&2);
+    fleet.run(0, "token revoke gone").await;
+    assert_eq!(
+        [push(&fleet, 0, "v2").await, push(&fleet, 0, "bad").await],
+        [201, 503]
+    );
+    assert_stuck(&fleet, 1, &revoked).await;
+    fleet.start(2);
+    assert_stuck(&fleet, 2, &revoked).await;
+    fleet
+        .client(2)
+        .pull("app", "v2", &Image::small("v2"))
+        .await
+        .unwrap();
+    install_fix(&mut fleet).await;
 }

@@ -369,7 +369,9 @@ impl StatusInputs {
         let problem = match region.active_node_state() {
             _ if region.state != State::Up => return None,
             State::Unreachable => "is unreachable, and no standby has taken over",
-            _ if self.nodes.iter().any(lacks_inventory) => "has not finished its blob inventory",
+            _ if self.nodes.iter().any(lacks_inventory) && self.halt_reason().is_none() => {
+                "has not finished its blob inventory"
+            }
             _ => return None,
         };
         Some(format!(

@@ -40,8 +40,18 @@ impl StatusInputs {
         let halted = self.nodes.iter().filter(|it| self.is_halted(it.id));
         let regions =
             Vec::from_iter(BTreeSet::from_iter(halted.map(|it| it.region.as_str()))).join(", ");
+        let lagging = self
+            .statuses
+            .iter()
+            .filter(|(_, it)| it.applied + 1 < halt.index);
+        let lagging = String::from_iter(lagging.map(|(id, _)| {
+            format!(
+                "; {} lacks earlier changes, which may include revocations",
+                self.name_of(*id)
+            )
+        }));
         Some(format!(
-            "the log has halted in {regions}, because {halt}; {HALT_REMEDY}"
+            "the log has halted in {regions}, because {halt}{lagging}; {HALT_REMEDY}"
         ))
     }
 
