@@ -125,6 +125,9 @@ impl Metadata {
     /// Returns a snapshot of the current state for a backup, and builds one if necessary. It is
     /// marked as stale if the leader cannot confirm that the state is up to date.
     pub async fn take_snapshot(&self, timeout: Duration) -> Result<OpenSnapshot, Error> {
+        if self.inner.node.state.is_halted() {
+            self.inner.node.check_not_halted()?;
+        }
         backup::take_snapshot(&self.inner.node, &self.inner.reads, timeout).await
     }
 
@@ -238,8 +241,8 @@ impl Metadata {
         Ok(Ok(()))
     }
 
-    /// Returns the write path, whose outcomes include refusals. Only the `compat` module writes
-    /// through it directly.
+    /// Returns the write path, whose outcomes include refusals. Only for the deprecated API in the
+    /// `compat` module.
     pub(crate) fn write_path(&self) -> &Arc<WritePath> {
         &self.inner.writes
     }

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::consensus::error::Error;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::TypeConfig;
 use crate::consensus::snapshot::free_space;
@@ -159,12 +160,17 @@ impl RaftNode {
         self.volume.is_stalled() || self.state.is_halted()
     }
 
-    /// Returns the entry that stops this node's writes.
-    pub fn blocking_entry(&self) -> Option<Halt> {
-        match &*self.log_state.borrow() {
+    /// Fails if this node, or too many others for a quorum, cannot apply a log entry.
+    pub fn check_not_halted(&self) -> Result<(), Error> {
+        let halt = match &*self.log_state.borrow() {
             LogState::Stuck(halt) | LogState::Lagging(halt) => Some(halt.clone()),
             _ => self.state.halt().borrow().clone(),
-        }
+        };
+        halt.map_or(Ok(()), |halt| {
+            Err(Error::Unavailable(format!(
+                "writes have stopped, because {halt}; see `roadstead status`"
+            )))
+        })
     }
 
     /// Returns a copy of openraft's current metrics.

@@ -248,7 +248,7 @@ impl ReadPath {
     fn unconfirmable_reason(&self) -> Option<&'static str> {
         if self.node.volume.is_stalled() {
             Some("its metadata volume is stalled")
-        } else if self.node.blocking_entry().is_some() {
+        } else if self.node.check_not_halted().is_err() {
             Some("a log entry cannot be applied")
         } else if self.has_outlasted_failover() && !self.may_reach_majority() {
             Some("it has no contact with a quorum")
@@ -296,6 +296,7 @@ impl ReadPath {
         let mut held_request = None;
         loop {
             leader.mark_unchanged();
+            self.node.check_not_halted()?;
             if let Some(reason) = self.unconfirmable_reason() {
                 return Err(Error::Unavailable(format!(
                     "the leader cannot confirm this read for this node, because {reason}; use \

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::consensus::error::Error;
 use crate::consensus::handle::Metadata;
 use crate::consensus::node::{LogState, member_nodes, progress};
 use crate::consensus::write::DISPLACED;
@@ -160,6 +161,11 @@ impl Metadata {
         }
     }
 
+    /// Like [`Self::check_not_halted`], with an error that names the entry.
+    pub(crate) fn check_writes(&self) -> Result<(), Error> {
+        self.inner.node.check_not_halted()
+    }
+
     /// Returns the log entry that this node cannot apply.
     pub(crate) fn halt(&self) -> Option<Halt> {
         self.inner.node.state.halt().borrow().clone()
@@ -167,8 +173,7 @@ impl Metadata {
 
     /// Fails if this node, or too many others for a quorum, cannot apply a log entry.
     pub(crate) fn check_not_halted(&self) -> Result<(), &'static str> {
-        self.write_path()
-            .check_not_halted()
+        self.check_writes()
             .map_err(|_| "a log entry cannot be applied; see `roadstead status`")
     }
 

@@ -152,17 +152,8 @@ impl WritePath {
         self.node.tasks.run_to_completion(write).await
     }
 
-    pub fn check_not_halted(&self) -> Result<(), Error> {
-        let refuse = |halt| {
-            Err(Error::Unavailable(format!(
-                "writes have stopped, because {halt}; see `roadstead status`"
-            )))
-        };
-        self.node.blocking_entry().map_or(Ok(()), refuse)
-    }
-
     async fn run(self: Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
-        self.check_not_halted()?;
+        self.node.check_not_halted()?;
         // Another node could commit the write, but this node could not apply it.
         let booted = self.node.volume.guard(self.wait_for_boot(budget)).await;
         booted.map_err(|_| stalled())??;
@@ -218,7 +209,7 @@ impl WritePath {
         let result = match proposed {
             Some(result) => result,
             None if request.sent => Err(Error::OutcomeUnknown),
-            None => self.check_not_halted().and(Err(stalled())),
+            None => self.node.check_not_halted().and(Err(stalled())),
         };
         let seconds = started_at.elapsed().as_secs_f64();
         self.node.metrics.write_seconds.observe(seconds);

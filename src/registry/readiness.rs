@@ -35,7 +35,7 @@ impl Registry {
 
     /// Fails if no write can succeed, so that a client does not upload its layers first.
     pub(crate) fn check_writes(&self) -> Result<(), Error> {
-        Ok(self.metadata().write_path().check_not_halted()?)
+        Ok(self.metadata().check_writes()?)
     }
 
     /// Returns whether a client is sending an upload to this node, or is between two requests of one.

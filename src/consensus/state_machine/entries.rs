@@ -115,7 +115,18 @@ pub fn describe_change(entry: &pb::Entry) -> Option<String> {
         Body::PutAccount(it) => format!("change of account {}", it.name),
         Body::RotateSecret(it) => format!("new secret of {}", it.name),
         Body::SetPassword(it) => format!("new password of {}", it.name),
-        Body::SetGrant(it) => format!("change of the grants of {}{}", it.account, it.group),
+        Body::SetGrant(it) => {
+            let grant = it.grant.as_ref()?;
+            let action = if grant.rights == 0 {
+                "removal"
+            } else {
+                "change"
+            };
+            format!(
+                "{action} of the grant on {} of {}{}",
+                grant.pattern, it.account, it.group
+            )
+        }
         Body::SetNetworks(it) => format!("change of the networks of {}{}", it.account, it.prefix),
         Body::SetMember(it) => format!("change of {} in group {}", it.account, it.group),
         Body::RemoveGroup(it) => format!("removal of group {}", it.name),

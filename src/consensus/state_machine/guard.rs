@@ -64,7 +64,7 @@ pub fn apply(
     });
     let cause = match result {
         Ok(Err(ApplyError::Io(error))) if error.raw_os_error().is_none() => {
-            error.kind().to_string()
+            format!("the state machine failed ({})", error.kind())
         }
         Ok(result) => return result.map(Ok),
         Err(location) => format!("panic at {location}"),
