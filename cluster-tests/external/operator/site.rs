@@ -159,6 +159,7 @@ impl Site {
     }
 
     pub async fn pass_drill(&self) {
+        self.until(0, "verify --blobs", "").await;
         let servers = Vec::from_iter(
             self.fleet.ports[..3]
                 .iter()

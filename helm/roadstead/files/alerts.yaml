@@ -87,11 +87,11 @@ alerts:
       summary: A prefix uses at least 85% of a quota
       description: Pushes to it are refused once the quota is reached. Run `roadstead usage`.
   - alert: RoadsteadBlobLost
-    expr: roadstead_scrub_lost > 0
+    expr: roadstead_scrub_lost > 0 or min_over_time(roadstead_blobs_lost[5m]) > 0
     labels: {severity: critical}
     annotations:
       summary: Some blobs have no intact replica in any region
-      description: Run `roadstead scrub report` to list the affected images, then push them again.
+      description: Run `roadstead risk` to list the affected images, then push them again.
   - alert: RoadsteadStatesDiffer
     expr: roadstead_state_differs > 0
     for: 5m

@@ -23,6 +23,7 @@ use crate::api::types::{
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
+use crate::util::disk_io::may_block;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -75,7 +76,8 @@ async fn blobs(State(api): State<Api>) -> ApiResult<BlobVerification> {
 /// as missing, because the metadata no longer lists any node as storing them (`holders`).
 fn blobs_without_replica(api: &Api) -> io::Result<u64> {
     let view = api.metadata.view();
-    let (rules, mut placements) = (view.copy_rules()?, view.placements()?);
+    let lost = may_block(|| api.metadata.lost_blobs(usize::MAX))?;
+    let (rules, mut placements) = (view.copy_rules()?, lost.placements(&view)?);
     placements.retain(|placement| {
         placement.holders.is_empty()
             && rules

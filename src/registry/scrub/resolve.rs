@@ -135,7 +135,8 @@ impl Scrubber {
         let holders = || blob.iter().flat_map(|blob| &blob.holders);
         Ok(FindingFacts {
             is_stored_locally: is_here,
-            is_referenced: blob.as_ref().is_some_and(|blob| blob.refs > 0),
+            is_referenced: blob.as_ref().is_some_and(|blob| blob.refs > 0)
+                && (holders().next().is_some() || !view.is_only_in_bins(digest)?),
             was_replica: finding.counted,
             is_registered: holders().any(|holder| holder.node == own_id),
             has_other_holder: holders().any(|holder| holder.node != own_id),

@@ -380,6 +380,7 @@ metrics! {
     in_use_clusters_without_fallback: Gauge = "Number of Kubernetes clusters whose probes reach no second region";
     prefix_usage_bytes: Family<Vec<(&'static str, String)>, Gauge> = "Size of the blobs under each top-level prefix, if ops.usage_metrics is set";
     serving: Family<[(&'static str, &'static str); 1], Gauge<f64, AtomicU64>> = "Whether all (1), some (0.5) or none (0) of the pulls or pushes through this node can succeed";
+    blobs_lost: Gauge = "Number of blobs that an image needs and no member stores";
     halted_log_index: Family<[(&'static str, String); 1], Gauge> = "The index of the log entry that this node cannot apply";
     serving_problem: Family<[(&'static str, String); 1], Gauge> = "Whether the cause stops requests through this node, or may do so";
     expiry_timestamp_seconds: Family<[(&'static str, &'static str); 1], Gauge> = "Unix time of the earliest expiry of this kind that needs attention, or 0 if there is none";

@@ -57,6 +57,7 @@ async fn refresh(api: &Api, causes: &mut BTreeSet<String>) -> io::Result<()> {
     metrics
         .blobs_short
         .set(inputs.under_replicated.cast_signed());
+    metrics.blobs_lost.set(inputs.lost_blobs as i64);
     let expiries = inputs.all_expiries();
     for (kind, label) in ExpiryKind::ALL {
         let first_ms = expiries

@@ -67,13 +67,11 @@ impl LostBlobs {
             && self.without_replica.insert(digest.clone())
             && blob.holders.is_empty()
         {
-            for name in view.all_names(keys::links(&digest)) {
-                if keys::repository_of_bin(&name?).is_none() {
-                    self.needed.push(digest);
-                    return Ok(());
-                }
+            if view.is_only_in_bins(&digest)? {
+                self.given_up += 1;
+            } else {
+                self.needed.push(digest);
             }
-            self.given_up += 1;
         }
         Ok(())
     }
@@ -91,6 +89,15 @@ impl LostBlobs {
 }
 
 impl View {
+    pub(crate) fn is_only_in_bins(&self, digest: &Digest) -> io::Result<bool> {
+        for name in self.all_names(keys::links(digest)) {
+            if keys::repository_of_bin(&name?).is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Returns whether `digest` is lost, and every member has checked its files.
     pub(crate) fn is_blob_lost(&self, digest: &Digest) -> io::Result<bool> {
         Ok(self
