@@ -89,6 +89,23 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
             "to be deleted with all their tags and platforms:\n{}",
             render_incomplete(&listed)
         ))?;
+        for name in listed.incomplete_images.keys() {
+            let lines = match request(client, name, None).await {
+                Ok(plan) => {
+                    let names = plan
+                        .response
+                        .manifests
+                        .iter()
+                        .map(|it| format!("{}@{it}", plan.response.repository));
+                    names
+                        .filter(|it| !listed.incomplete_images.contains_key(it))
+                        .map(|it| format!("  {it}  (an intact platform or attachment)\n"))
+                        .collect()
+                }
+                Err(failure) => format!("  {name} is protected for now: {}\n", failure.message()),
+            };
+            output::print(&lines)?;
+        }
     }
     if args.dry_run {
         return show(false, "dry run: nothing was deleted");
@@ -121,7 +138,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
             _ if has_deleted => {}
             Some(failure) => {
                 return Err(failure.with_next_step(
-                    "the other images were deleted; resolve the cause, and run this command again",
+                    format!("{} incomplete image(s) remain, and `--dry-run` says why; lift their protection, and run this command again", current.len()),
                 ));
             }
             None if current.is_empty() => {
