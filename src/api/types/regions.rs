@@ -227,6 +227,9 @@ pub(crate) struct RegionList {
     pub regions: Vec<RegionMember>,
     #[serde(default)]
     pub pending_joins: Vec<PendingJoin>,
+    /// The regions that await their replacement.
+    #[serde(default)]
+    pub awaited: Vec<String>,
     /// The URLs under which each region that responds serves clients. Empty unless the caller has `*:admin`.
     #[serde(default)]
     pub registry_urls: std::collections::BTreeMap<String, Vec<String>>,

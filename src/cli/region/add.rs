@@ -14,6 +14,7 @@ use reqwest::Method;
 
 use crate::api::types::{
     CanceledJoin, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
+    RegionList,
 };
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
@@ -187,7 +188,21 @@ async fn set_on_unmet(client: &Client, on_unmet: OnUnmet) -> Result<(), Failure>
 }
 
 /// Revokes the join tokens for `region`.
-pub async fn cancel(region: &RegionName, client: &Client, format: Format) -> Result<(), Failure> {
+pub async fn cancel(
+    region: &RegionName,
+    yes: bool,
+    client: &Client,
+    format: Format,
+) -> Result<(), Failure> {
+    let list: RegionList = client.get("/api/v1/regions").await?;
+    if list.awaited.contains(&region.to_string()) {
+        output::eprint(&format!(
+            "warning: this ends the wait for {region}, so pushes that needed it are acknowledged with fewer replicas\n"
+        ));
+        if output::is_interactive() && !output::confirm("Give up waiting?", yes)? {
+            return Ok(());
+        }
+    }
     let path = format!("/api/v1/regions/{region}/join-token");
     let canceled: CanceledJoin = client.call(Method::DELETE, &path).await?;
     format.show(&canceled, |canceled| {

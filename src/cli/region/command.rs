@@ -56,6 +56,9 @@ pub enum Command {
     CancelAdd {
         /// Region name
         region: RegionName,
+        /// Skip the prompt that a terminal gets for a region that awaits its replacement
+        #[arg(long)]
+        yes: bool,
     },
     /// Drain a region
     ///
@@ -172,7 +175,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let headline = format!("removing node {node} from {region}\n");
             show_change(&changed, &headline, next_step, format)
         }
-        Command::CancelAdd { region } => add::cancel(&region, &client, format).await,
+        Command::CancelAdd { region, yes } => add::cancel(&region, yes, &client, format).await,
         Command::Drain {
             region,
             grace,

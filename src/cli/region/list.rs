@@ -41,7 +41,11 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
                 "-",
                 "-",
                 "-",
-                join.progress(),
+                if regions.awaited.contains(&join.region) {
+                    "awaits its replacement"
+                } else {
+                    join.progress()
+                },
             ];
             cells.map(str::to_owned).to_vec()
         });

@@ -61,6 +61,11 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
         registry_urls,
         remote_regions: api.metadata.view().remote_regions()?,
         pending_joins: inputs.pending_joins,
+        awaited: inputs
+            .awaited
+            .iter()
+            .map(|it| it.region.to_string())
+            .collect(),
     }))
 }
 

@@ -23,7 +23,19 @@ pub fn unknown_region(region: &str) -> ApiError {
 
 /// Returns the region's active node, or fails with 404 if the region is not a member.
 pub fn member_node(api: &Api, region: &str) -> Result<NodeInfo, ApiError> {
-    active_node(api, region)?.ok_or_else(|| unknown_region(region))
+    let is_awaited = api
+        .metadata
+        .view()
+        .awaited_nodes()?
+        .iter()
+        .any(|it| it.region.as_str() == region);
+    active_node(api, region)?.ok_or_else(|| match is_awaited {
+        true => ApiError::unknown(
+            format!("region {region:?} is not a member while it awaits its replacement"),
+            "start its new node, or give up with `roadstead region cancel-add`",
+        ),
+        false => unknown_region(region),
+    })
 }
 
 /// Counts the links (uploaded blobs that no manifest references yet) and the uploads that exist
