@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok};
+use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
 use crate::harness::wait::eventually;
 
@@ -90,4 +91,34 @@ async fn a_node_ends_only_its_own_successful_turn() {
         .await,
     );
     assert_eq!(current().await, "maintenance-r1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_halted_node_tells_its_hook_and_prometheus() {
+    let mut cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__FAIL_APPLY_TAG", "bad")]).await;
+    cluster.allow_error("cannot be applied");
+    let (client, ops, address) = (
+        cluster.client(0),
+        Client::new(&cluster.ops(0)),
+        cluster.registry(0),
+    );
+    roll_out(&mut cluster, "a", &address, "accepted").await;
+    assert_eq!(
+        client
+            .push("app", "bad", &Image::small("bad"))
+            .await
+            .unwrap(),
+        503
+    );
+    eventually("the hook needs no turn", TIMEOUT, || async {
+        (ops.json("/rollout").await.unwrap()["is_halted"] == true).then_some(())
+    })
+    .await;
+    assert_eq!(
+        client.get("/healthz?for=rollout").await.unwrap().status(),
+        200
+    );
+    let metrics = ops.get("/metrics").await.unwrap().text().await.unwrap();
+    assert!(metrics.contains(r#"roadstead_halted_log_index{kind="PutManifest"}"#));
 }
