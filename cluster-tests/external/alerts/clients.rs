@@ -311,7 +311,8 @@ async fn drills_restarts_probes_and_logins_raise_no_critical_alert() {
         .unwrap();
     let robot = expect_success(&cli(&cluster, "robot create drills --grant *:admin -o json").await);
     let clients = [0, 1, 2].map(|i| cluster.client(i));
-    let traffic = tokio::spawn(async move {
+    let mut traffic = tokio::task::JoinSet::new();
+    traffic.spawn(async move {
         let mut pace = tokio::time::interval(Duration::from_millis(100));
         for admin in clients.iter().cycle() {
             pace.tick().await;
@@ -343,7 +344,7 @@ async fn drills_restarts_probes_and_logins_raise_no_critical_alert() {
         cluster.run(i);
         cluster.wait_healthy(TIMEOUT).await;
     }
-    traffic.abort();
+    traffic.abort_all();
     for (severity, has_fired) in [("warning", true), ("critical", false)] {
         let query = format!(
             "query?query=max_over_time(ALERTS{{alertstate='firing',severity='{severity}'}}[1h])"
