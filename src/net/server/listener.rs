@@ -20,7 +20,7 @@ use crate::net::server::serve;
 use crate::util::tasks::Tasks;
 
 /// The number of connections that may wait to be accepted.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
 
 /// A running listener and the tasks that serve its connections.
 pub struct Server {
@@ -69,12 +69,12 @@ impl ListenError {
 ///
 /// `[::]` accepts both IP families, or only IPv4 on a machine without IPv6.
 pub async fn bind(name: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
-    let bound = if address.ip() != Ipv6Addr::UNSPECIFIED {
-        TcpListener::bind(address).await
-    } else if let Ok(socket) = TcpSocket::new_v6() {
-        listen_on_both_families(socket, address)
-    } else {
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+    let bound = match address.is_ipv6().then(TcpSocket::new_v6) {
+        Some(Err(_)) if address.ip().is_unspecified() => listen(
+            TcpSocket::new_v4(),
+            (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+        ),
+        socket => listen(socket.unwrap_or_else(TcpSocket::new_v4), address),
     };
     bound.map_err(|source| ListenError {
         name,
@@ -83,9 +83,12 @@ pub async fn bind(name: &'static str, address: SocketAddr) -> Result<TcpListener
     })
 }
 
-fn listen_on_both_families(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
-    // The default depends on `net.ipv6.bindv6only`.
-    SockRef::from(&socket).set_only_v6(false)?;
+fn listen(socket: io::Result<TcpSocket>, address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        // The default depends on `net.ipv6.bindv6only`.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -281,6 +284,20 @@ impl AcceptLoop {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn every_kind_of_address_queues_a_burst_of_connections() {
+        for address in ["127.0.0.1:0", "[::1]:0"] {
+            let listener = bind("test", address.parse().unwrap()).await.unwrap();
+            for _ in 0..300 {
+                let connect = TcpStream::connect(listener.local_addr().unwrap());
+                tokio::time::timeout(Duration::from_secs(30), connect)
+                    .await
+                    .unwrap()
+                    .unwrap();
+            }
+        }
+    }
 
     #[tokio::test]
     async fn wildcard_accepts_both_families_and_reports_plain_addresses() {
