@@ -170,14 +170,27 @@ impl Login {
             return found.ok_or(Denied::Wrong);
         }
         // Unknown names also go through the throttle and the slow hash.
-        let _permit = self
-            .inner
-            .throttle
-            .wait(name, client)
-            .await
-            .ok_or(Denied::Busy)?;
-        let hash = stored.map(|(_, hash)| hash);
-        let is_correct = self.inner.passwords.check(hash, password).await?;
+        let throttle = || {
+            self.inner
+                .throttle
+                .wait(name, client)
+                .map(|permit| permit.ok_or(Denied::Busy))
+        };
+        let (hash, passwords) = (stored.map(|(_, hash)| hash), &self.inner.passwords);
+        let mut permit = None;
+        let check = async {
+            permit = Some(throttle().await?);
+            Ok::<_, Denied>(passwords.check(hash, password).await?)
+        };
+        let is_correct = *passwords
+            .attempt(name, hash, password)
+            .get_or_try_init(|| check)
+            .await?;
+        // A shared failure saves the hash, but not the client's delay.
+        let _permit = match permit {
+            None if !is_correct => Some(throttle().await?),
+            permit => permit,
+        };
         let principal = match (is_correct, stored) {
             (true, Some((account, _))) => self.password_principal(account)?,
             // Only user accounts can come from LDAP.

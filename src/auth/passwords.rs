@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::num::NonZeroU32;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use argon2::password_hash::phc::PasswordHash;
@@ -16,10 +16,11 @@ use aws_lc_rs::{hmac, pbkdf2};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use secrecy::{ExposeSecret, SecretString};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use crate::util::expiring::make_room;
+use crate::util::per_client::PerKey;
 use crate::util::tasks::Tasks;
 
 /// Each check uses 19 MiB and about 20 ms of CPU, with OWASP's recommended Argon2id parameters.
@@ -40,6 +41,7 @@ pub struct Passwords {
     key: hmac::Key,
     /// The time of each recent successful check, by cache key.
     cache: Mutex<HashMap<[u8; 32], Instant>>,
+    attempts: PerKey<[u8; 32], OnceCell<bool>>,
 }
 
 /// Hashes `password` with Argon2id and a random salt, and returns a PHC string.
@@ -138,6 +140,7 @@ impl Passwords {
             permits: Semaphore::new(MAX_CONCURRENT_CHECKS),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random),
             cache: Mutex::default(),
+            attempts: PerKey::new(),
         }
     }
 
@@ -149,6 +152,20 @@ impl Passwords {
         let mut cache_key = [0; 32];
         cache_key.copy_from_slice(context.sign().as_ref());
         cache_key
+    }
+
+    /// Returns the cell in which concurrent, identical logins share whether the password matches `stored`.
+    /// The key includes the name, so that unknown users share no more than known ones.
+    pub(super) fn attempt(
+        &self,
+        name: &str,
+        stored: Option<&str>,
+        password: &SecretString,
+    ) -> Arc<OnceCell<bool>> {
+        self.attempts.get_or(
+            self.cache_key(&format!("{name:?}{stored:?}"), password),
+            OnceCell::new,
+        )
     }
 
     /// Returns whether `password` was recently verified against the hash `stored`.
