@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::future::ready;
 use futures_util::{Stream, stream};
-use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, mpsc};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
 use crate::blobs::disk::blob;
 use crate::blobs::disk::blob::{Blob, Durability};
@@ -55,9 +55,6 @@ pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// The number of locks for downloads into the cache, which also limits their concurrency.
 const FILL_LOCK_COUNT: usize = 32;
-/// The number of downloaded chunks (128 MiB in total) that may wait in memory for their readers.
-/// Further chunks are read back from disk.
-const MAX_BUFFERED_CHUNKS: usize = 256;
 /// The capacity of the [`BadCopy`] channel. Reports that do not fit are left to an inventory.
 const MAX_PENDING_REPORTS: usize = 1024;
 
@@ -86,8 +83,6 @@ pub(super) struct Inner {
     /// For each shard, whether this process has synced the entry of the shard's directory.
     pub(super) synced_shards: [AtomicBool; SHARD_COUNT],
     fill_locks: Vec<Arc<Mutex<()>>>,
-    /// Limits the downloaded chunks that are held in memory.
-    pub(super) buffer_permits: Arc<Semaphore>,
     pub(super) suspects: Suspects,
     staging: Staging,
     pins: Pins,
@@ -187,7 +182,6 @@ impl BlobStore {
             is_reconciled: AtomicBool::new(false),
             synced_shards: std::array::from_fn(|_| AtomicBool::new(false)),
             fill_locks: (0..FILL_LOCK_COUNT).map(|_| Arc::default()).collect(),
-            buffer_permits: Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS)),
             staging: Staging::new(root.join("staging"), &volume),
             volume,
             pins: Pins::new(startup.tuning.receipt_ttl_ms),

@@ -23,6 +23,7 @@ pub mod tasks;
 pub mod telemetry;
 pub(crate) mod terminal;
 pub mod traces;
+pub(crate) mod transfer_budget;
 pub(crate) mod tuning;
 pub(crate) mod unix_socket;
 pub mod volume;

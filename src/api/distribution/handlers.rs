@@ -23,6 +23,7 @@ use crate::registry::{
     DRAINING, ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
 };
 use crate::util::budget::Budget;
+use crate::util::transfer_budget::TRANSFERS;
 
 pub(super) type HandlerResult = Result<Response, Failure>;
 
@@ -372,7 +373,8 @@ pub(super) async fn get_blob(
         .open_blob(digest, requested, Budget::default())
         .await?;
     let length = blob.range.end - blob.range.start;
-    let mut response = with_blob_headers(Response::new(Body::from_stream(blob.body)), length);
+    let body = TRANSFERS.meter(repository.actor(), length, blob.body);
+    let mut response = with_blob_headers(Response::new(Body::from_stream(body)), length);
     if requested.is_some() && blob.size > 0 {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let (first, last) = (blob.range.start, blob.range.end - 1);

@@ -15,6 +15,7 @@ use crate::api::distribution::error::Failure;
 use crate::api::distribution::headers;
 use crate::model::oci::Digest;
 use crate::registry::{BlobBody, Repository};
+use crate::util::transfer_budget::TRANSFERS;
 
 /// Returns the boundary and headers that precede one part.
 fn part_header(boundary: &str, range: &Range<u64>, size: u64) -> String {
@@ -42,6 +43,7 @@ pub async fn byteranges_response(
         part_header.len() as u64 + (range.end - range.start)
     });
     let length = part_lengths.sum::<u64>() + terminator.len() as u64;
+    let account = repository.actor().to_owned();
     let mut rest = repository.open_ranges(digest.clone(), ranges).await;
     let first = rest.next().await.transpose()?;
     let source = first
@@ -62,7 +64,8 @@ pub async fn byteranges_response(
             Err(error) => stream::once(async { Err(error) }).boxed(),
         });
     let terminator = stream::once(async { Ok(Bytes::from(terminator)) });
-    let mut response = Response::new(Body::from_stream(parts.chain(terminator)));
+    let body = TRANSFERS.meter(&account, length, parts.chain(terminator).boxed());
+    let mut response = Response::new(Body::from_stream(body));
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     let response_headers = response.headers_mut();
     response_headers.insert(header::CONTENT_TYPE, headers::value(content_type));

@@ -29,6 +29,7 @@ use crate::api::peer::uploads::with_idle_timeout;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::net::peers::{BASE_HEADER, SIZE_HEADER};
 use crate::registry::{Error, FramesRequest, MAX_CANDIDATES, Registry};
+use crate::util::transfer_budget::TRANSFERS;
 
 /// The minimum time between two progress reports of one transfer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
@@ -105,7 +106,10 @@ async fn read(
         (HeaderName::from_static(SIZE_HEADER), size.to_string()),
         (header::CONTENT_LENGTH, length.to_string()),
     ];
-    Ok((headers, Body::from_stream(body)))
+    Ok((
+        headers,
+        Body::from_stream(TRANSFERS.meter("", length, body)),
+    ))
 }
 
 #[derive(Deserialize)]

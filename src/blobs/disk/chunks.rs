@@ -1,7 +1,8 @@
 //! Reads a range of a blob file in verified chunks.
 //!
 //! Data in the page cache is read by the task that sends it, into buffers that are still in the CPU's
-//! cache. After the first miss, a blocking thread reads one chunk ahead instead.
+//! cache. After the first miss, a blocking thread reads one chunk ahead instead. While the transfer
+//! budget is tight, no buffer is kept and nothing is read ahead.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
 use crate::blobs::disk::blob::{Blob, chunk_end};
+use crate::util::transfer_budget::TRANSFERS;
 
 const CACHED_CHUNK_BYTES: u64 = 256 << 10;
 const DISK_CHUNK_BYTES: u64 = 512 << 10;
@@ -48,24 +50,29 @@ impl Chunks {
             return Ok(None);
         };
         self.sent.clear();
-        self.ahead = self.start_read();
+        if !TRANSFERS.is_tight() {
+            self.ahead = self.start_read();
+        }
         read.await?.map(Some)
     }
 
     fn next_range(&self, max_len: u64) -> Option<Range<u64>> {
         let Range { start, end } = self.rest;
-        (start < end).then(|| start..end.min(chunk_end(start, max_len)))
+        (start < end).then(|| start..end.min(chunk_end(start, TRANSFERS.chunk_bytes(max_len))))
     }
 
     fn read_cached(&mut self) -> Option<Bytes> {
         let range = self.next_range(CACHED_CHUNK_BYTES)?;
-        let mut buffer = BytesMut::new();
+        let (mut buffer, is_tight) = (BytesMut::new(), TRANSFERS.is_tight());
+        if is_tight {
+            self.sent.clear();
+        }
         if self.sent.len() == MAX_BUFFERS || self.sent.front().is_some_and(Bytes::is_unique) {
             buffer = self.sent.pop_front()?.try_into_mut().unwrap_or_default();
         }
         let chunk = self.blob.try_read(&range, buffer)?;
         self.rest.start = range.end;
-        self.sent.push_back(chunk.clone());
+        self.sent.extend((!is_tight).then(|| chunk.clone()));
         Some(chunk)
     }
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::{fs, io};
 
 use bytes::Bytes;
-use futures_util::future::ready;
-use futures_util::{StreamExt, stream};
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt, StreamExt, stream};
 use reqwest::Url;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -25,6 +25,7 @@ use crate::model::oci::{Digest, Digester};
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
+use crate::util::transfer_budget::TRANSFERS;
 use crate::util::volume::Stalled;
 
 /// Downloads are aligned to this size, which makes it the smallest range that is fetched.
@@ -145,11 +146,6 @@ impl BlobStore {
         blob: Arc<Blob>,
         range: Range<u64>,
     ) -> ByteStream {
-        let file = blob.clone();
-        let find_hole = move |chunk: Range<u64>| {
-            let file = file.clone();
-            async move { (is_hole(&file, &chunk).await, chunk) }
-        };
         let reader = Arc::new(Reader {
             cached: Arc::new(CachedBlob {
                 store: self.clone(),
@@ -160,22 +156,30 @@ impl BlobStore {
             end: range.end,
             read_ahead: Mutex::default(),
         });
-        let read = move |(is_hole, chunk)| {
-            let reader = reader.clone();
-            async move { reader.read_chunk(chunk, is_hole).await }
-        };
-        let mut has_failed = false;
-        let until_first_error = move |read: &io::Result<Bytes>| {
-            let should_continue = !has_failed;
-            has_failed = read.is_err();
-            ready(should_continue)
-        };
-        // Holes are found one at a time, so that the chunks start their downloads in order.
-        let bytes = stream::iter(split_range(range, CHUNK_BYTES))
-            .then(find_hole)
-            .map(read)
-            .buffered(MAX_CONCURRENT_CHUNKS);
-        Box::pin(bytes.take_while(until_first_error))
+        let start = (reader, range, FuturesOrdered::new());
+        Box::pin(stream::try_unfold(
+            start,
+            |(reader, mut rest, mut reads)| async move {
+                let depth = if TRANSFERS.is_tight() {
+                    1
+                } else {
+                    MAX_CONCURRENT_CHUNKS
+                };
+                while reads.len() < depth
+                    && !rest.is_empty()
+                    && let Some(chunk) =
+                        split_range(rest.clone(), TRANSFERS.chunk_bytes(CHUNK_BYTES)).next()
+                {
+                    rest.start = chunk.end;
+                    // Holes are found one at a time, so that the chunks start their downloads in order.
+                    let is_hole = is_hole(&reader.cached.blob, &chunk).await;
+                    let reader = reader.clone();
+                    reads.push_back(async move { reader.read_chunk(chunk, is_hole).await }.boxed());
+                }
+                let bytes: Option<Bytes> = reads.next().await.transpose()?;
+                Ok(bytes.map(|bytes| (bytes, (reader, rest, reads))))
+            },
+        ))
     }
 
     /// Returns a presigned URL from which a client can download the blob. Returns `None` if
@@ -229,7 +233,13 @@ struct ReadAhead {
 /// Returns `range` of a blob, given `bytes` that begin at offset `start`.
 fn slice_range(bytes: &Bytes, start: u64, range: &Range<u64>) -> io::Result<Bytes> {
     let at = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
-    Ok(bytes.slice(at(range.start)?..at(range.end)?))
+    let slice = bytes.slice(at(range.start)?..at(range.end)?);
+    // A slice would keep the whole buffer alive.
+    Ok(if TRANSFERS.is_tight() {
+        Bytes::copy_from_slice(&slice)
+    } else {
+        slice
+    })
 }
 
 impl Reader {
@@ -348,8 +358,8 @@ impl CachedBlob {
                     .next(chunk.end - chunk.start);
                 self.verify_and_cache(chunk.start, next.await?).await?
             };
-            let permit = self.store.inner.buffer_permits.clone().try_acquire_owned();
-            if let (Some(reader), Ok(permit)) =
+            let permit = TRANSFERS.remote.try_reserve_spare(CHUNK_BYTES);
+            if let (Some(reader), Some(permit)) =
                 (waiting.remove(&(chunk.start / CHUNK_BYTES)), permit)
             {
                 // The reader may have been dropped.

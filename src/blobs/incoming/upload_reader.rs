@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::blobs::disk::open_file::OpenFile;
+use crate::util::disk_reads::read_cached;
 use crate::util::tasks::blocking;
 
 /// The buffer size for hashing.
@@ -63,9 +64,12 @@ impl UploadReader {
 
     /// Reads up to `max` written bytes at `offset`.
     pub async fn read_at(&self, offset: u64, max: usize) -> io::Result<Bytes> {
-        let file = self.file.clone();
+        tokio::task::consume_budget().await;
+        let (file, mut bytes) = (self.file.clone(), vec![0; max]);
+        if read_cached(&file, &mut bytes, offset) {
+            return Ok(bytes.into());
+        }
         blocking(move || {
-            let mut bytes = vec![0; max];
             let n = file.read_at(&mut bytes, offset)?;
             bytes.truncate(n);
             Ok(Bytes::from(bytes))

@@ -23,8 +23,8 @@ use crate::model::topology::NodeId;
 use crate::net::peers::connect::Io;
 use crate::net::peers::dial::{Dialer, Path};
 
-/// Maximum idle HTTP connections per node. Matches the concurrency of small blob fetches.
-const MAX_IDLE_CONNECTIONS: usize = 32;
+/// Maximum idle HTTP connections per node. Proxied reads that take turns reuse this many.
+const MAX_IDLE_CONNECTIONS: usize = 128;
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Selects one of the gRPC connections to a node. Each kind of traffic has its own, so a small call

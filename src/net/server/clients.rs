@@ -29,7 +29,7 @@ pub struct Limits {
 
 /// Default per-address limit of the registry listener.
 const DEFAULT_MAX_PER_ADDRESS: usize = 1024;
-const MAX_CONNECTIONS: usize = 4096;
+const MAX_CONNECTIONS: usize = 16_384;
 
 impl Limits {
     /// Returns the registry listener's limits. A configured `per_address` also applies to loopback.

@@ -9,7 +9,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::net::server::buffers::SendBuffer;
 use crate::net::server::socket::Socket;
+use crate::util::transfer_budget::TRANSFERS;
 
 /// A smaller write does not start a buffer, so small responses are not delayed.
 const MIN_FRAME_BYTES: usize = 16 << 10;
@@ -22,7 +24,7 @@ pub(super) struct Coalescing<S> {
     written: usize,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Coalescing<S> {
+impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> Coalescing<S> {
     pub fn new(socket: Socket<S>) -> Self {
         Coalescing {
             socket,
@@ -48,7 +50,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Coalescing<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Coalescing<S> {
+impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncRead for Coalescing<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -60,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Coalescing<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
+impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Coalescing<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -79,7 +81,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
             ready!(self.poll_send(cx))?;
         }
         if self.buffer.is_empty() {
-            if !self.socket.is_http_2() || !(MIN_FRAME_BYTES..MAX_BUFFER_BYTES / 2).contains(&len) {
+            if !self.socket.is_http_2()
+                || TRANSFERS.is_tight()
+                || !(MIN_FRAME_BYTES..MAX_BUFFER_BYTES / 2).contains(&len)
+            {
                 return Pin::new(&mut self.socket).poll_write_vectored(cx, bufs);
             }
             self.buffer.reserve_exact(MAX_BUFFER_BYTES);

@@ -5,6 +5,7 @@
 
 pub mod admin_socket;
 mod body;
+mod buffers;
 mod clients;
 mod coalesce;
 mod connection;

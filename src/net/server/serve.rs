@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -22,6 +22,7 @@ use tokio::net::TcpStream;
 use crate::model::topology::{Client, Secure};
 use crate::net::certs::ListenerTls;
 use crate::net::server::body::{RequestBody, ResponseBody, SharedBody, StreamExecutor};
+use crate::net::server::buffers::{SendBuffer, Window};
 use crate::net::server::coalesce::Coalescing;
 use crate::net::server::connection::Connection;
 use crate::net::server::frontend::CLIENT_IDLE_TIMEOUT;
@@ -32,8 +33,6 @@ use crate::net::server::socket::Socket;
 const MAX_HEAD_SIZE: usize = 32 << 10;
 /// Maximum concurrent streams per HTTP/2 connection. Proxies multiplex many clients onto one.
 const MAX_STREAMS: u32 = 128;
-/// HTTP/2 receive window, both per stream and per connection.
-const WINDOW_SIZE: u32 = 1 << 20;
 /// Maximum buffered response data per HTTP/2 stream.
 const MAX_SEND_BUFFER: usize = 128 << 10;
 /// Maximum streams that a client may reset before they are accepted. Exceeding it closes the
@@ -54,8 +53,9 @@ pub(super) async fn serve(
     mut connection: Connection,
 ) {
     let Some(tls) = tls else {
-        return serve_http(stream, router, connection).await;
+        return serve_http(stream, router, connection, Window::default()).await;
     };
+    let started_at = tokio::time::Instant::now();
     let handshake = tokio::select! {
         handshake = tls.accept(stream) => handshake,
         () = connection.stop.cancelled() => return,
@@ -63,7 +63,12 @@ pub(super) async fn serve(
     match handshake {
         Ok(stream) => {
             connection.is_secure = true;
-            serve_http(stream, router, connection).await;
+            let window = match stream.get_ref().1.alpn_protocol() {
+                // The handshake takes a round trip to the client, also through a TCP proxy.
+                Some(b"h2") => Window::for_round_trip(started_at.elapsed()),
+                _ => Window::default(),
+            };
+            serve_http(stream, router, connection, window).await;
         }
         Err(error) => {
             let client = connection.client;
@@ -73,9 +78,9 @@ pub(super) async fn serve(
 }
 
 /// Serves requests with `router` until the client disconnects or the connection times out.
-pub(super) async fn serve_http<S>(io: S, router: Routes, connection: Connection)
+pub(super) async fn serve_http<S>(io: S, router: Routes, connection: Connection, window: Window)
 where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    S: AsyncRead + AsyncWrite + SendBuffer + Send + Unpin + 'static,
 {
     let socket = Socket::new(io);
     let is_blocked = socket.write_blocked();
@@ -94,8 +99,8 @@ where
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .max_concurrent_streams(MAX_STREAMS)
-        .initial_stream_window_size(WINDOW_SIZE)
-        .initial_connection_window_size(WINDOW_SIZE)
+        .initial_stream_window_size(window.size())
+        .initial_connection_window_size(window.size())
         .max_send_buf_size(MAX_SEND_BUFFER)
         .max_header_list_size(MAX_HEAD_SIZE as u32)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
@@ -105,7 +110,10 @@ where
     let (stop, connection) = (connection.stop.child_token(), Arc::new(connection));
     let service = hyper::service::service_fn({
         let requests = requests.clone();
-        move |request| {
+        move |request: Request<Incoming>| {
+            if !request.body().is_end_stream() {
+                requests.has_uploaded.store(true, Ordering::Relaxed);
+            }
             let in_flight = requests.begin();
             handle_request(request, router.clone(), connection.clone(), in_flight)
         }
@@ -127,6 +135,12 @@ where
                 idle_for + IDLE_CHECK_INTERVAL
             };
             last_started = started;
+            // Only closing the connection returns a window that its client does not use.
+            if window.is_contended()
+                && (!idle_for.is_zero() || !requests.has_uploaded.load(Ordering::Relaxed))
+            {
+                stop.cancel();
+            }
         }
     };
     let result = tokio::select! {
@@ -150,6 +164,7 @@ where
 struct RequestCounter {
     started: AtomicU64,
     finished: AtomicU64,
+    has_uploaded: AtomicBool,
 }
 
 /// Counts a request as in flight until dropped, which happens when its response has been sent.

@@ -14,9 +14,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
+use crate::net::server::buffers::SendBuffer;
 use crate::net::server::framing::Framing;
 use crate::net::server::min_rate;
 use crate::net::server::min_rate::MinRate;
+use crate::util::transfer_budget::TRANSFERS;
 
 /// Time limit from the first byte of a request to the end of its head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +32,7 @@ const LINGER_FROM_BYTES: usize = 64 << 10;
 const INVALID_HEAD: &[u8] = b"\0\r\n\r\n";
 
 /// A client connection with framing validation, a head timeout and a minimum response rate.
-pub struct Socket<S> {
+pub(super) struct Socket<S> {
     inner: S,
     framing: Framing,
     /// Set once the client's input is rejected. Holds the injected bytes that are still to be read.
@@ -42,6 +44,7 @@ pub struct Socket<S> {
     written_at: Instant,
     /// Set once the write side has been shut down.
     linger: Option<Pin<Box<Sleep>>>,
+    is_tight: bool,
 }
 
 impl<S> Socket<S> {
@@ -56,6 +59,7 @@ impl<S> Socket<S> {
             written: 0,
             written_at: Instant::now(),
             linger: None,
+            is_tight: false,
         }
     }
 
@@ -82,6 +86,18 @@ impl<S> Socket<S> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(())
+    }
+
+    /// Returns the stream to write to, with the buffers that the transfer budget allows now.
+    fn writer(&mut self) -> Pin<&mut S>
+    where
+        S: SendBuffer + Unpin,
+    {
+        if self.is_tight != TRANSFERS.is_tight() {
+            self.is_tight = !self.is_tight;
+            self.inner.set_tight(self.is_tight);
+        }
+        Pin::new(&mut self.inner)
     }
 
     /// Records the result of a write, and fails it if the client reads too slowly.
@@ -143,14 +159,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
+impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Socket<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let socket = self.get_mut();
-        let written = Pin::new(&mut socket.inner).poll_write(cx, buf);
+        let written = socket.writer().poll_write(cx, buf);
         socket.track_write(cx, written)
     }
 
@@ -160,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let socket = self.get_mut();
-        let written = Pin::new(&mut socket.inner).poll_write_vectored(cx, bufs);
+        let written = socket.writer().poll_write_vectored(cx, bufs);
         socket.track_write(cx, written)
     }
 

@@ -95,7 +95,12 @@ fn connect_behind(router: axum::Router, capacity: usize, frontend: Frontend) -> 
         forwarded: None,
     };
     let tasks = connection.tasks.clone();
-    tasks.spawn(serve::serve_http(server, router.into(), connection));
+    tasks.spawn(serve::serve_http(
+        server,
+        router.into(),
+        connection,
+        Default::default(),
+    ));
     client
 }
 
@@ -393,4 +398,8 @@ async fn closing_connection_accepts_input_until_its_data_can_have_arrived() {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         assert_eq!(stream.write_all(b"window update").await.is_ok(), is_open);
     }
+}
+
+impl super::buffers::SendBuffer for tokio::io::DuplexStream {
+    fn set_tight(&mut self, _: bool) {}
 }

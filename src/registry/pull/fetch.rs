@@ -38,19 +38,23 @@ const MAX_SEQUENTIAL_BYTES: u64 = 1 << 20;
 const MAX_REPAIR_REPOSITORIES: usize = 4;
 
 /// Where a blob is fetched for.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Scope<'a> {
     /// The repository whose blobs may serve as the base of a delta. `None` rules out a delta.
     pub repository: Option<&'a RepositoryName>,
     /// The upstream that may supply the blob.
     pub origin: Option<&'a Origin>,
+    /// The account whose share of the transfer budget applies. Empty for this node's own reads.
+    pub account: &'a str,
 }
 
 impl<'a> Scope<'a> {
     /// Returns the scope of a fetch that is served only by other regions.
     fn of(repository: Option<&'a RepositoryName>) -> Self {
-        let origin = None;
-        Scope { repository, origin }
+        Scope {
+            repository,
+            ..Scope::default()
+        }
     }
 }
 
@@ -370,8 +374,8 @@ impl BlobFetcher {
             return Ok(false);
         };
         let scope = Scope {
-            repository: Some(&origin.repository),
             origin: Some(origin),
+            ..Scope::of(Some(&origin.repository))
         };
         self.fetch_and_wait(digest, size, Purpose::Read, scope)
             .await?;

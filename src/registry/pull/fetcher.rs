@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::blobs::{DigestLocks, RangeSet, UploadReader};
@@ -49,8 +49,6 @@ const SUSPECT_TTL: Duration = Duration::from_secs(600);
 /// How long further failed fetches of a blob are neither logged nor counted.
 const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_REPORTED_FAILURES: usize = 4096;
-/// Limits concurrent pass-throughs. Each uses a connection and up to 64 KiB of memory.
-const MAX_PASS_THROUGHS: usize = 256;
 /// The window of a link that has not been measured. It is larger than for pushes, because a client
 /// waits for every round trip of the ramp-up.
 const INITIAL_WINDOW_BYTES: u64 = 2 << 20;
@@ -232,7 +230,8 @@ impl BlobFetcher {
     }
 }
 
-/// The running fetches, the suspect holders and the pass-through permits.
+/// The running fetches and the suspect holders.
+#[derive(Default)]
 pub(crate) struct Fetches {
     running: Mutex<HashMap<Digest, Arc<Fetch>>>,
     /// Held from the decision to start a fetch until it is registered.
@@ -241,7 +240,6 @@ pub(crate) struct Fetches {
     suspects: Mutex<HashMap<(NodeId, Digest), Instant>>,
     /// When a failed fetch of each blob was last reported.
     failures: Mutex<HashMap<Digest, Instant>>,
-    pass_through_permits: Arc<Semaphore>,
 }
 
 /// A running fetch, shared by its readers.
@@ -292,7 +290,10 @@ impl Fetch {
     pub(super) fn wanted_ranges(&self) -> Vec<Range<u64>> {
         let wanted = self.wanted.borrow();
         let live = wanted.iter().filter_map(Weak::upgrade);
-        live.map(|range| range.start..range.end).collect()
+        // In a rollout, thousands of clients read the same range.
+        let mut ranges = Vec::from_iter(live.map(|range| range.start..range.end));
+        ranges.dedup();
+        ranges
     }
 
     /// Waits until the blob is stored or the fetch has failed.
@@ -339,18 +340,6 @@ pub(super) fn not_cached(digest: &Digest, origin: &Origin) -> Error {
     ))
 }
 
-impl Default for Fetches {
-    fn default() -> Fetches {
-        Fetches {
-            running: Mutex::default(),
-            start_locks: DigestLocks::default(),
-            suspects: Mutex::default(),
-            failures: Mutex::default(),
-            pass_through_permits: Arc::new(Semaphore::new(MAX_PASS_THROUGHS)),
-        }
-    }
-}
-
 impl Fetches {
     fn running(&self) -> MutexGuard<'_, HashMap<Digest, Arc<Fetch>>> {
         self.running.lock().expect("no panic while held")
@@ -381,22 +370,6 @@ impl Fetches {
         }
         failures.insert(digest.clone(), Instant::now());
         true
-    }
-
-    /// Waits within the budget for a permit to pass one blob through.
-    pub(super) async fn pass_through_permit(
-        &self,
-        budget: Budget,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        let permit = self.pass_through_permits.clone().acquire_owned();
-        let permit = tokio::time::timeout_at(budget.deadline(), permit).await;
-        permit.ok().and_then(Result::ok).ok_or_else(|| {
-            Error::Unavailable(
-                "this node is at its limit for proxying blobs that it cannot store because of \
-                 a full or stalled disk or a residency policy; pull from another region"
-                    .to_owned(),
-            )
-        })
     }
 
     pub(super) fn mark_suspect(&self, node: NodeId, digest: &Digest) {

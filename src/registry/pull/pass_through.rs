@@ -2,7 +2,8 @@
 //! a policy forbids storing it here.
 //!
 //! Each reader has its own transfer from a holder, a node that stores the blob. If that fails or
-//! falls silent, the transfer resumes from the next holder.
+//! falls silent, the transfer resumes from the next holder. If the transfer budget has no room for a
+//! whole *stream*, readers take turns: each requests one *segment*, and then releases its connection.
 //!
 //! Invariant (P8): when a whole blob is read, its last 64 KiB are sent only after its digest is
 //! verified. A smaller blob is always verified in full first. A range of a larger blob relies on
@@ -12,21 +13,35 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::blobs::ByteStream;
 use crate::model::oci::{Digest, Digester};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
+use crate::registry::pull::fetch::Scope;
 use crate::registry::pull::fetcher::{
     BlobFetcher, Fetch, HELD_BACK_BYTES, RETRY_INTERVAL, holders_unreachable,
 };
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
+use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
+
+/// The buffers of a connection whose reader may be slower than its sender.
+const STREAM_BYTES: u64 = 1 << 20;
+/// The buffers of a connection that delivers one segment.
+const CONNECTION_BYTES: u64 = 256 << 10;
+/// Small, so that every response of a rollout starts within its client's timeout.
+const FIRST_SEGMENT_BYTES: u64 = 4 << 10;
+const MIN_SEGMENT_BYTES: u64 = 128 << 10;
+/// Divided by the number of downloads, this is the size of a segment.
+const ALL_SEGMENTS_BYTES: u64 = 64 << 20;
+/// How long a response that has started waits for its next turn.
+const MAX_TURN_WAIT: Duration = Duration::from_secs(300);
 
 /// The state of one proxied read.
 struct PassThrough {
@@ -57,6 +72,13 @@ struct PassThrough {
     /// The upstream is tried once after each round of holders.
     may_try_origin: bool,
     failover_log: Once,
+    account: Arc<str>,
+    /// `None` between two segments.
+    reservation: Option<Reservation>,
+    /// The end of the current segment, or `None` for a stream.
+    segment_end: Option<u64>,
+    /// The holder that has delivered the previous segment.
+    resumes_from: Option<NodeId>,
 }
 
 impl PassThrough {
@@ -68,7 +90,7 @@ impl PassThrough {
         range: Range<u64>,
         size: u64,
         prefix_hash: Option<Digester>,
-        origin: Option<Origin>,
+        scope: Scope<'_>,
     ) -> PassThrough {
         let reads_entire_blob = range == (0..size) || size <= HELD_BACK_BYTES;
         let (offset, end, hasher) = match prefix_hash {
@@ -87,7 +109,11 @@ impl PassThrough {
             held_back: BytesMut::new(),
             bytes: None,
             source: None,
-            origin,
+            origin: scope.origin.cloned(),
+            account: scope.account.into(),
+            reservation: None,
+            segment_end: None,
+            resumes_from: None,
             sources: Vec::new(),
             holders: VecDeque::new(),
             nearest: None,
@@ -95,6 +121,37 @@ impl PassThrough {
             may_try_origin: false,
             failover_log: Once::new(),
         }
+    }
+
+    /// Waits for room in the transfer budget, and decides how much to request.
+    async fn take_turn(&mut self, max_wait: Duration) -> Result<(), Error> {
+        let (remaining, is_first) = (self.end - self.offset, self.source.is_none());
+        (self.reservation, self.segment_end) =
+            (TRANSFERS.remote.try_reserve_spare(STREAM_BYTES), None);
+        if self.reservation.is_some() {
+            return Ok(());
+        }
+        let lane = if is_first {
+            &TRANSFERS.small
+        } else {
+            &TRANSFERS.remote
+        };
+        let share = ALL_SEGMENTS_BYTES / TRANSFERS.downloads().max(1) as u64;
+        let segment = match self.source {
+            // An upstream limits the rate of requests.
+            Some(Source::Upstream(_)) => None,
+            None if remaining > SMALL_BYTES => Some(FIRST_SEGMENT_BYTES),
+            _ => Some(share.clamp(MIN_SEGMENT_BYTES, STREAM_BYTES).min(remaining)),
+        };
+        self.segment_end = segment.map(|len| self.offset + len);
+        let bytes = segment.map_or(STREAM_BYTES, |len| len + CONNECTION_BYTES);
+        let reserved = lane.reserve(&self.account, bytes, max_wait).await;
+        self.reservation = Some(reserved.ok_or_else(|| {
+            Error::Unavailable(
+"this node is overloaded with blobs that it cannot store, because of a full or stalled \
+                 disk or the `regions` policy; try again, or pull from another region".to_owned())
+        })?);
+        Ok(())
     }
 
     /// Connects to the next responsive source at the current offset. Starts another round of
@@ -123,7 +180,7 @@ impl PassThrough {
                 self.source = Some(Source::Upstream(origin.upstream.name.clone()));
                 return Ok(());
             };
-            let rest = self.offset..self.end;
+            let rest = self.offset..self.segment_end.unwrap_or(self.end);
             let response = tokio::select! {
                 response = peers.read_range(node, &self.digest, rest) => response,
                 () = peers.wait_for_failover(Some(node), &self.holders) => {
@@ -137,7 +194,9 @@ impl PassThrough {
             if size != self.size {
                 continue;
             }
-            if let Some(previous) = self.sources.last().copied() {
+            if self.resumes_from.take() == Some(node) {
+                self.sources.pop();
+            } else if let Some(previous) = self.sources.last().copied() {
                 self.fetcher.count_fetch("next_holder");
                 if previous != node {
                     self.log_failover(previous);
@@ -160,7 +219,7 @@ impl PassThrough {
     }
 
     /// Returns the next chunk, and switches to another source if the current one fails or is silent.
-    async fn receive(&mut self) -> Result<Bytes, Error> {
+    async fn receive_chunk(&mut self) -> Result<Bytes, Error> {
         loop {
             if let Some(bytes) = &mut self.bytes {
                 let is_from_peer = matches!(self.source, Some(Source::Peer(_)));
@@ -182,6 +241,39 @@ impl PassThrough {
             }
             self.open().await?;
         }
+    }
+
+    /// Returns the next chunk of a stream, or a whole segment.
+    async fn receive(&mut self) -> Result<Bytes, Error> {
+        if self.reservation.is_none() {
+            self.take_turn(MAX_TURN_WAIT).await?;
+            // Under such a load, connecting to a healthy holder can time out.
+            let budget = Budget::default();
+            while let Err(error) = self.open().await {
+                if budget.is_spent() {
+                    return Err(error);
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                self.made_progress = true;
+            }
+        }
+        let Some(end) = self.segment_end else {
+            return self.receive_chunk().await;
+        };
+        let mut segment = BytesMut::with_capacity((end - self.offset) as usize);
+        while self.offset < end {
+            segment.extend_from_slice(&self.receive_chunk().await?);
+        }
+        if let (Some(mut bytes), Some(Source::Peer(_))) = (self.bytes.take(), &self.source) {
+            // Only a response that has ended returns its connection to the pool.
+            bytes.next().await;
+            self.resumes_from = self.sources.last().copied().filter(|_| end < self.end);
+            if let Some(node) = self.resumes_from {
+                self.holders.push_front(node);
+            }
+        }
+        self.reservation = None;
+        Ok(segment.freeze())
     }
 
     /// Returns the next bytes that may be sent to the reader, or `None` at the end.
@@ -247,10 +339,10 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        origin: Option<&Origin>,
+        scope: Scope<'_>,
         budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
-        self.begin_pass_through(digest, range, size, (None, origin), budget)
+        self.begin_pass_through(digest, range, size, (None, scope), budget)
             .await
     }
 
@@ -276,7 +368,13 @@ impl BlobFetcher {
                 None
             };
             let budget = Budget::default();
-            let from = (prefix_hash, fetch.origin.as_ref());
+            let from = (
+                prefix_hash,
+                Scope {
+                    origin: fetch.origin.as_ref(),
+                    ..Scope::default()
+                },
+            );
             self.begin_pass_through(digest, offset..range.end, size, from, budget)
                 .await
         };
@@ -291,15 +389,18 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        (prefix_hash, origin): (Option<Digester>, Option<&Origin>),
-        budget: Budget,
+        (prefix_hash, scope): (Option<Digester>, Scope<'_>),
+        mut budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
-        let permit = self.fetches.pass_through_permit(budget).await?;
+        let queueing = budget;
         let (mut waiting, mut failures) = (None, 0);
         loop {
             let (range, prefix_hash) = (range.clone(), prefix_hash.clone());
-            let mut blob =
-                PassThrough::new(self, digest, range, size, prefix_hash, origin.cloned());
+            let mut blob = PassThrough::new(self, digest, range, size, prefix_hash, scope);
+            // Time in this node's queue does not count against the holders.
+            let remaining = budget.remaining();
+            blob.take_turn(queueing.remaining()).await?;
+            budget = Budget::new(remaining);
             let first_chunk = async {
                 blob.open().await?;
                 blob.next().await
@@ -310,13 +411,13 @@ impl BlobFetcher {
                     let source = blob.source.clone();
                     let source = source.ok_or_else(|| holders_unreachable(digest))?;
                     let first = stream::iter(first.map(Ok));
-                    return Ok((source, Box::pin(first.chain(rest(blob, permit)))));
+                    return Ok((source, Box::pin(first.chain(rest(blob)))));
                 }
                 Ok(Err(Error::Unavailable(_) | Error::DigestMismatch(_))) | Err(_) => {}
                 Ok(Err(error)) => return Err(error),
             }
             failures += 1;
-            self.check_upstream_read(digest, origin, failures, budget)?;
+            self.check_upstream_read(digest, scope.origin, failures, budget)?;
             if budget.is_spent() {
                 return Err(holders_unreachable(digest));
             }
@@ -326,17 +427,12 @@ impl BlobFetcher {
     }
 }
 
-/// Streams the remaining chunks, and holds the permit until the stream ends.
-fn rest(
-    blob: PassThrough,
-    permit: OwnedSemaphorePermit,
-) -> impl stream::Stream<Item = io::Result<Bytes>> + Send {
-    stream::unfold(Some((blob, permit)), |state| async move {
-        let (mut blob, permit) = state?;
-        match blob.next().await {
-            Ok(Some(chunk)) => Some((Ok(chunk), Some((blob, permit)))),
-            Ok(None) => None,
-            Err(error) => Some((Err(io::Error::other(error)), None)),
-        }
+fn rest(blob: PassThrough) -> impl stream::Stream<Item = io::Result<Bytes>> + Send {
+    stream::try_unfold(blob, |mut blob| async move {
+        Ok(blob
+            .next()
+            .await
+            .map_err(io::Error::other)?
+            .map(|chunk| (chunk, blob)))
     })
 }

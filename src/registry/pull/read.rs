@@ -26,6 +26,7 @@ use crate::registry::types::Source;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::util::budget::Budget;
 use crate::util::durability;
+use crate::util::transfer_budget::TRANSFERS;
 use crate::util::volume::Stalled;
 
 /// The largest range that is read from an upstream ahead of the fetch.
@@ -59,7 +60,7 @@ impl BlobFetcher {
     ) -> Result<(Source, ByteStream), Error> {
         let origin = scope.origin;
         if !may_store {
-            return self.pass_through(digest, range, size, origin, budget).await;
+            return self.pass_through(digest, range, size, scope, budget).await;
         }
         let (mut waiting, mut failures) = (None, 0);
         let shared_range = Arc::new(range.clone());
@@ -88,7 +89,7 @@ impl BlobFetcher {
                     continue;
                 }
                 Err(error) if is_unwritable(&error) => {
-                    return self.pass_through(digest, range, size, origin, budget).await;
+                    return self.pass_through(digest, range, size, scope, budget).await;
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -220,8 +221,8 @@ impl BlobFetcher {
                     if fails_over && let Err(error) = &chunk {
                         tracing::warn!(%digest, %error, "failed to read the local replica; continuing from another region");
                         let scope = Scope {
-                            repository: None,
                             origin: origin.as_ref(),
+                            ..Scope::default()
                         };
                         let (fallback, budget) = ((may_store, scope), Budget::default());
                         let read = fetcher.read_from_peer(
@@ -336,7 +337,7 @@ impl Reader {
             };
             let limit = readable.min(self.range.end);
             if offset < limit {
-                let len = (limit - offset).min(MAX_CHUNK_BYTES);
+                let len = (limit - offset).min(TRANSFERS.chunk_bytes(MAX_CHUNK_BYTES));
                 let len = usize::try_from(len).map_err(io::Error::other)?;
                 return fetch.growing.read_at(offset, len).await;
             }

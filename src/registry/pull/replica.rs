@@ -122,7 +122,7 @@ impl BlobFetcher {
             }
         }
         let (_, body) = self
-            .pass_through(digest, 0..size, size, None, budget)
+            .pass_through(digest, 0..size, size, Scope::default(), budget)
             .await?;
         Ok((size, body))
     }

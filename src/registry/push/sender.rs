@@ -135,7 +135,8 @@ impl Replicator {
             Ok(bytes) => bytes,
             Err(_) => {
                 let (fetcher, budget) = (&self.fetcher, Budget::default());
-                let remote = fetcher.pass_through(digest, 0..*size, *size, None, budget);
+                let remote =
+                    fetcher.pass_through(digest, 0..*size, *size, Default::default(), budget);
                 remote.await.ok()?.1
             }
         };

@@ -248,6 +248,7 @@ impl Repository {
         let scope = Scope {
             repository: Some(&self.name),
             origin: origin.as_ref(),
+            account: self.actor(),
         };
         let fallback = (may_store, scope);
         // Recorded here, so that a read that starts a fetch counts too.
