@@ -19,7 +19,7 @@ use crate::api::distribution::uploads::{
 };
 use crate::api::distribution::{auth, headers, token};
 use crate::auth::{Login, RequestOrigin};
-use crate::model::access::Principal;
+use crate::model::access::{Principal, Rights};
 use crate::model::oci::Reference;
 use crate::registry;
 use crate::registry::{Registry, Repository, Step};
@@ -88,6 +88,9 @@ pub async fn dispatch(
         Ok(mut repository) => {
             repository.is_probe = request.method == axum::http::Method::HEAD
                 && request.headers.contains_key(headers::PROBE);
+            repository.is_push_check = request.method == axum::http::Method::HEAD
+                && caller.principal.scopes.is_some()
+                && caller.principal.scope_limit(name).has_any(Rights::PUSH);
             // With this header, reads see only completely stored images and contact no upstream.
             repository.only_whole(request.headers.contains_key(headers::COMPLETE_ONLY))
         }

@@ -83,6 +83,7 @@ pub(super) async fn start_upload(
         // An invalid or forbidden `from` must not be treated as a mount from any repository.
         let is_source_valid = from_param.is_none() || from.is_some();
         if is_source_valid && repository.mount_blob(&digest, from.as_ref()).await? {
+            repository.expect_in_manifest(&digest)?;
             return Ok(blob_created(&name, &digest));
         }
         // Access to the admin socket already implies access to the node's files.

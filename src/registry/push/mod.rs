@@ -2,6 +2,7 @@
 //! commits the manifest. The `uploads` module receives the blobs from the client.
 
 mod delta;
+mod early_receipts;
 mod incoming;
 pub(super) mod late_blobs;
 pub(super) mod manifest;

@@ -218,7 +218,8 @@ impl Replicator {
             let is_stalled = self.check_not_stalled().is_err();
             let mut unconfirmed = Vec::new();
             for blob in blobs {
-                for receipt in self.transfers.take_receipts(&blob.digest) {
+                let early = self.early_receipts.take(&blob.digest)?.into_iter();
+                for receipt in early.chain(self.transfers.take_receipts(&blob.digest)) {
                     receipts.add(receipt);
                 }
                 let nodes = receipts.by_blob.get(&blob.digest);

@@ -27,6 +27,7 @@ use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::registry::push::early_receipts::EarlyReceipts;
 use crate::registry::push::incoming::IncomingReplicas;
 use crate::registry::push::outgoing::{
     StreamedUpload, Transfers, UploadTransfers, is_finished, wait_for_first,
@@ -53,6 +54,7 @@ pub(crate) struct Replicator {
     pub(super) fetcher: Arc<BlobFetcher>,
     pub(super) deltas: Arc<Deltas>,
     pub transfers: Transfers,
+    pub early_receipts: Arc<EarlyReceipts>,
     pub incoming: IncomingReplicas,
 }
 
@@ -71,6 +73,7 @@ impl Replicator {
             fetcher: fetcher.clone(),
             deltas: deltas.clone(),
             transfers: Transfers::default(),
+            early_receipts: EarlyReceipts::new(node),
             incoming: IncomingReplicas::default(),
         })
     }

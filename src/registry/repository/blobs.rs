@@ -143,8 +143,20 @@ impl Repository {
         // If this was the last replica, the promise fails and the client uploads the blob.
         self.registry.inventory().has_lost_object(digest).await;
         let is_promised = links.promise(&self.name, digest, budget).await?;
-        let stat = is_promised.then_some(BlobStat { size, source });
-        stat.ok_or(Error::BlobUnknown)
+        if !is_promised {
+            return Err(Error::BlobUnknown);
+        }
+        self.expect_in_manifest(digest)?;
+        Ok(BlobStat { size, source })
+    }
+
+    /// Prepares for a manifest that references a blob whose upload the client will skip.
+    pub(crate) fn expect_in_manifest(&self, digest: &Digest) -> Result<(), Error> {
+        Ok(self
+            .registry
+            .replicator()
+            .early_receipts
+            .request(&self.name, digest)?)
     }
 
     /// Returns whether a quota prevents caching the blob, which is then passed through.

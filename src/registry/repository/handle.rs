@@ -23,6 +23,8 @@ pub struct Repository {
     pub(in crate::registry) only_whole: bool,
     /// If set, a manifest read does not count as a pull.
     pub(crate) is_probe: bool,
+    /// Set for a HEAD request with a token that was requested for a push. A miss only makes its client push.
+    pub(crate) is_push_check: bool,
     /// Set when pushed manifests are part of an import.
     pub(in crate::registry) import: Option<pb::Import>,
     /// Set when pushed manifests are copies from this repository, whose blobs they use.
@@ -88,6 +90,7 @@ impl Registry {
             rights,
             only_whole: false,
             is_probe: false,
+            is_push_check: false,
             import: None,
             copied_from: None,
             claimed_scanner: None,

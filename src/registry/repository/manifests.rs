@@ -1,6 +1,6 @@
 //! The manifest, tag and referrer operations of a [`Repository`].
 //!
-//! Reads use local state. A miss is reported only after the leader has confirmed it (F3).
+//! Reads use local state. A pull's miss is reported only after the leader has confirmed it (F3).
 //!
 //! A repository with an upstream is a pull-through cache, and its `Origin` is the repository that
 //! it caches. Such a cache also accepts pushes if its upstream is configured as open.
@@ -38,7 +38,7 @@ type WithWarning<T> = (Read<T>, Option<String>);
 
 impl Repository {
     /// Reads a stored manifest and records the pull. A hit needs no leader, unless tag reads are
-    /// linearizable. A miss always does.
+    /// linearizable. A miss does, except in the check before a push, for which the read lease suffices.
     pub async fn manifest(
         &self,
         reference: &Reference,
@@ -57,6 +57,7 @@ impl Repository {
         };
         let (value, staleness) = match read.value {
             Some(value) => (Some(value), read.staleness),
+            None if self.is_push_check && read.staleness.is_none() => (None, None),
             None => (metadata.confirm(budget, query).await?, None),
         };
         let value = value.ok_or(Error::ManifestUnknown)?;
