@@ -222,12 +222,21 @@ impl ReadPath {
         )
     }
 
-    /// Returns whether this node holds a lease, or is remote and was confirmed moments ago.
+    /// Returns whether this node is a witness that follows. It serves no pulls, so it requests no lease either.
+    /// A leader's own lease delays no write, and its jobs need one.
+    fn is_following_witness(&self) -> bool {
+        self.node.view().is_witness(self.node.id()) && self.node.leader() != Some(self.node.id())
+    }
+
+    /// Returns whether this node holds a lease, or requests none and was confirmed moments ago.
     pub fn is_current(&self) -> bool {
         let (now, lease) = (self.node.clock.now(), self.lease());
         let (is_fresh, confirmed_at) = (lease.is_fresh(now), lease.confirmed_at());
         drop(lease);
-        is_fresh || now < confirmed_at + REMOTE_TIMEOUT && !self.is_stale() && self.is_remote()
+        is_fresh
+            || now < confirmed_at + REMOTE_TIMEOUT
+                && !self.is_stale()
+                && (self.is_remote() || self.is_following_witness())
     }
 
     /// Returns whether the voters that this node reaches could elect a leader, or soon may.
@@ -393,6 +402,8 @@ impl ReadPath {
             leader.mark_unchanged();
             let is_confirmed = if self.is_remote() {
                 self.confirm_once("remote", REMOTE_TIMEOUT).await
+            } else if self.is_following_witness() {
+                self.confirm_once("remote", RENEW_TIMEOUT).await
             } else {
                 self.renew_once(started + RENEW_TIMEOUT).await
             };

@@ -8,6 +8,9 @@
 //! link causes no transfers. A leader that a majority cannot call steps down, because its heartbeats
 //! would prevent an election although it receives no writes.
 //!
+//! A witness leads only while no data region can, or if the operator prefers it, because every push
+//! would travel to it.
+//!
 //! A failed transfer costs an election. The target must therefore have responded recently and be
 //! nearly caught up, and failed transfers are retried with exponential backoff.
 
@@ -23,7 +26,7 @@ use crate::consensus::leader::leadership::Leader;
 use crate::consensus::node::{MAX_CATCH_UP_LAG, RaftNode, progress};
 use crate::consensus::raft::types::TypeConfig;
 use crate::model::proto::peer::v1 as pb;
-use crate::model::topology::{NodeId, RegionName};
+use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::peers::Peers;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::backoff::Backoff;
@@ -53,16 +56,23 @@ struct Candidate {
     /// Whether the voter reports that it has no route to this leader.
     lacks_route: bool,
     is_preferred: bool,
+    is_witness: bool,
 }
 
 impl Candidate {
+    /// Returns whether a leading witness should hand over to this voter.
+    fn relieves_witness(&self) -> bool {
+        self.is_healthy()
+            && !(self.is_witness || self.is_full || self.is_relayed || self.lacks_route)
+    }
+
     fn is_healthy(&self) -> bool {
         self.is_responsive && !self.is_draining && self.lag < MAX_CATCH_UP_LAG
     }
 }
 
 /// Returns the best responsive candidate. In order of priority, it is healthy, has free space,
-/// needs no relay, is in the preferred region, is not draining, and has the least lag.
+/// needs no relay, is in the preferred region, stores blobs, is not draining, and has the least lag.
 fn best_candidate(candidates: &[Candidate]) -> Option<&Candidate> {
     let responsive = candidates
         .iter()
@@ -73,6 +83,7 @@ fn best_candidate(candidates: &[Candidate]) -> Option<&Candidate> {
             candidate.is_healthy() && !candidate.is_full,
             candidate.is_healthy() && !candidate.is_relayed,
             candidate.is_healthy() && candidate.is_preferred,
+            candidate.relieves_witness(),
             !candidate.is_draining,
             Reverse(candidate.lag),
         )
@@ -185,6 +196,7 @@ fn candidates(
             }) && !peers.has_stalled_metadata(node),
             is_draining: info.is_some_and(|info| should_not_lead(info, maintenance_region)),
             is_full: is_full(node),
+            is_witness: info.is_some_and(|info| info.role == Role::Witness),
             is_relayed: health
                 .as_ref()
                 .is_some_and(|health| needs_relay(health, members.voter_ids())),
@@ -291,9 +303,13 @@ impl LeaderPlacement {
                 let own_info = nodes.iter().find(|info| info.id == self.node.id());
                 let is_draining = own_info
                     .is_some_and(|info| should_not_lead(info, maintenance_region.as_deref()));
-                Ok((is_draining, self.candidates()?))
+                let preferred = self.node.view().preferred_region()?;
+                let is_witness = own_info.is_some_and(|info| {
+                    info.role == Role::Witness && preferred.as_ref() != Some(&info.region)
+                });
+                Ok((is_draining, is_witness, self.candidates()?))
             });
-            let (is_draining, candidates) = match placement {
+            let (is_draining, is_witness, candidates) = match placement {
                 Ok(placement) => placement,
                 Err(error) => {
                     tracing::warn!(%error, "failed to read metadata for leader placement");
@@ -307,7 +323,9 @@ impl LeaderPlacement {
                 continue;
             }
             let leaves_full_disk = is_full && self.will_transfer_when_full();
-            let must_transfer = is_draining || leaves_full_disk;
+            let must_transfer = is_draining
+                || leaves_full_disk
+                || is_witness && candidates.iter().any(Candidate::relieves_witness);
             let to = planner.next_target(must_transfer, &candidates, prefer_after, Instant::now());
             let Some(to) = to.filter(|_| !is_changing) else {
                 continue;
@@ -315,6 +333,7 @@ impl LeaderPlacement {
             let reason = match (is_draining, leaves_full_disk) {
                 (true, _) => "this node is draining, or its region is in maintenance",
                 (_, true) => "this node's disk is too full to accept pushes",
+                _ if is_witness => "this node is a witness, and a data region has caught up",
                 _ => "the target node is in the preferred leader region",
             };
             if !self.transfer_or_reelect(to, reason).await {
@@ -382,6 +401,7 @@ mod tests {
             is_relayed: false,
             lacks_route: false,
             is_preferred: false,
+            is_witness: false,
         }
     }
 

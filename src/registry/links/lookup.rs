@@ -169,7 +169,13 @@ impl Links {
         }
         let digest_strings: Vec<String> = unresolved.iter().map(|(_, name)| name.clone()).collect();
         let peers = match asked {
-            Asked::All => self.node.peers.by_distance(),
+            Asked::All => self
+                .node
+                .peers
+                .by_distance()
+                .into_iter()
+                .filter(|node| !self.node.view().is_witness(*node))
+                .collect(),
             Asked::Promising => self.promising_peers(repository, &[])?,
         };
         let deadline = Instant::now()

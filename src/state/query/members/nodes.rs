@@ -7,7 +7,7 @@ use std::io;
 
 use crate::model::lineage::{Kinship, Origin, RestoreRecord};
 use crate::model::proto::state::v1 as pb;
-use crate::model::topology::{NodeId, RegionName};
+use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
 use crate::state::machine::members::node_info;
@@ -17,6 +17,11 @@ use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::view::View;
 
 impl View {
+    /// Returns whether the node is known to be a witness.
+    pub(crate) fn is_witness(&self, id: NodeId) -> bool {
+        matches!(self.node(id), Ok(Some(node)) if node.role == Role::Witness)
+    }
+
     pub(crate) fn has_foreign_blobs(&self, store: NodeId) -> io::Result<bool> {
         Ok(self.tree.get(&keys::foreign_store(store))?.is_some())
     }
