@@ -119,6 +119,22 @@ fn layer_search_includes_untagged_deleted_and_incomplete_images() {
 }
 
 #[test]
+fn layer_search_examines_only_the_matches() {
+    let mut replica = Replica::new();
+    for manifest in 10..250 {
+        let layer = if manifest % 100 == 0 { 1 } else { 2 };
+        replica.propose_ok(put(push("a", manifest, &[], &[layer])));
+    }
+    let query = SearchQuery {
+        max_examined: 3,
+        ..by_layer(1)
+    };
+    let pages = pages(&replica, &Principal::new(Who::Everyone), query);
+    assert_eq!(pages.len(), 1);
+    assert_eq!(describe(&pages), ["a 100", "a 200"]);
+}
+
+#[test]
 fn name_search_follows_tags_through_nested_indexes() {
     let mut replica = Replica::new();
     replica.propose_ok(put(push("shop/web", 100, &[], &[1])));

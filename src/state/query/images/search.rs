@@ -5,7 +5,8 @@
 //! *path*. A batch is sized to fill the page at the rate of matches so far.
 //!
 //! Invariant: only manifests that the principal may pull count toward the page size, the cursor and
-//! the limit on examined manifests, so a page reveals nothing about other repositories.
+//! the limit on examined manifests, so a page reveals nothing about other repositories, except whether
+//! thousands of manifests share a layer.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -26,6 +27,10 @@ use crate::state::query::images::search_scope::{Scope, end_of, read_records, suc
 use crate::state::query::view::View;
 
 const MIN_BATCH_SIZE: usize = 256;
+/// A search by a layer that fewer manifests reference seeks to each of them, instead of scanning.
+const MAX_SOUGHT_MANIFESTS: usize = 4096;
+/// The number of keys that cost as much to read as one seek.
+const KEYS_PER_SEEK: usize = 32;
 
 /// A request for one page of a search. A manifest must meet all criteria that are set.
 pub(crate) struct SearchQuery {
@@ -110,6 +115,8 @@ struct Source {
     is_recycle_bin: bool,
     /// The names of the scanners that cover the repository.
     scanners: Vec<String>,
+    /// Whether a manifest here lists the layer without having it.
+    lacks_layer: bool,
 }
 
 #[derive(Clone)]
@@ -156,6 +163,8 @@ struct Search<'a> {
     now_ms: u64,
     scope: Scope,
     scanners: Vec<Scanner>,
+    /// The encoded digests of all manifests that reference the layer, in order, if they are few.
+    sought: Option<Vec<Vec<u8>>>,
 }
 
 impl Search<'_> {
@@ -200,6 +209,10 @@ impl Search<'_> {
             repository,
             is_recycle_bin: owner.is_some(),
             scanners,
+            lacks_layer: match &self.query.layer {
+                Some(layer) => self.view.tree.has_prefix(&keys::missing(name, layer))?,
+                None => false,
+            },
         }))
     }
 
@@ -210,9 +223,10 @@ impl Search<'_> {
         let (kind, end) = (keys::REPOSITORY_MANIFESTS, end_of(&[]));
         let mut next = Some(from.to_vec());
         while let Some(from) = next.take() {
+            let mut skipped = 0;
             self.scope
                 .scan(self.view, kind, (&from, &end[..]), |path, value| {
-                    let (name, _, _) = keys::split_path(&path).ok_or_else(invalid_key)?;
+                    let (name, digest, _) = keys::split_path(&path).ok_or_else(invalid_key)?;
                     if name != current {
                         source = self.source(name)?.map(Rc::new);
                         name.clone_into(&mut current);
@@ -221,6 +235,19 @@ impl Search<'_> {
                         next = Some(end_of(&keys::path(name, &[])));
                         return Ok(false);
                     };
+                    if let Some(sought) = self.sought.as_ref().filter(|_| !source.lacks_layer)
+                        && let Err(position) = sought.binary_search_by(|it| it[..].cmp(digest))
+                    {
+                        skipped += 1;
+                        if skipped == KEYS_PER_SEEK {
+                            next = Some(sought.get(position).map_or_else(
+                                || end_of(&keys::path(name, &[])),
+                                |digest| keys::path(name, digest),
+                            ));
+                        }
+                        return Ok(next.is_none());
+                    }
+                    skipped = 0;
                     if !decode::<Origin>("repository manifest record", value)?.internal {
                         batch.push(Candidate {
                             source: Rc::clone(source),
@@ -372,7 +399,14 @@ impl View {
         now_ms: u64,
     ) -> io::Result<SearchPage> {
         let permitted = self.may_pull_under(principal, now_ms)?;
+        let references = query.layer.as_ref().map(|layer| {
+            self.digest_page(&keys::manifests_with(layer), None, MAX_SOUGHT_MANIFESTS)
+        });
+        let references = references
+            .transpose()?
+            .filter(|all| all.len() < MAX_SOUGHT_MANIFESTS);
         let search = Search {
+            sought: references.map(|all| all.iter().map(keys::encoded_digest).collect()),
             view: self,
             query,
             principal,
