@@ -15,6 +15,7 @@ pub(crate) mod keyring;
 pub mod last_used;
 pub mod log_writer;
 pub(crate) mod per_client;
+pub(crate) mod push_pacing;
 pub mod rate_limit;
 pub(crate) mod remote_text;
 pub mod request_id;

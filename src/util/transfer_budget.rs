@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
 use crate::util::per_client::PerKey;
+use crate::util::push_pacing;
 
 /// The chunk size while the budget is tight, which is one checksum block. A smaller response is not metered.
 pub(crate) const SMALL_BYTES: u64 = 64 << 10;
@@ -172,6 +173,7 @@ struct Download {
 
 impl Download {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        push_pacing::record_pull();
         if let Some(delivered) = self.delivered.take() {
             // The server takes this wait for a slow source, so its minimum rate does not apply.
             let _ = timeout(

@@ -24,7 +24,7 @@ use crate::model::oci::Reference;
 use crate::registry;
 use crate::registry::{Registry, Repository, Step};
 use crate::util::budget::Budget;
-use crate::util::disk_reads;
+use crate::util::{disk_reads, push_pacing};
 
 /// Marks a response that only `anonymous-from` has allowed, which a shared cache must not store.
 #[derive(Clone)]
@@ -136,6 +136,9 @@ async fn handle_repository_route(
 ) -> HandlerResult {
     if matches!(route, Route::GetBlob(..) | Route::StartUpload(_)) {
         registry.check_starts_transfers()?;
+    }
+    if request.method == axum::http::Method::GET {
+        push_pacing::record_pull();
     }
     if !request.method.is_safe() {
         registry.check_writes()?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{SemaphorePermit, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::blobs::disk::checksums;
@@ -22,10 +22,10 @@ use crate::blobs::disk::space::SpaceManager;
 use crate::blobs::incoming::upload_reader::{Progress, UploadReader};
 use crate::model::fault::Fault;
 use crate::model::oci::{Algorithm, Digest, Digester};
-use crate::util::durability;
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
 use crate::util::volume::WritePermit;
+use crate::util::{durability, push_pacing};
 
 /// Appended data is buffered up to this size. One more batch may be in the middle of being written.
 const BATCH_BYTES: usize = 1 << 20;
@@ -100,7 +100,12 @@ impl Hashers {
 impl WriterState {
     /// Writes and hashes a batch. A large batch uses two threads, because both take significant
     /// time.
-    fn write(self, chunks: Vec<Bytes>, permit: WritePermit) -> JoinHandle<io::Result<WriterState>> {
+    fn write(
+        self,
+        chunks: Vec<Bytes>,
+        permit: WritePermit,
+        turn: Option<SemaphorePermit<'static>>,
+    ) -> JoinHandle<io::Result<WriterState>> {
         let WriterState {
             file,
             mut written,
@@ -112,6 +117,7 @@ impl WriterState {
             for chunk in &to_hash {
                 hashers.update(chunk);
             }
+            drop(turn);
             // The receiver is gone if the write has failed.
             let _ = hash_sender.send(hashers);
         };
@@ -269,10 +275,15 @@ impl Upload {
     /// Starts writing the buffered data. No other write may be in progress.
     async fn start_write(&mut self) -> io::Result<()> {
         let permit = self.file.volume().write_permit().await?;
+        let turn = if self.pending_len > MAX_SINGLE_THREAD_BYTES {
+            push_pacing::hashing_turn().await
+        } else {
+            None
+        };
         let chunks = std::mem::take(&mut self.pending);
         self.pending_len = 0;
         if let Some(state) = self.state.take() {
-            self.writing = Some(state.write(chunks, permit));
+            self.writing = Some(state.write(chunks, permit, turn));
         }
         Ok(())
     }
