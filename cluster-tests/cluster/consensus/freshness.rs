@@ -62,11 +62,27 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unmarked_reads_are_never_stale() {
+    check_reads(Cluster::start(3).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn unmarked_reads_are_never_stale_with_a_witness() {
+    let cluster = Cluster::start_with_witness(2).await;
+    crate::harness::admin::put_policy(
+        &cluster.client(0),
+        "fresh",
+        serde_json::json!({"on-unmet": "accept"}),
+    )
+    .await;
+    check_reads(cluster).await;
+}
+
+async fn check_reads(cluster: Cluster) {
     let writes = rounds(16);
     // Even a short run has four faults. Stale reads are most likely when a fault starts or ends.
     let phase_writes = (writes / 8).clamp(1, 20);
     let mut rng = rand::rngs::StdRng::seed_from_u64(seed("freshness"));
-    let cluster = Cluster::start(3).await;
     let images: Vec<Image> = (0..4)
         .map(|i| Image::small(&format!("version {i}")))
         .collect();
@@ -83,7 +99,7 @@ async fn unmarked_reads_are_never_stale() {
     // Background load: every region pushes to an unrelated repository.
     let stop = CancellationToken::new();
     let load = TaskTracker::new();
-    for i in 0..3 {
+    for i in 0..cluster.data_regions() {
         let (client, stop) = (cluster.client(i), stop.clone());
         load.spawn(async move {
             let image = Image::small(&format!("load {i}"));
@@ -122,7 +138,9 @@ async fn unmarked_reads_are_never_stale() {
             Fault::Paused(i) | Fault::Partitioned(i) => Some(i),
             Fault::None => None,
         };
-        let healthy: Vec<usize> = (0..3).filter(|i| Some(*i) != faulty).collect();
+        let healthy: Vec<usize> = (0..cluster.data_regions())
+            .filter(|i| Some(*i) != faulty)
+            .collect();
         let writer = cluster.client(healthy[rng.random_range(0..healthy.len())]);
         let tag = format!("t{}", rng.random_range(0..5));
         let image = &images[rng.random_range(0..images.len())];
@@ -148,7 +166,7 @@ async fn unmarked_reads_are_never_stale() {
             continue;
         }
         let expected = (!is_delete).then_some(image);
-        for i in 0..3 {
+        for i in 0..cluster.data_regions() {
             match read(&cluster.client(i), &tag, expected).await {
                 ReadOutcome::Current => current += 1,
                 ReadOutcome::Marked => marked += 1,

@@ -1,10 +1,11 @@
-//! Tests the two ways to serve a distant location: a remote learner, and a separate edge site.
+//! Tests what distance costs: a remote learner, an edge site, a witness, and the checks before a push.
 
 use std::time::Duration;
 
+use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::admin::{put_policy, token};
+use crate::harness::admin::{fetch_bearer_token, put_policy, token};
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, output_text, roadstead};
@@ -157,4 +158,98 @@ async fn an_edge_site_serves_its_images_without_the_center() {
     assert_eq!(reports["reports"][0]["references"], 1);
     center.kill(0);
     pull_both().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_witness_hands_over_and_then_requests_no_lease() {
+    let cluster =
+        Cluster::start_with_witness_and(2, &[("ROADSTEAD_TEST__PREFER_AFTER", "200")]).await;
+    for (line, should_lead) in [("region prefer r3", true), ("region prefer --none", false)] {
+        expect(&cluster, line, 0, "");
+        eventually("the leader moves", TIMEOUT * 2, || async {
+            ((cluster.leader().await == 2) == should_lead).then_some(())
+        })
+        .await;
+    }
+    let asked = async |kind| {
+        cluster
+            .metric(
+                2,
+                &format!("roadstead_leader_questions_total{{kind=\"{kind}\"}}"),
+            )
+            .await
+    };
+    let mut leases = Vec::new();
+    for _ in 0..2 {
+        let before = asked("remote").await;
+        eventually("the leader confirms the witness", TIMEOUT, || async {
+            (asked("remote").await > before + 1.0).then_some(())
+        })
+        .await;
+        leases.push(asked("lease").await);
+    }
+    assert_eq!(leases[0], leases[1]);
+    cluster.wait_healthy(TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_manifest_check_of_a_push_skips_the_leader() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let client = cluster.client(0);
+    let misses = || cluster.metric(0, "roadstead_leader_questions_total{kind=\"miss\"}");
+    for (method, actions, expected) in [
+        (Method::HEAD, "pull,push", 0.0),
+        (Method::GET, "pull,push", 1.0),
+        (Method::HEAD, "pull", 1.0),
+    ] {
+        let token = fetch_bearer_token(&client, &format!("repository:app:{actions}")).await;
+        let (before, request) = (
+            misses().await,
+            client.anonymous().request(method, "/v2/app/manifests/v1"),
+        );
+        assert_eq!(
+            request.bearer_auth(token).send().await.unwrap().status(),
+            404
+        );
+        assert_eq!(misses().await - before, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn early_receipts_of_a_region_that_has_failed_do_not_count() {
+    let mut cluster = Cluster::start_with_witness(2).await;
+    let (client, image) = (cluster.client(0), Image::small("early"));
+    assert_eq!(client.push("app", "v1", &image).await.unwrap(), 201);
+    for (digest, _) in &image.blobs {
+        assert_eq!(
+            client
+                .request(Method::HEAD, &format!("/v2/app/blobs/{digest}"))
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            200
+        );
+    }
+    put_policy(&client, "app", json!({"on-unmet": "accept"})).await;
+    cluster.kill(1);
+    expect(&cluster, "policy set other on-unmet=accept", 0, "");
+    eventually("the failure is noticed", TIMEOUT, || async {
+        std::fs::read_to_string(cluster.log_file(0))
+            .ok()?
+            .contains("peer became unreachable")
+            .then_some(())
+    })
+    .await;
+    let pushed = client
+        .put_manifest("app", "v2", image.manifest.clone())
+        .await
+        .unwrap();
+    assert!(
+        pushed.headers()["warning"]
+            .to_str()
+            .unwrap()
+            .contains("under-replicated")
+    );
 }

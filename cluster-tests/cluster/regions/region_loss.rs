@@ -94,3 +94,34 @@ async fn without_quorum_reads_are_marked_and_manifest_push_waits() {
         .await
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn image_survives_region_loss_with_a_witness() {
+    let mut cluster = Cluster::start_with_witness(2).await;
+    for round in 0..rounds(2) {
+        let (lost, image) = (
+            round % 2,
+            Image::new(
+                &round.to_string(),
+                vec![random_bytes(round as u64, 1 << 20)],
+            ),
+        );
+        assert_eq!(
+            cluster
+                .client(lost)
+                .push("app", "latest", &image)
+                .await
+                .unwrap(),
+            201
+        );
+        cluster.kill(lost);
+        cluster
+            .client(1 - lost)
+            .pull("app", "latest", &image)
+            .await
+            .unwrap();
+        cluster.run(lost);
+        cluster.wait_ready(Duration::from_secs(60)).await;
+    }
+}

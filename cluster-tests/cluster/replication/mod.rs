@@ -1,5 +1,6 @@
 //! Blob placement between regions: replicas, on-demand fetches, repair and scrubbing.
 
+mod crowds;
 mod delta;
 mod lazy_fetch;
 mod missing_files;

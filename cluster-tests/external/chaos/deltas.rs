@@ -14,7 +14,7 @@ pub fn corrupt_base(cluster: &Cluster, images: &Images, report: &Report) {
     let Some((id, digest)) = newest else {
         return;
     };
-    let region = id % cluster.len();
+    let region = id % cluster.data_regions();
     if corrupt_block(&blob_file(cluster, region, digest.hex())) {
         report.count("corrupted bases", "one block");
         report.log(format!("corrupted {digest} in r{}", region + 1));

@@ -16,6 +16,11 @@ pub enum Service {
     Pushes,
 }
 
+/// Returns whether region `i` is a witness, as the last of five is.
+pub fn is_witness(i: usize) -> bool {
+    i == 4
+}
+
 /// Returns the number of voters. In a cluster of four regions, the last is a remote learner.
 pub fn voters(regions: usize) -> usize {
     if regions == 4 { 3 } else { regions }
@@ -52,7 +57,8 @@ fn reachable(faults: &[Fault], regions: usize, from: usize) -> Vec<usize> {
 /// Returns the service that each region must provide under `faults`.
 pub fn expected_service(faults: &[Fault], regions: usize) -> Vec<Service> {
     let can_vote = |i: usize| !faults.contains(&Fault::FrozenDisks(i));
-    let can_store = |i: usize| can_vote(i) && !faults.contains(&Fault::FrozenBlobs(i));
+    let can_store =
+        |i: usize| can_vote(i) && !is_witness(i) && !faults.contains(&Fault::FrozenBlobs(i));
     let service = |i: usize| {
         // Regions call each other, so a path must exist in both directions.
         let mut peers = reachable(faults, regions, i);
@@ -63,7 +69,7 @@ pub fn expected_service(faults: &[Fault], regions: usize) -> Vec<Service> {
         let has_ack = peers.iter().filter(|peer| can_store(**peer)).count() >= ACK;
         if !is_running(faults, i) {
             Service::Nothing
-        } else if !(can_vote(i) && has_majority && has_ack) {
+        } else if is_witness(i) || !(can_vote(i) && has_majority && has_ack) {
             Service::Liveness
         } else if can_store(i) {
             Service::Pushes

@@ -80,7 +80,7 @@ pub async fn wait_for_recovery(cluster: &mut Cluster, report: &Report) {
 }
 
 async fn check_health(cluster: &Cluster) -> Result<(), String> {
-    for i in 0..cluster.len() {
+    for i in 0..cluster.data_regions() {
         let client = cluster.client(i);
         for path in ["/healthz?for=pushes", "/healthz?for=fresh"] {
             let reply = send(client.get(path))

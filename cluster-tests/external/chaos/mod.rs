@@ -99,7 +99,16 @@ async fn run_cluster(
     mut rng: StdRng,
     summary: Arc<Summary>,
 ) {
-    let mut cluster = Cluster::start_on_volumes(regions, &ENV).await;
+    let mut cluster = Cluster::start_on_volumes_with(
+        regions,
+        if expectation::is_witness(regions - 1) {
+            "witness"
+        } else {
+            "voter"
+        },
+        &ENV,
+    )
+    .await;
     if voters(regions) < regions {
         cluster.make_remote(regions - 1).await;
     }
@@ -163,7 +172,7 @@ async fn run_round(cluster: &mut Cluster, faults: &[Fault], workload: &Workload,
         match cluster.len() {
             3 => "three regions",
             4 => "three regions and a remote learner",
-            _ => "five regions",
+            _ => "four regions and a witness",
         },
     );
     let expected = expected_service(faults, cluster.len());

@@ -66,7 +66,9 @@ impl Workload {
             let push = images.push(&client, Class::Release, Layer::Rebuilt);
             push.await.unwrap();
         }
-        let clients = (0..cluster.len()).map(|i| cluster.client(i)).collect();
+        let clients = (0..cluster.data_regions())
+            .map(|i| cluster.client(i))
+            .collect();
         Arc::new(Workload {
             tags,
             images,

@@ -128,10 +128,14 @@ impl Cluster {
 
     /// Starts `data_regions` regions that store blobs, and a witness as the last region.
     pub async fn start_with_witness(data_regions: usize) -> Cluster {
+        Cluster::start_with_witness_and(data_regions, &[]).await
+    }
+
+    pub async fn start_with_witness_and(data_regions: usize, env: &[(&str, &str)]) -> Cluster {
         let links = Links::new();
         let mut nodes = Cluster::allocate_regions(&links, data_regions + 1, true).await;
         nodes[data_regions].role = "witness";
-        Cluster::launch(links, nodes, &[], false).await
+        Cluster::launch(links, nodes, env, false).await
     }
 
     /// Starts a cluster with authentication. The first account is `admin`, with [`ADMIN_PASSWORD`].
@@ -169,6 +173,23 @@ impl Cluster {
         let links = Links::new();
         links.set_round_trip(round_trip.unwrap_or_default());
         Cluster::start_with_options(links, regions, env, round_trip.is_some(), false, binary).await
+    }
+
+    /// Starts one region for each role, with accounts, behind links with the given round-trip time.
+    pub async fn start_with_roles(
+        binary: PathBuf,
+        roles: &[&'static str],
+        round_trip: Duration,
+        env: &[(&str, &str)],
+    ) -> Cluster {
+        let links = Links::new();
+        links.set_round_trip(round_trip);
+        let mut nodes = Cluster::allocate_regions(&links, roles.len(), true).await;
+        for (node, role) in nodes.iter_mut().zip(roles) {
+            (node.role, node.binary) = (role, binary.clone());
+        }
+        let env = [&[("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD)], env].concat();
+        Cluster::launch(links, nodes, &env, true).await
     }
 
     async fn start_with_options(
@@ -305,6 +326,14 @@ impl Cluster {
 
     pub fn len(&self) -> usize {
         self.nodes.len()
+    }
+
+    /// Returns the number of regions that serve clients. Witnesses come after them.
+    pub fn data_regions(&self) -> usize {
+        self.nodes
+            .iter()
+            .filter(|node| node.role != "witness")
+            .count()
     }
 
     pub fn dir(&self) -> &Path {

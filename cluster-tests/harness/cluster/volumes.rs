@@ -35,8 +35,17 @@ impl Cluster {
     /// Starts a cluster in which each node has its own metadata volume and blob volume.
     /// Authentication is enabled if `env` sets the admin password.
     pub async fn start_on_volumes(regions: usize, env: &[(&str, &str)]) -> Cluster {
+        Cluster::start_on_volumes_with(regions, "voter", env).await
+    }
+
+    pub async fn start_on_volumes_with(
+        regions: usize,
+        last_role: &'static str,
+        env: &[(&str, &str)],
+    ) -> Cluster {
         let links = Links::new();
-        let nodes = Cluster::allocate_regions(&links, regions, true).await;
+        let mut nodes = Cluster::allocate_regions(&links, regions, true).await;
+        nodes[regions - 1].role = last_role;
         let has_accounts = env
             .iter()
             .any(|(name, _)| *name == "ROADSTEAD_ADMIN_PASSWORD");
