@@ -88,7 +88,7 @@ impl Baseline {
         );
         let config = format!(
             "daemon off; user root; worker_processes auto; pid {root}/pid; error_log /dev/null;
-             events {{ worker_connections 768; }}
+             events {{ worker_connections 4096; }}
              http {{ sendfile on; tcp_nopush on; access_log off; keepalive_requests 1000000;
                client_body_temp_path {root}/body; proxy_temp_path {root}/proxy;
                fastcgi_temp_path {root}/fastcgi; uwsgi_temp_path {root}/uwsgi; scgi_temp_path {root}/scgi;

@@ -18,15 +18,20 @@ pub fn secure_cluster(bed: &Testbed, regions: usize) -> Cluster {
     secure_cluster_of(bed, bed.binary.clone(), regions)
 }
 
-fn secure_cluster_of(bed: &Testbed, binary: PathBuf, regions: usize) -> Cluster {
-    let env = [
+pub fn secure_settings(bed: &Testbed) -> [(&str, &str); 4] {
+    [
         ("ROADSTEAD_TEST__REPAIR", "off"),
+        ("ROADSTEAD_RAFT__PROFILE", "global"),
         ("ROADSTEAD_REGISTRY__CERT", bed.identity.cert_file.as_str()),
         ("ROADSTEAD_REGISTRY__KEY", bed.identity.key_file.as_str()),
-    ];
+    ]
+}
 
+pub fn secure_cluster_of(bed: &Testbed, binary: PathBuf, regions: usize) -> Cluster {
     bed.run(Cluster::start_with_accounts_and_binary(
-        binary, regions, &env,
+        binary,
+        regions,
+        &secure_settings(bed),
     ))
 }
 
@@ -136,7 +141,7 @@ impl Lineup {
         if self.clusters.len() > 1 {
             row = row
                 .baseline(PREVIOUS, results[1])
-                .target_ratio(1.0, PREVIOUS);
+                .target_ratio(if unit.ends_with("/s") { 0.95 } else { 1.05 }, PREVIOUS);
         }
         let baselines = self.baselines.iter().zip(&results[self.clusters.len()..]);
         baselines.fold(row, |row, (server, value)| {

@@ -6,7 +6,7 @@
 //! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
 //! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
 //!
-//! `ROADSTEAD_BASELINE_BINARY` instead adds a release to the one-node and scale benchmarks, as one more
+//! `ROADSTEAD_BASELINE_BINARY` instead adds a release to the one-node, rollout, distant and scale benchmarks, as one more
 //! baseline. `ROADSTEAD_PLAIN_HTTP` runs the one-node comparisons without TLS and authentication.
 
 #[allow(dead_code, reason = "the cluster tests use the rest")]
@@ -21,6 +21,7 @@ mod catalog;
 mod chart;
 mod connection;
 mod delta;
+mod distant;
 mod generate;
 mod history;
 mod identity;
@@ -36,6 +37,7 @@ mod policies;
 mod regions;
 mod report;
 mod retention;
+mod rollout;
 mod scale;
 mod search;
 mod usage;
@@ -52,7 +54,14 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 41] = [
+const BENCHMARKS: [(&str, Bench); 48] = [
+    ("rollout-memory", rollout::slow_downloads),
+    ("rollout-nodes", rollout::nodes),
+    ("rollout-logins", rollout::logins),
+    ("rollout-pushes", rollout::pulls_under_pushes),
+    ("distant-client", distant::client),
+    ("distant-regions", distant::regions),
+    ("distant-witness", distant::witness),
     ("memory", memory::memory),
     ("pull", blobs::pull),
     ("push", blobs::push),
@@ -141,6 +150,23 @@ impl Testbed {
     pub fn report(&self, row: Row) {
         eprintln!("  {row}");
         self.rows.lock().expect("no panic while held").push(row);
+    }
+
+    /// Returns a row with the result and note of the measured binary, and those of the previous release.
+    pub fn beside_previous(
+        &self,
+        label: &str,
+        unit: &'static str,
+        measure: impl Fn(PathBuf) -> (f64, String),
+    ) -> Row {
+        let (value, note) = measure(self.binary.clone());
+        let row = Row::new(label, value, unit).note(note);
+        match baseline_binary().map(measure) {
+            Some((value, note)) => row
+                .baseline(PREVIOUS, value)
+                .note(format!("previously {note}")),
+            None => row,
+        }
     }
 
     /// Runs a benchmark against `binary` and returns its rows.

@@ -59,3 +59,37 @@ pub fn allocated_bytes(path: &Path) -> f64 {
     }
     bytes
 }
+
+/// Returns the private memory of a process and its children, in MiB.
+pub fn family_mib(pid: u32) -> f64 {
+    let entries = std::fs::read_dir("/proc").expect("list processes");
+    let processes = entries.filter_map(|entry| read_process(&entry.ok()?.path()));
+    let family = processes.filter(|process| process.pid == pid || process.parent == pid);
+    family
+        .map(|process| proc_status_mib(process.pid, "RssAnon"))
+        .sum()
+}
+
+/// A control group with a memory limit. Needs root. Drop it after its process has ended.
+pub struct MemoryLimit(std::path::PathBuf);
+
+impl MemoryLimit {
+    pub fn of(pid: u32, bytes: u64) -> MemoryLimit {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").expect("list control groups");
+        let (parent, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
+            Some((_, own)) => (format!("/memory{own}"), "memory.limit_in_bytes"),
+            None => (String::new(), "memory.max"),
+        };
+        let group = MemoryLimit(format!("/sys/fs/cgroup{parent}/roadstead-bench-{pid}").into());
+        std::fs::create_dir(&group.0).expect("create a control group");
+        std::fs::write(group.0.join(file), bytes.to_string()).expect("set the limit");
+        std::fs::write(group.0.join("cgroup.procs"), pid.to_string()).expect("move the process");
+        group
+    }
+}
+
+impl Drop for MemoryLimit {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir(&self.0);
+    }
+}

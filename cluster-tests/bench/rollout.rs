@@ -1,0 +1,294 @@
+//! Benchmarks one node under a fleet of clients, with TLS and accounts.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use crate::baselines::{Baseline, NGINX};
+use crate::connection::{Endpoint, blob_path};
+use crate::harness::admin::{fetch_bearer_token, put_policy, put_user};
+use crate::harness::client::{Image, random_bytes, sha256};
+use crate::harness::images::run_checked;
+use crate::lineup::{REPOSITORY, secure_cluster_of, secure_endpoint};
+use crate::load::{Until, run_clients};
+use crate::usage::{MemoryLimit, cpu_seconds, family_mib, proc_status_mib};
+use crate::{Testbed, median, pause, seconds};
+
+const NODES: u32 = 2000;
+/// The nodes start within this time, and read their layers only after it, so that all downloads overlap.
+const RAMP: Duration = Duration::from_secs(10);
+
+/// A client with its own connections, and containerd's timeouts.
+struct Node {
+    http: reqwest::Client,
+    endpoint: Endpoint,
+}
+
+impl Node {
+    fn new(bed: &Testbed, endpoint: &Endpoint, protocol: &str) -> Node {
+        let mut tls = (*bed.identity.client).clone();
+        tls.alpn_protocols = vec![protocol.into()];
+        tls.resumption = rustls::client::Resumption::disabled();
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .tls_backend_preconfigured(tls)
+            .http2_initial_stream_window_size(128 << 10)
+            .connect_timeout(Duration::from_secs(10))
+            .read_timeout(Duration::from_secs(30));
+        Node {
+            http: http.build().expect("build a client"),
+            endpoint: endpoint.clone(),
+        }
+    }
+
+    async fn get(&self, path: &str) -> reqwest::Result<reqwest::Response> {
+        let request = self
+            .http
+            .get(format!("https://{}{path}", self.endpoint.address));
+        request
+            .bearer_auth(self.endpoint.token.as_deref().unwrap_or("none"))
+            .send()
+            .await?
+            .error_for_status()
+    }
+
+    async fn verify(
+        &self,
+        path: String,
+        mut expected: &[u8],
+        read_at: Instant,
+    ) -> anyhow::Result<()> {
+        let mut response = self.get(&path).await?;
+        tokio::time::sleep_until(read_at.into()).await;
+        while let Some(chunk) = response.chunk().await? {
+            expected = expected
+                .strip_prefix(&chunk[..])
+                .expect("the pushed content");
+        }
+        ensure!(expected.is_empty(), "a response is truncated");
+        Ok(())
+    }
+
+    async fn pull(&self, image: &Image, read_at: Instant) -> anyhow::Result<()> {
+        self.verify(manifest_path(), &image.manifest, Instant::now())
+            .await?;
+        let (digest, config) = &image.blobs[0];
+        self.verify(blob_path(REPOSITORY, digest), config, Instant::now())
+            .await?;
+        let layers = image.blobs[1..]
+            .iter()
+            .map(|(digest, bytes)| self.verify(blob_path(REPOSITORY, digest), bytes, read_at));
+        try_join_all(layers).await.map(drop)
+    }
+}
+
+fn manifest_path() -> String {
+    format!("/v2/{REPOSITORY}/manifests/v1")
+}
+
+/// Lets this process and the servers that it starts open as many connections as the system allows.
+fn raise_file_limit() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).expect("raise the open file limit");
+}
+
+/// Measures the memory of downloads whose clients have stopped reading.
+pub fn slow_downloads(bed: &Testbed) {
+    raise_file_limit();
+    let bytes = random_bytes(1, 32 << 20);
+    let path = blob_path(REPOSITORY, &sha256(&bytes));
+    let kib_each = |endpoint: &Endpoint, pid: u32| {
+        pause(Duration::from_secs(3));
+        let (before, node) = (family_mib(pid), Node::new(bed, endpoint, "http/1.1"));
+        let _held =
+            Vec::from_iter((0..NODES).map(|_| bed.run(node.get(&path)).expect("a response")));
+        pause(Duration::from_secs(4));
+        (family_mib(pid) - before) * 1024.0 / f64::from(NODES)
+    };
+    let row = bed.beside_previous("Memory per slow download", "KiB", |binary| {
+        let cluster = secure_cluster_of(bed, binary, 1);
+        let endpoint = secure_endpoint(bed, &cluster, 0);
+        endpoint
+            .connect()
+            .push_blob(REPOSITORY, &sha256(&bytes), bytes[..].into());
+        (
+            kib_each(&endpoint, cluster.pid(0)),
+            format!("peak {:.0} MiB", proc_status_mib(cluster.pid(0), "VmHWM")),
+        )
+    });
+    let nginx = Baseline::nginx(&bed.identity, &path, &bytes);
+    bed.report(
+        row.baseline(NGINX, kib_each(&nginx.address.into(), nginx.pid()))
+            .target_ratio(2.0, NGINX),
+    );
+}
+
+/// Pulls `image` on `nodes`, and returns the errors.
+async fn roll_out(nodes: Vec<Node>, image: &Arc<Image>) -> Vec<anyhow::Error> {
+    let (started, mut pulls) = (Instant::now(), JoinSet::new());
+    for (node, number) in nodes.into_iter().zip(0..) {
+        tokio::time::sleep_until((started + RAMP * number / NODES).into()).await;
+        let image = image.clone();
+        pulls.spawn(async move { node.pull(&image, started + RAMP).await });
+    }
+    pulls
+        .join_all()
+        .await
+        .into_iter()
+        .filter_map(Result::err)
+        .collect()
+}
+
+/// Counts the failed pulls of a rollout from a node with 1 GiB of memory. Half of the clients use HTTP/2.
+pub fn nodes(bed: &Testbed) {
+    raise_file_limit();
+    let image = Arc::new(Image::new(
+        "rollout",
+        (0..3).map(|seed| random_bytes(seed, 1 << 20)).collect(),
+    ));
+    let cases = [
+        ("has the image", json!({"ack": 2})),
+        ("lacks the image", json!({"ack": 1})),
+        (
+            "may not store the image",
+            json!({"ack": 1, "copies": 1, "regions": "r1"}),
+        ),
+    ];
+    for (case, policy) in cases {
+        let row = bed.beside_previous(
+            &format!("{NODES} nodes, in a region that {case}"),
+            "failed",
+            |binary| {
+                let mut cluster = secure_cluster_of(bed, binary, 2);
+                bed.run(put_policy(&cluster.client(0), "bench", policy.clone()));
+                secure_endpoint(bed, &cluster, 0)
+                    .connect()
+                    .push(REPOSITORY, "v1", &image);
+                let (endpoint, limit) = (
+                    secure_endpoint(bed, &cluster, 1),
+                    MemoryLimit::of(cluster.pid(1), 1 << 30),
+                );
+                let nodes = (0..NODES as usize)
+                    .map(|n| Node::new(bed, &endpoint, ["h2", "http/1.1"][n % 2]))
+                    .collect();
+                let started = Instant::now();
+                let errors = bed.run(roll_out(nodes, &image));
+                if let Some(error) = errors.first() {
+                    eprintln!("  first error: {error:#}");
+                }
+                let note = match cluster.try_wait(1) {
+                    Some(status) => format!("the node ended with {status}"),
+                    None => format!(
+                        "peak {:.0} MiB in {:.0?}",
+                        proc_status_mib(cluster.pid(1), "VmHWM"),
+                        started.elapsed()
+                    ),
+                };
+                drop((cluster, limit));
+                (errors.len() as f64, note)
+            },
+        );
+        bed.report(row.at_most(0.0));
+    }
+}
+
+/// Compares the CPU time of simultaneous logins with one password to that of a single login.
+pub fn logins(bed: &Testbed) {
+    let row = bed.beside_previous("CPU time of 100 simultaneous logins", "x one", |binary| {
+        let cluster = secure_cluster_of(bed, binary, 1);
+        let [one, many] = [(1, 10), (100, 3)].map(|(clients, rounds): (u32, u32)| {
+            let names = Vec::from_iter((0..rounds).map(|round| format!("user-{clients}-{round}")));
+            for name in &names {
+                bed.run(put_user(
+                    &cluster.client(0),
+                    name,
+                    "a-pull-password",
+                    &["*:pull"],
+                ));
+            }
+            let before = cpu_seconds(cluster.pid(0));
+            for name in &names {
+                let clients = Vec::from_iter(
+                    (0..clients).map(|_| cluster.client(0).logged_in(name, "a-pull-password")),
+                );
+                bed.run(join_all(clients.iter().map(|client| {
+                    fetch_bearer_token(client, "repository:app:pull")
+                })));
+            }
+            (cpu_seconds(cluster.pid(0)) - before) * 1e3 / f64::from(rounds)
+        });
+        (many / one, format!("{many:.0} and {one:.0} ms"))
+    });
+    bed.report(row.at_most(10.0));
+}
+
+/// Moves all threads of a process to the listed cores.
+fn pin(pid: u32, cores: &str) {
+    run_checked(Command::new("taskset").args(["-apc", cores, &pid.to_string()]));
+}
+
+/// Measures a small pull on a new connection, while 24 clients push to a node that has one core.
+pub fn pulls_under_pushes(bed: &Testbed) {
+    let cores = std::thread::available_parallelism().expect("count the cores");
+    let image = Image::new("small", vec![random_bytes(1, 256 << 10)]);
+    let pushed =
+        Vec::from_iter((0..48).map(|seed| Image::new("pushed", vec![random_bytes(seed, 8 << 20)])));
+    let row = bed.beside_previous("Pull latency under saturating pushes", "x idle", |binary| {
+        // The node inherits the first core, and the clients use the others.
+        pin(std::process::id(), "0");
+        let cluster = secure_cluster_of(bed, binary, 1);
+        pin(std::process::id(), &format!("1-{}", cores.get() - 1));
+        let endpoint = secure_endpoint(bed, &cluster, 0);
+        endpoint.connect().push(REPOSITORY, "v1", &image);
+        let pull_ms = || {
+            pause(Duration::from_millis(20));
+            1e3 * seconds(|| {
+                let mut connection = endpoint.connect();
+                connection.get(&manifest_path());
+                for (digest, bytes) in &image.blobs {
+                    connection.verify(&blob_path(REPOSITORY, digest), "", bytes);
+                }
+            })
+        };
+        let (idle, mut samples) = (median((0..50).map(|_| pull_ms()).collect()), Vec::new());
+        let rate = std::thread::scope(|scope| {
+            let pushes = scope.spawn(|| {
+                run_clients(
+                    &endpoint,
+                    24,
+                    Until::Elapsed(Duration::from_secs(6)),
+                    |connection, n| {
+                        connection.push(
+                            REPOSITORY,
+                            &format!("build-{n}"),
+                            &pushed[n % pushed.len()],
+                        );
+                    },
+                )
+            });
+            pause(Duration::from_secs(1));
+            let started = Instant::now();
+            while started.elapsed() < Duration::from_secs(5) {
+                samples.push(pull_ms());
+            }
+            pushes.join().expect("the pushes succeed")
+        });
+        let loaded = median(samples);
+        (
+            loaded / idle,
+            format!(
+                "{loaded:.1} and {idle:.1} ms with pushes at {:.0} MiB/s",
+                rate * 8.0
+            ),
+        )
+    });
+    pin(std::process::id(), &format!("0-{}", cores.get() - 1));
+    bed.report(row.at_most(5.0));
+}
