@@ -48,6 +48,8 @@ pullSecrets:
 nodes:
   # -- Run a DaemonSet that writes to the directories below. It needs the `privileged` Pod Security level for its host paths.
   enabled: false
+  # -- Declare that another tool makes the nodes try all `servers`, for `hosts` and `mirrors`. The reports then count them as fallbacks.
+  externalFailover: false
   # -- The kubelet's `--image-credential-provider-bin-dir`. If empty, the provider is not installed.
   binDir: ""
   # -- containerd's `config_path`. If empty, no `hosts.toml` is written.

@@ -120,6 +120,18 @@ impl ApiServer {
         Ok(response.json().await?)
     }
 
+    /// Returns whether this Pod's namespace has the DaemonSet that writes `hosts.toml`, and none of its Pods works.
+    pub async fn is_installer_down(&self) -> anyhow::Result<bool> {
+        let namespace = std::fs::read_to_string(Path::new(SERVICE_ACCOUNT_DIR).join("namespace"))?;
+        let path = format!(
+            "apis/apps/v1/namespaces/{namespace}/daemonsets?fieldSelector=metadata.name=roadstead-node"
+        );
+        let found = self.call(Method::GET, &path, &Value::Null).await?;
+        Ok(found["items"]
+            .get(0)
+            .is_some_and(|it| it["status"]["numberAvailable"].as_u64().unwrap_or(0) == 0))
+    }
+
     /// Returns the images of all namespaces. Fails unless every page of every workload was read. A
     /// failure of the revisions or of an `extra` resource is a gap in the listing.
     pub async fn list(&self, extra: &[String]) -> Result<Listing, String> {

@@ -5,12 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::model::oci::Digest;
 use crate::transfer::{ImagePath, split_host};
 
+/// The name of the refreshed pull secret, and of its service account, in each namespace.
+pub const PULL_SECRET: &str = "roadstead-pull";
 /// The keys of the lists whose items are containers. The last two are Tekton's.
 const CONTAINER_LISTS: [&str; 5] = [
     "containers",
@@ -69,6 +71,8 @@ pub struct Listing {
     kinds: BTreeMap<String, bool>,
     /// Why some kinds could not be listed.
     pub gaps: Vec<String>,
+    /// The images of the running Pods that have no other pull secret than the refreshed one, by namespace.
+    pub secret_users: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Removes the tag and the digest from a reference.
@@ -156,6 +160,17 @@ impl Listing {
             if kind != "Secret" {
                 own.collect(&object);
                 own.add_running(&object);
+            }
+            if object["status"]["phase"] == "Running"
+                && object["spec"]["imagePullSecrets"] == json!([{"name": PULL_SECRET}])
+                && let Some(namespace) = object["metadata"]["namespace"].as_str()
+            {
+                let images =
+                    items(&object["spec"]["containers"]).filter_map(|it| it["image"].as_str());
+                self.secret_users
+                    .entry(namespace.to_owned())
+                    .or_default()
+                    .extend(images.map(str::to_owned));
             }
             *self.kinds.entry(kind.to_owned()).or_default() |=
                 own.images.len() + own.possible_images.len() > 0;

@@ -169,6 +169,12 @@ impl Gauges {
         let members = view.nodes()?;
         let up = Serving::new(&members, |_| true).regions(&members);
         let mut exposed = view.consumers(self.metadata.wall_ms())?;
+        metrics.in_use_pull_secrets_failing.set(
+            exposed
+                .iter()
+                .map(|it| it.secret_problems().len() as i64)
+                .sum(),
+        );
         exposed.retain(|consumer| {
             consumer.reach(&up) == Reach::None
                 || (up.len() > 1 && consumer.fallback(&up) == Reach::None)

@@ -1,6 +1,6 @@
 //! The paths by which a *consumer*, a Kubernetes cluster that reports its images, reaches the regions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,25 @@ pub struct PathProbe {
     pub error: Option<String>,
 }
 
+/// What a reporter knows about the way in which its cluster's nodes pull.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeSetup {
+    /// The probed addresses that the nodes try before the host of an image. Empty without node failover.
+    pub servers: BTreeSet<String>,
+    /// The probed addresses that image references name.
+    pub hosts: BTreeSet<String>,
+    /// The refreshed pull secrets that need attention.
+    pub pull_secrets: Vec<SecretProblem>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SecretProblem {
+    pub namespace: String,
+    pub problem: String,
+    pub stops_pulls: bool,
+}
+
 /// The stored form of a consumer's last probes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PathRecord {
@@ -46,6 +65,8 @@ pub struct PathRecord {
     pub lineage: String,
     pub probed_at_ms: u64,
     pub probes: Vec<PathProbe>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<NodeSetup>,
 }
 
 /// Whether a consumer can pull, from worst to best.
@@ -57,7 +78,7 @@ pub struct PathRecord {
 pub enum Reach {
     /// No address works.
     None,
-    /// The last probe is missing or overdue.
+    /// The last probe is missing or overdue, or the nodes may not use its addresses.
     Unknown,
     /// Only a shared name remains, which depends on its load balancer.
     Shared,
@@ -81,7 +102,7 @@ impl Reach {
         Some(match self {
             Reach::None => format!("{clusters} cannot reach any region {when}"),
             Reach::Unknown => format!(
-                "it is unknown whether {clusters} can reach a region {when}, because there is no recent probe"
+                "it is unknown whether {clusters} can reach a region {when}, because no recent report describes the path of its nodes"
             ),
             Reach::Shared => format!("pulls by {clusters} depend on a load balancer {when}"),
             Reach::Direct => return None,
@@ -94,6 +115,8 @@ pub struct Consumer {
     pub name: String,
     /// Empty if the last probes are missing or overdue.
     pub probes: Vec<PathProbe>,
+    /// `None` if the reporter did not describe the nodes, or the probes are overdue.
+    pub nodes: Option<NodeSetup>,
 }
 
 impl Consumer {
@@ -105,12 +128,47 @@ impl Consumer {
             Some(region) if up.contains(&region) => Reach::Direct,
             _ => Reach::None,
         };
-        let best = self.probes.iter().map(through).max();
-        if up.is_empty() {
-            Reach::None
-        } else {
-            best.unwrap_or(Reach::Unknown)
+        let best = self
+            .probes
+            .iter()
+            .map(through)
+            .max()
+            .unwrap_or(Reach::Unknown);
+        match &self.nodes {
+            _ if up.is_empty() || self.secret_problems().iter().any(|it| it.stops_pulls) => {
+                Reach::None
+            }
+            None if best == Reach::Direct => Reach::Unknown,
+            None => best,
+            Some(nodes) => {
+                let among = |addresses: &BTreeSet<String>| {
+                    Vec::from_iter(
+                        self.probes
+                            .iter()
+                            .filter(|it| addresses.contains(&it.address))
+                            .map(through),
+                    )
+                };
+                // A pull tries every server, but only the host of its own image.
+                let host = among(&nodes.hosts).into_iter().min();
+                among(&nodes.servers)
+                    .into_iter()
+                    .chain(host)
+                    .max()
+                    .unwrap_or(Reach::Unknown)
+            }
         }
+    }
+
+    pub fn secret_problems(&self) -> &[SecretProblem] {
+        self.nodes.as_ref().map_or(&[], |nodes| &nodes.pull_secrets)
+    }
+
+    /// Returns whether the nodes may pull through the probe's address.
+    pub fn may_use(&self, probe: &PathProbe) -> bool {
+        self.nodes.as_ref().is_none_or(|it| {
+            it.servers.contains(&probe.address) || it.hosts.contains(&probe.address)
+        })
     }
 
     /// Returns the path that remains if any one of the regions in `up` fails.
@@ -132,6 +190,10 @@ pub fn consumer(name: &str, paths: &str) -> Consumer {
     Consumer {
         name: name.to_owned(),
         probes: paths.split_whitespace().map(probe).collect(),
+        nodes: Some(NodeSetup {
+            servers: paths.split_whitespace().map(str::to_owned).collect(),
+            ..NodeSetup::default()
+        }),
     }
 }
 
@@ -154,4 +216,35 @@ fn a_fallback_needs_working_addresses_of_two_serving_regions() {
         );
     }
     assert_eq!(consumer("prod", "*").fallback(&["r1"]), Reach::None);
+}
+
+#[test]
+fn a_fallback_counts_only_if_the_nodes_use_it() {
+    let (up, mut prod) = (["r1", "r2"], consumer("prod", "r1 r2 *"));
+    let set = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+    for (servers, hosts, expected) in [
+        ("", "r1", Reach::None),
+        ("", "r1 r2", Reach::None),
+        ("", "*", Reach::Shared),
+        ("", "* r1", Reach::None),
+        ("", "", Reach::Unknown),
+        ("r2", "r1", Reach::Direct),
+    ] {
+        prod.nodes = Some(NodeSetup {
+            servers: set(servers),
+            hosts: set(hosts),
+            ..NodeSetup::default()
+        });
+        assert_eq!(prod.fallback(&up), expected, "{servers}, {hosts}");
+    }
+    for (stops_pulls, expected) in [(false, Reach::Direct), (true, Reach::None)] {
+        prod.nodes.as_mut().unwrap().pull_secrets = vec![SecretProblem {
+            namespace: String::new(),
+            problem: String::new(),
+            stops_pulls,
+        }];
+        assert_eq!(prod.fallback(&up), expected);
+    }
+    prod.nodes = None;
+    assert_eq!(prod.fallback(&up), Reach::Unknown);
 }

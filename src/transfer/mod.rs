@@ -30,7 +30,7 @@ mod layouts;
 mod ledger;
 mod lists;
 mod range;
-mod reference;
+pub(crate) mod reference;
 mod referrers;
 mod report;
 mod resume;

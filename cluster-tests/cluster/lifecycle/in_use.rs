@@ -207,7 +207,7 @@ async fn the_last_path_of_a_cluster_is_protected_until_its_region_fails() {
         expect(
             &cluster,
             2,
-            &format!("in-use report prod -f images {flag} {url}"),
+            &format!("in-use report prod -f images --node-failover true {flag} {url}"),
             0,
             part,
         )
@@ -219,6 +219,26 @@ async fn the_last_path_of_a_cluster_is_protected_until_its_region_fails() {
         json!({"r1": "no address", "r2": "ok", "r3": "ok"})
     );
     assert_eq!(paths["fallback"], "direct");
+    for (flags, part) in [
+        ("", "unknown whether the nodes fail over"),
+        (" --node-failover false", "not used"),
+    ] {
+        expect(
+            &cluster,
+            2,
+            &format!(
+                "in-use report prod -f images --server {}{flags}",
+                cluster.registry(1)
+            ),
+            0,
+            "",
+        );
+        run("in-use list", 0, part);
+        assert_eq!(
+            run_json(&cluster, 0, &["in-use", "list"])["reports"][0]["paths"]["fallback"],
+            "unknown"
+        );
+    }
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     report(
         "--server",

@@ -25,6 +25,20 @@ kind: RoleBinding
 metadata: {{ $metadata }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: roadstead-pull}
 subjects: [{kind: ServiceAccount, name: roadstead-refresher, namespace: {{ quote $.Release.Namespace }}}]
+{{- if $.Values.report.enabled }}
+{{- $check := toJson (dict "name" "roadstead-pull-check" "namespace" . "labels" $labels) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{ $check }}
+rules: [{apiGroups: [""], resources: [secrets], resourceNames: [roadstead-pull], verbs: [get]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{ $check }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: roadstead-pull-check}
+subjects: [{kind: ServiceAccount, name: roadstead-reporter, namespace: {{ quote $.Release.Namespace }}}]
+{{- end }}
 {{- end }}
 ---
 # RBAC cannot restrict a Secret's type, and Kubernetes fills one type with the token of any service account.

@@ -83,6 +83,12 @@ spec:
                 - {name: ROADSTEAD_REPORT_GRACE, value: {{ quote . }}}
                 {{- end }}
                 - {name: ROADSTEAD_SHARED_HOSTS, value: {{ join "," .Values.hosts | lower | quote }}}
+                {{- $nodes := .Values.nodes }}
+                {{- $failsOver := or $nodes.externalFailover (and $nodes.enabled $nodes.hostsDir (not $nodes.remove)) }}
+                - {name: ROADSTEAD_NODE_FAILOVER, value: {{ not (empty $failsOver) | quote }}}
+                {{- with (.Values.pullSecrets).namespaces }}
+                - {name: ROADSTEAD_PULL_SECRETS, value: {{ join "," . | quote }}}
+                {{- end }}
               resources: {{ toJson $report.resources }}
               volumeMounts:
                 - {name: login, mountPath: /etc/roadstead/login, readOnly: true}

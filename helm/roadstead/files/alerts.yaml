@@ -309,6 +309,13 @@ alerts:
     annotations:
       summary: A Kubernetes cluster uses images that its reporter may not protect
       description: Retention can delete the images that it deploys from those repositories. Run `roadstead in-use list`, and grant the reporter pull and report.
+  - alert: RoadsteadPullSecretFailing
+    expr: roadstead_in_use_pull_secrets_failing > 0
+    for: 12m
+    labels: {severity: warning}
+    annotations:
+      summary: A pull secret does not work, or is not being refreshed
+      description: Run `roadstead in-use list` to find the namespace, and check the CronJob roadstead-refresher in its cluster.
   - alert: RoadsteadClusterWithoutFallback
     expr: roadstead_in_use_clusters_without_fallback > 0
     # Longer than two reports, so that one failed probe raises no alert.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::consumer::{PathProbe, ProbePlan, Reach};
+use crate::model::consumer::{NodeSetup, PathProbe, ProbePlan, Reach};
 
 /// The maximum number of references in one report, including those of other registries.
 pub(crate) const MAX_REPORT_REFERENCES: usize = 40_000;
@@ -63,17 +63,23 @@ pub(crate) struct ReportChange {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PathReport {
     pub probes: Vec<PathProbe>,
+    /// Ignored below cluster version 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<NodeSetup>,
 }
 
 /// How a Kubernetes cluster reaches the regions.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ConsumerPaths {
-    /// For each region: `ok`, `failed`, `down`, `no address` or `unknown`.
+    /// For each region: `ok`, `failed`, `down`, `not used`, `no address` or `unknown`.
     pub regions: BTreeMap<String, String>,
     /// The path that remains if any one region fails.
     pub fallback: Reach,
     /// Empty if the last probes are missing or overdue.
     pub probes: Vec<PathProbe>,
+    /// What else limits the fallback, or makes it unknown.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Response of `GET /api/v1/in-use`.

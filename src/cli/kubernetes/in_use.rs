@@ -9,6 +9,7 @@ use crate::agent::api_server::{ApiServer, parse_resource};
 use crate::agent::listing::Listing;
 use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports};
 use crate::cli::connection::{Client, Connection, Credential, normalize_server_url};
+use crate::cli::kubernetes::node_setup::NodeArgs;
 use crate::cli::kubernetes::paths;
 use crate::cli::output::{Failure, Format};
 use crate::cli::{input, output};
@@ -38,7 +39,7 @@ pub enum Command {
     #[command(
         after_help = "Examples:\n  roadstead in-use report prod --warm r1,r2\n  roadstead in-use report prod -f images.txt"
     )]
-    Report(ReportArgs),
+    Report(Box<ReportArgs>),
     /// List the reports, the regions that each cluster reaches, and the reported images that are missing or blocked
     #[command(after_help = "Examples:\n  roadstead in-use list\n  roadstead in-use list prod")]
     List {
@@ -83,6 +84,8 @@ pub struct ReportArgs {
         value_name = "HOST"
     )]
     host: Vec<String>,
+    #[command(flatten)]
+    nodes: NodeArgs,
     /// Raise an alert if no report follows within this time
     #[arg(long, value_parser = output::duration, default_value = "1h", value_name = "TIME")]
     overdue_after: Duration,
@@ -101,7 +104,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
     let client = connection.clone().open()?;
     match command {
         Command::Report(args) => {
-            format.show(&report(args, client, &connection).await?, render_change)
+            format.show(&report(*args, client, &connection).await?, render_change)
         }
         Command::List { name } => {
             format.show(&list(&client, name.as_deref()).await?, render_reports)
@@ -140,7 +143,7 @@ fn read_listing(path: &Path) -> Result<Listing, Failure> {
     })
 }
 
-async fn list_cluster(extra: &[String]) -> Result<Listing, Failure> {
+async fn list_cluster(extra: &[String]) -> Result<(Listing, Option<ApiServer>), Failure> {
     let failure = |message: String| Failure::other(message, UNCHANGED);
     let Some(server) = ApiServer::in_cluster().map_err(failure)? else {
         return Err(Failure::refused(
@@ -148,7 +151,7 @@ async fn list_cluster(extra: &[String]) -> Result<Listing, Failure> {
             "pass the output of `kubectl get … -o json` with `-f FILE`",
         ));
     };
-    server.list(extra).await.map_err(failure)
+    Ok((server.list(extra).await.map_err(failure)?, Some(server)))
 }
 
 /// `room` is the number of uncertain references that fit into the report.
@@ -180,8 +183,8 @@ async fn report(
 ) -> Result<ReportChange, Failure> {
     let hosts = args.host.iter().map(|host| normalize_server_url(host));
     let hosts: Vec<String> = hosts.collect::<Result<_, _>>()?;
-    let listing = match &args.file {
-        Some(path) => read_listing(path)?,
+    let (listing, kubernetes) = match &args.file {
+        Some(path) => (read_listing(path)?, None),
         None => list_cluster(&args.resource).await?,
     };
     let count = listing.images.len();
@@ -204,6 +207,10 @@ async fn report(
     } else {
         "?partial=true"
     };
+    let nodes = args
+        .nodes
+        .describe(kubernetes.as_ref(), &client, &hosts, &listing)
+        .await;
     let report = NewReport {
         images: listing.images,
         possible_images: listing
@@ -237,7 +244,15 @@ async fn report(
                     .clone()
                     .with_aliases(&hosts)
                     .with_http(connection.runtime_http()?);
-                paths::check(&prober, &hosts, &plan, &receiver, &format!("{path}/paths")).await
+                paths::check(
+                    &prober,
+                    &hosts,
+                    &plan,
+                    nodes.clone(),
+                    &receiver,
+                    &format!("{path}/paths"),
+                )
+                .await
             };
             if let Err(failure) = check.await {
                 eprintln!(

@@ -3,6 +3,7 @@
 pub mod credential_provider;
 pub mod in_use;
 mod install;
+mod node_setup;
 mod paths;
 pub mod pod_config;
 mod pull_secrets;

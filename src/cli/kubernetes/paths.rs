@@ -8,7 +8,7 @@ use crate::api::types::{PathReport, Report};
 use crate::cli::connection::{Client, Credential};
 use crate::cli::output;
 use crate::cli::output::Failure;
-use crate::model::consumer::{ProbePlan, Reach};
+use crate::model::consumer::{NodeSetup, ProbePlan};
 use crate::util::terminal::escape_line;
 
 /// Probes every server of `prober`, and sends the results through `receiver`. The `hosts` among them
@@ -17,6 +17,7 @@ pub async fn check(
     prober: &Client,
     hosts: &[String],
     plan: &ProbePlan,
+    nodes: Option<NodeSetup>,
     receiver: &Client,
     path: &str,
 ) -> Result<(), Failure> {
@@ -34,7 +35,7 @@ pub async fn check(
         }
     }
     receiver
-        .send::<PathReport>(Method::PUT, path, &PathReport { probes })
+        .send::<PathReport>(Method::PUT, path, &PathReport { probes, nodes })
         .await
         .map(drop)
 }
@@ -74,6 +75,9 @@ pub fn render(reports: &[Report]) -> String {
             .render()
     );
     for (name, paths) in &clusters {
+        for warning in &paths.warnings {
+            text += &format!("warning: {name}: {}\n", escape_line(warning));
+        }
         for probe in &paths.probes {
             if let Some(error) = &probe.error {
                 text += &format!(
@@ -83,12 +87,6 @@ pub fn render(reports: &[Report]) -> String {
                 );
             }
         }
-    }
-    if clusters
-        .iter()
-        .any(|(_, paths)| paths.fallback == Reach::Unknown)
-    {
-        text += "warning: a path is unknown without a recent probe, which needs cluster version 15 and a reporter of release 0.5.0 or later\n";
     }
     text
 }

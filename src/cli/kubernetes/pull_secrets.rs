@@ -9,13 +9,12 @@ use serde_json::{Value, json};
 
 use crate::agent::api_server::ApiServer;
 use crate::agent::host::Host;
+use crate::agent::listing::PULL_SECRET;
 use crate::auth::{CI_USERNAME, unverified_claims};
 use crate::cli::connection::{Client, Credential};
 use crate::cli::output::{self, Failure};
 use crate::model::validation::check_name;
 
-/// The name of the service account and of the Secret in each namespace.
-const NAME: &str = "roadstead-pull";
 const LIFETIME_SECONDS: u64 = 12 * 3600;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENCY: usize = 16;
@@ -43,7 +42,7 @@ async fn refresh(
     let issued = server
         .call(
             Method::POST,
-            &format!("{base}/serviceaccounts/{NAME}/token"),
+            &format!("{base}/serviceaccounts/{PULL_SECRET}/token"),
             &request,
         )
         .await?;
@@ -63,20 +62,24 @@ async fn refresh(
                 .map(|host| (host, json!({"username": CI_USERNAME, "password": token}))),
         );
         let claims = unverified_claims(token).unwrap_or_default();
-        let owner = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": NAME, "uid": claims["kubernetes.io"]["serviceaccount"]["uid"]});
+        let owner = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": PULL_SECRET, "uid": claims["kubernetes.io"]["serviceaccount"]["uid"]});
         let secret = json!({
             "apiVersion": "v1",
             "kind": "Secret",
             "type": "kubernetes.io/dockerconfigjson",
             "metadata": {
-                "name": NAME,
+                "name": PULL_SECRET,
                 "annotations": {"roadstead/expires": issued["status"]["expirationTimestamp"]},
                 "ownerReferences": [owner],
             },
             "stringData": {".dockerconfigjson": json!({"auths": auths}).to_string()},
         });
         server
-            .call(Method::PATCH, &format!("{base}/secrets/{NAME}"), &secret)
+            .call(
+                Method::PATCH,
+                &format!("{base}/secrets/{PULL_SECRET}"),
+                &secret,
+            )
             .await?;
     }
     login

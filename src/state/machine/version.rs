@@ -184,6 +184,9 @@ pub(crate) const VERSION_WITH_CHECKED_LOCATIONS: u32 = 16;
 /// A blob without any replica no longer keeps a drained region from being removed.
 pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;
 
+/// Stores how the nodes of a Kubernetes cluster pull, with its probes.
+pub(crate) const VERSION_WITH_NODE_SETUP: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -280,6 +283,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::ExpectRegion { .. } => VERSION_WITH_REGION_REPLACEMENT,
         Extension::MarkUnlisted { .. } => VERSION_WITH_LASTING_REPORTS,
         Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
+        Extension::RecordPaths { paths, .. } if paths.nodes.is_some() => VERSION_WITH_NODE_SETUP,
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,

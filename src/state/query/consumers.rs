@@ -20,8 +20,16 @@ impl View {
             let paths = self.path_record(&name)?;
             let is_current = Some(&paths.lineage) == lineage.as_ref()
                 && now_ms.abs_diff(paths.probed_at_ms) <= report.overdue_after_ms;
-            let probes = if is_current { paths.probes } else { Vec::new() };
-            consumers.push(Consumer { name, probes });
+            let PathRecord { probes, nodes, .. } = if is_current {
+                paths
+            } else {
+                PathRecord::default()
+            };
+            consumers.push(Consumer {
+                name,
+                probes,
+                nodes,
+            });
         }
         Ok(consumers)
     }

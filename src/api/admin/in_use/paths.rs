@@ -121,8 +121,10 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             .probes
             .iter()
             .filter(|probe| !probe.shared && probe.region.as_deref() == Some(node.region.as_str()));
-        let state = match own.map(|probe| probe.error.is_none()).max() {
+        let used = own.clone().filter(|probe| consumer.may_use(probe));
+        let state = match used.map(|probe| probe.error.is_none()).max() {
             _ if consumer.probes.is_empty() => "unknown",
+            None if own.count() > 0 => "not used",
             None => "no address",
             Some(false) => "failed",
             Some(true) if serving.has(node.id) => "ok",
@@ -130,13 +132,35 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
         };
         (node.region.to_string(), state.to_owned())
     };
+    let fallback = consumer.fallback(&serving.regions(nodes));
+    let cause = match &consumer.nodes {
+        _ if consumer.probes.is_empty() => Some("no recent probe; check the reporter"),
+        None => Some(
+            "it is unknown whether the nodes fail over and their pull secrets work; that needs cluster version 16, and the agent chart of release 0.6.0 or `--node-failover`",
+        ),
+        Some(setup) if setup.servers.is_empty() && serving.regions(nodes).len() > 1 => Some(
+            "the nodes use only the host in each image reference; set nodes.enabled in the agent chart, and check its DaemonSet",
+        ),
+        Some(_) => None,
+    };
+    let secrets = consumer.secret_problems().iter().map(|it| {
+        format!(
+            "the pull secret in namespace {} {}",
+            it.namespace, it.problem
+        )
+    });
     ConsumerPaths {
+        warnings: cause
+            .map(str::to_owned)
+            .into_iter()
+            .chain(secrets)
+            .collect(),
         regions: nodes
             .iter()
             .filter(|node| node.keeps_blobs())
             .map(cell)
             .collect(),
-        fallback: consumer.fallback(&serving.regions(nodes)),
+        fallback,
         probes: consumer.probes,
     }
 }

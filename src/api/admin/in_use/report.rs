@@ -22,6 +22,7 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::state::machine::extension::Extension;
+use crate::state::machine::version::VERSION_WITH_NODE_SETUP;
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -262,8 +263,10 @@ async fn replace_paths(
         let message = "only the account that owns a report may send its probes";
         return Err(deny(&caller, &name, message.to_owned()));
     }
-    let Body(PathReport { mut probes }) =
-        Body::read_up_to(request.into_body(), MAX_PATHS_BYTES).await?;
+    let Body(PathReport {
+        mut probes,
+        nodes: mut setup,
+    }) = Body::read_up_to(request.into_body(), MAX_PATHS_BYTES).await?;
     let is_valid = |probe: &PathProbe| {
         let mut texts = probe
             .error
@@ -290,6 +293,9 @@ async fn replace_paths(
     for probe in &mut probes {
         paths::classify(probe, &earlier, &nodes, &statuses);
     }
+    if !view.supports(VERSION_WITH_NODE_SETUP)? {
+        setup = None;
+    }
     let paths = PathRecord {
         lineage: view
             .cluster()?
@@ -297,6 +303,7 @@ async fn replace_paths(
             .unwrap_or_default(),
         probed_at_ms: caller.now_ms(),
         probes: probes.clone(),
+        nodes: setup.clone(),
     };
     let command = Extension::RecordPaths {
         name: name.clone(),
@@ -307,7 +314,10 @@ async fn replace_paths(
     caller
         .commit(REPORT_ACTION, name, detail, command.into())
         .await?;
-    Ok(Json(PathReport { probes }))
+    Ok(Json(PathReport {
+        probes,
+        nodes: setup,
+    }))
 }
 
 /// A removed region is only a warning, because a refusal would leave new images unprotected.

@@ -312,7 +312,9 @@ impl StatusInputs {
         let [before, after] =
             [Outage::default(), self.outage_of(region)].map(|outage| self.serving_regions(&outage));
         let names = self.name_consumers(|consumer| {
-            consumer.reach(&before) == Reach::Direct && consumer.reach(&after) == Reach::None
+            !consumer.probes.is_empty()
+                && matches!(consumer.reach(&before), Reach::Direct | Reach::Unknown)
+                && consumer.reach(&after) == Reach::None
         })?;
         Reach::None.warning(&names, &format!("without {region}"))
     }
@@ -327,6 +329,8 @@ impl StatusInputs {
         warnings.extend(self.warn_by_reach("if one region fails", |consumer| {
             (up.len() > 1 && !is_cut_off(consumer)).then(|| consumer.fallback(&up))
         }));
+        let failing = self.name_consumers(|consumer| !consumer.secret_problems().is_empty());
+        warnings.extend(failing.map(|names| format!("a pull secret of {names} does not work, or is not being refreshed; see `roadstead in-use list`")));
         warnings
     }
 

@@ -32,7 +32,8 @@ export function InUseAtRisk({ region, found }) {
 const FALLBACKS = { direct: 'ok', shared: 'depends on the load balancer', unknown: 'unknown', none: 'none' };
 
 /**
- * @typedef {{ regions: Record<string, string>, fallback: keyof typeof FALLBACKS, probes: { address: string, error: ?string }[] }} Paths
+ * @typedef {{ regions: Record<string, string>, fallback: keyof typeof FALLBACKS, probes: { address: string, error: ?string }[],
+ *   warnings: string[] }} Paths
  * @typedef {{ name: string, paths: Paths }} Report
  */
 
@@ -45,6 +46,7 @@ function pathTable({ reports }) {
   for (const region of Object.keys(rows[0].paths.regions)) columns.push([region, row => row.paths.regions[region]]);
   columns.push(['Fallback', row => FALLBACKS[row.paths.fallback]]);
   return html`<h2>Failover paths</h2>${Table({ of: 'Failover paths', columns, rows, stacked: true })}
+    ${rows.map(row => row.paths.warnings.map(text => html`<p class="warning">${row.name}: ${text}</p>`))}
     ${rows.map(row => row.paths.probes.filter(probe => probe.error).map(probe => html`
       <p class="warning">${row.name} cannot pull from ${probe.address}: ${probe.error}</p>`))}`;
 }

@@ -1,0 +1,172 @@
+//! Describes for `in-use report` how the cluster's nodes pull: their addresses and their pull secrets.
+
+use std::collections::BTreeSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::{StreamExt, stream};
+use reqwest::Method;
+use serde_json::Value;
+
+use crate::agent::api_server::ApiServer;
+use crate::agent::listing::{Listing, PULL_SECRET};
+use crate::agent::paths::STEP_TIMEOUT;
+use crate::auth::{CI_USERNAME, unverified_claims};
+use crate::cli::connection::{Client, Credential};
+use crate::cli::output::{self, Failure};
+use crate::model::consumer::{NodeSetup, SecretProblem};
+use crate::transfer::reference::{ImagePath, split_host};
+use crate::model::validation::check_name;
+use crate::util::clock::wall_ms;
+
+/// The refresher has missed four runs by then.
+const MAX_SECRET_AGE_SECONDS: u64 = 3600;
+const MAX_PROBLEMS: usize = 20;
+const CONCURRENCY: usize = 16;
+
+#[derive(Debug, clap::Args)]
+pub struct NodeArgs {
+    /// Declare whether the nodes fail over to every `--server`. Without this, the fallback is unknown
+    #[arg(long, env = "ROADSTEAD_NODE_FAILOVER", value_name = "BOOL")]
+    node_failover: Option<bool>,
+    /// Inside a Pod, check the refreshed pull secret of these namespaces (comma-separated)
+    #[arg(
+        long,
+        env = "ROADSTEAD_PULL_SECRETS",
+        value_delimiter = ',',
+        value_name = "NAME",
+        requires = "node_failover",
+        conflicts_with = "file"
+    )]
+    pull_secrets: Vec<String>,
+}
+
+/// Returns whether the reference names the host of `url`.
+fn is_on(image: &str, url: &str) -> bool {
+    split_host(image)
+        .0
+        .zip(url.rsplit("://").next())
+        .is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
+}
+
+/// Returns the token in a refreshed pull secret.
+fn token_of(secret: &Value) -> Option<String> {
+    let config: Value = serde_json::from_slice(
+        &STANDARD
+            .decode(secret["data"][".dockerconfigjson"].as_str()?)
+            .ok()?,
+    )
+    .ok()?;
+    Some(
+        config["auths"].as_object()?.values().next()?["password"]
+            .as_str()?
+            .to_owned(),
+    )
+}
+
+/// Returns whether the first region that responds refuses `token` for the repository of `image`.
+async fn is_refused(client: &Client, token: &str, image: Option<ImagePath>) -> bool {
+    let client = client.clone().with_credential(Credential::User {
+        name: CI_USERNAME.to_owned(),
+        password: token.into(),
+    });
+    let path = image.map_or(String::new(), |it| {
+        format!("{}/tags/list?n=1", it.repository)
+    });
+    let requests = client.servers().iter().map(|server| {
+        client
+            .request(Method::GET, &format!("{server}/v2/{path}"))
+            .timeout(STEP_TIMEOUT)
+            .send()
+    });
+    futures_util::future::select_ok(requests)
+        .await
+        .is_ok_and(|(response, _)| matches!(response.status().as_u16(), 401 | 403))
+}
+
+/// Returns what is wrong with a Secret, and whether that stops pulls.
+async fn check_secret(
+    secret: &Value,
+    client: &Client,
+    image: Option<ImagePath>,
+) -> Option<(&'static str, bool)> {
+    let Some(token) = token_of(secret) else {
+        return Some(("is missing", true));
+    };
+    let (claims, now) = (
+        unverified_claims(&token).unwrap_or_default(),
+        wall_ms() / 1000,
+    );
+    if claims["exp"].as_u64() <= Some(now) {
+        Some(("has expired", true))
+    } else if is_refused(client, &token, image).await {
+        Some(("is refused; check the CI identity and its grants", true))
+    } else {
+        (claims["iat"].as_u64() < now.checked_sub(MAX_SECRET_AGE_SECONDS))
+            .then_some(("has not been refreshed for an hour", false))
+    }
+}
+
+impl NodeArgs {
+    /// `hosts` are the URLs of the registry's further names. Returns `None` if the setup is unknown.
+    pub async fn describe(
+        &self,
+        kubernetes: Option<&ApiServer>,
+        client: &Client,
+        hosts: &[String],
+        listing: &Listing,
+    ) -> Option<NodeSetup> {
+        let mut fails_over = self.node_failover?;
+        let is_named = |url: &&String| listing.images.iter().any(|image| is_on(image, url));
+        let mut named = BTreeSet::from_iter(
+            hosts
+                .iter()
+                .chain(client.servers())
+                .filter(is_named)
+                .cloned(),
+        );
+        if named.is_empty() {
+            named.extend(hosts.iter().cloned());
+        }
+        let mut pull_secrets = Vec::new();
+        if let Some(kubernetes) = kubernetes {
+            fails_over = fails_over && !kubernetes.is_installer_down().await.ok()?;
+            let check = async |namespace: String| {
+                let mut images = listing.secret_users.get(&namespace).into_iter().flatten();
+                let image = images
+                    .find(|image| named.iter().any(|url| is_on(image, url)))
+                    .and_then(|image| split_host(image).1.parse().ok());
+                let path = format!("api/v1/namespaces/{namespace}/secrets/{PULL_SECRET}");
+                let (problem, stops_pulls) =
+                    match kubernetes.call(Method::GET, &path, &Value::Null).await {
+                        Ok(secret) => check_secret(&secret, client, image).await?,
+                        Err(_) => ("cannot be read; check that the namespace exists", false),
+                    };
+                Some(SecretProblem {
+                    namespace,
+                    problem: problem.to_owned(),
+                    stops_pulls,
+                })
+            };
+            pull_secrets = stream::iter(self.pull_secrets.clone())
+                .map(check)
+                .buffered(CONCURRENCY)
+                .filter_map(std::future::ready)
+                .collect()
+                .await;
+            pull_secrets.sort_by_key(|it: &SecretProblem| !it.stops_pulls);
+            pull_secrets.truncate(MAX_PROBLEMS);
+        }
+        let servers = client
+            .servers()
+            .iter()
+            .filter(|_| fails_over)
+            .cloned()
+            .collect();
+        Some(NodeSetup {
+            servers,
+            hosts: named,
+            pull_secrets,
+        })
+    }
+}
