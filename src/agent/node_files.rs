@@ -20,7 +20,10 @@ const HOSTS_FILE: &str = "hosts.toml";
 /// containerd reads `*.crt` files on its own, so this name differs.
 const CA_FILE: &str = "roadstead-ca.pem";
 /// Replaces a default of 30 s in containerd 2.1 and later. Earlier versions ignore the key.
-const DIAL_TIMEOUT: &str = "3s";
+/// A pull waits for it about four times. A connection around the world takes a third of it.
+const DIAL_TIMEOUT: &str = "1s";
+/// For the host that containerd tries last. It allows for a DNS retry, which would fail all the others.
+const LAST_DIAL_TIMEOUT: &str = "10s";
 
 /// Gives the file at `path` this content, unless it has it already.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
@@ -96,12 +99,15 @@ impl Routes {
             format!("ca = {}\n", json!(trusted))
         };
         // Without `server`, containerd tries the host itself last.
-        let mut text = format!("{MARKER}{ca}");
+        let mut text = format!("{MARKER}dial_timeout = \"{LAST_DIAL_TIMEOUT}\"\n{ca}");
         if let Some(last) = self.servers.last().filter(|_| enforces) {
             text += &format!("server = {}\n", json!(last));
         }
         if let Some(url) = peer_mirror {
-            text += &format!("\n[host.{}]\ncapabilities = [\"pull\"]\n", json!(url));
+            text += &format!(
+                "\n[host.{}]\ncapabilities = [\"pull\"]\ndial_timeout = \"{DIAL_TIMEOUT}\"\n",
+                json!(url)
+            );
         }
         for server in &self.servers {
             text += &format!(
