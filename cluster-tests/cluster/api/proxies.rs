@@ -1,8 +1,9 @@
 //! What a node behind a proxy counts for each client, and what it lets the proxy cache.
 
 use reqwest::Method;
+use serde_json::json;
 
-use crate::harness::admin::{push_small_image, set_visibility};
+use crate::harness::admin::{push_small_image, put_policy, set_visibility};
 use crate::harness::cluster::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +44,7 @@ async fn only_public_blobs_may_be_reused_by_a_shared_cache() {
         (&anonymous, "/v2/app/manifests/v1", Some("no-cache")),
         (&anonymous, "/v2/app/tags/list", Some("no-cache")),
         (&anonymous, &missing, Some("no-cache")),
-        (&anonymous, &blob, None),
+        (&anonymous, &blob, Some("public, max-age=3600")),
     ] {
         let response = client.get(path).await.unwrap();
         let found = response.headers().get("cache-control");
@@ -51,6 +52,22 @@ async fn only_public_blobs_may_be_reused_by_a_shared_cache() {
             found.map(|value| value.to_str().unwrap()),
             expected,
             "{path}"
+        );
+    }
+    for (name, policy) in [
+        ("office", json!({"anonymous-from": "192.0.2.0/24"})),
+        ("scanned", json!({"findings": "high"})),
+    ] {
+        let image = push_small_image(&cluster, name).await;
+        set_visibility(&admin, name, "public").await;
+        put_policy(&admin, name, policy).await;
+        assert_eq!(
+            anonymous
+                .blob(name, &image.blobs[0].0)
+                .await
+                .unwrap()
+                .headers()["cache-control"],
+            "private"
         );
     }
 }

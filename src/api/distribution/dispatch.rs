@@ -19,8 +19,8 @@ use crate::api::distribution::uploads::{
 };
 use crate::api::distribution::{auth, headers, token};
 use crate::auth::{Login, RequestOrigin};
-use crate::model::access::{Principal, Rights};
-use crate::model::oci::Reference;
+use crate::model::access::{Principal, Rights, Who};
+use crate::model::oci::{Reference, RepositoryName};
 use crate::registry;
 use crate::registry::{Registry, Repository, Step};
 use crate::util::budget::Budget;
@@ -115,13 +115,45 @@ pub async fn dispatch(
     {
         return Err(auth::unavailable(stale_login));
     }
+    let is_anonymous_blob = matches!(route, Route::GetBlob(..))
+        && !is_by_network
+        && matches!(caller.principal.who, Who::Anonymous | Who::Everyone);
+    let lifetime = if is_anonymous_blob {
+        cache_lifetime(registry, name).map_err(registry::Error::from)?
+    } else {
+        None
+    };
     let mut response =
         handle_repository_route(registry, login, &caller, &route, repository, request, body)
             .await?;
+    if let Some(directives) = lifetime {
+        response
+            .headers_mut()
+            .entry(header::CACHE_CONTROL)
+            .or_insert(header::HeaderValue::from_static(directives));
+    }
     if is_by_network {
         response.extensions_mut().insert(NetworkOnly);
     }
     Ok(response)
+}
+
+/// Returns the `Cache-Control` of an anonymous blob read. The lifetime is short, because a repository can become private.
+fn cache_lifetime(
+    registry: &Registry,
+    name: &RepositoryName,
+) -> std::io::Result<Option<&'static str>> {
+    let view = registry.metadata().view();
+    if !view.policy(&name.into())?.public.value {
+        return Ok(None);
+    }
+    let is_restricted =
+        view.checks_pulls(name)? || !view.anonymous_from(name.as_str())?.0.is_empty();
+    Ok(Some(if is_restricted {
+        "private"
+    } else {
+        "public, max-age=3600"
+    }))
 }
 
 /// Calls the handler for a route that operates on an authorized repository.
