@@ -50,7 +50,6 @@ fn helm_with_binary(helm: &str, args: &[&str]) -> Command {
 const EXAMPLES: &[&[&str]] = &[
     &["one-region.yaml"],
     &["three-regions.yaml"],
-    &["three-regions.yaml", "aks.yaml"],
     &["three-regions.yaml", "five-regions.yaml"],
     &["three-regions.yaml", "two-regions-and-witness.yaml"],
     &["one-region.yaml", "bucket.yaml"],

@@ -1,6 +1,7 @@
 # Exposes the registry through Traefik. Traefik does not limit layer size, but by default it aborts uploads after one
 # minute. No annotation changes this timeout, so start Traefik with:
 #   --entryPoints.websecure.transport.respondingTimeouts.readTimeout=0s
+# Its HTTP/2 window of 1 MiB slows distant pushes. A TLSOption with `alpnProtocols: [http/1.1]` avoids that.
 httpRoute: {enabled: false}
 ingress:
   enabled: true
