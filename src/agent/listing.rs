@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::agent::running::{Containers, items};
 use crate::model::oci::Digest;
 use crate::transfer::{ImagePath, split_host};
 
@@ -44,10 +45,6 @@ pub(super) struct Metadata {
     pub next_page: String,
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 /// Returns whether this is a Pod or Job that never starts a container again.
 fn is_finished(kind: &str, status: &Value) -> bool {
     match kind {
@@ -71,6 +68,7 @@ pub struct Listing {
     kinds: BTreeMap<String, bool>,
     /// Why some kinds could not be listed.
     pub gaps: Vec<String>,
+    pub containers: Containers,
     /// The images of the running Pods that have no other pull secret than the refreshed one, by namespace.
     pub secret_users: BTreeMap<String, BTreeSet<String>>,
 }
@@ -154,6 +152,13 @@ impl Listing {
             let kind = object["kind"]
                 .as_str()
                 .unwrap_or(page.kind.trim_end_matches("List"));
+            match kind {
+                "Pod" => self
+                    .containers
+                    .add_pod(&object, is_finished(kind, &object["status"])),
+                "Node" => self.containers.add_node(&object),
+                _ => {}
+            }
             if is_finished(kind, &object["status"]) {
                 continue;
             }

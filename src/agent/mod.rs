@@ -7,3 +7,4 @@ pub mod host;
 pub mod listing;
 pub mod node_files;
 pub mod paths;
+pub mod running;

@@ -14,7 +14,7 @@ use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::query::Serving;
 use crate::util::disk_io::may_block;
-use crate::util::tasks::Tasks;
+use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::{Metrics, Region, VolumeName};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,6 +40,22 @@ pub fn start(gauges: Gauges, tasks: &Tasks) {
         loop {
             health_gauges.refresh_health();
             tokio::time::sleep(REFRESH_INTERVAL).await;
+        }
+    });
+    let (metadata, unfetched) = (
+        gauges.metadata.clone(),
+        gauges.metrics.running_images_unfetched.clone(),
+    );
+    tasks.spawn_until_stop(async move {
+        loop {
+            let (view, now_ms) = (metadata.view(), metadata.wall_ms());
+            match blocking(move || view.unfetched_running(now_ms)).await {
+                Ok(count) => {
+                    unfetched.set(gauge_value(count as u64));
+                }
+                Err(error) => tracing::warn!(%error, "failed to count the uncached running images"),
+            }
+            tokio::time::sleep(metadata.tuning().pin_refresh_interval).await;
         }
     });
     let owner = tasks.clone();

@@ -58,7 +58,7 @@ pub(crate) mod api {
 pub(crate) mod api_types {
     pub use crate::compat::api_types::{
         Accounts, AuditLog, Configuration, ConfigurationRequest, ProviderSpec, Providers, Regions,
-        Risk, RobotSpec, UserSpec,
+        Risk, RobotSpec, UpstreamSpec, UserSpec,
     };
     pub use crate::util::audit::Event;
 }

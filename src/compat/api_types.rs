@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::types::{
     Account, GroupSpec, LdapSpec, PolicySpec, Provider, RegionMember, RegionRisk, ReplicationSpec,
-    ScannerSpec, SecretRef, UnmetPush, UpstreamSpec, WebhookSpec, impl_secrets, is_default,
+    ScannerSpec, SecretRef, UnmetPush, UpstreamPin, WebhookSpec, impl_secrets, is_default,
     sparse_structs,
 };
 use crate::util::audit::Event;
@@ -25,6 +25,28 @@ sparse_structs! {
         scanners: BTreeMap<String, ScannerSpec>,
         providers: BTreeMap<String, ProviderSpec>,
         replication: BTreeMap<String, ReplicationSpec>,
+    }
+
+    /// An upstream registry in release 0.5.0.
+    #[schemars(extend("required" = ["registry"]))]
+    pub struct UpstreamSpec {
+        registry: String,
+        address: Option<String>,
+        prefix: Option<String>,
+        mirrors: Vec<String>,
+        user: String,
+        password: Option<SecretRef>,
+        allow: Vec<String>,
+        tag_age: Option<String>,
+        needs_login: bool,
+        open: bool,
+        keep: Option<String>,
+        max_size: Option<String>,
+        ca: String,
+        pins: Vec<UpstreamPin>,
+        ecr: bool,
+        ecr_region: String,
+        ecr_endpoint: String,
     }
 
     /// A user account in release 0.3.0.

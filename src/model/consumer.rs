@@ -47,6 +47,10 @@ pub struct NodeSetup {
     pub servers: BTreeSet<String>,
     /// The probed addresses that image references name.
     pub hosts: BTreeSet<String>,
+    /// The hosts of other registries for which the nodes try `servers` first.
+    pub mirrors: BTreeSet<String>,
+    /// The reporter's address, which stands in for those of the nodes. The registry sets it.
+    pub address: Option<std::net::IpAddr>,
     /// The refreshed pull secrets that need attention.
     pub pull_secrets: Vec<SecretProblem>,
 }

@@ -16,6 +16,7 @@ pub mod policy;
 pub mod proto;
 pub(crate) mod pulls;
 pub(crate) mod rollout;
+pub(crate) mod running;
 pub mod scanner;
 pub(crate) mod secret;
 pub(crate) mod service;

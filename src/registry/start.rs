@@ -234,6 +234,7 @@ impl Registry {
         tasks.spawn(inner.pull_records.clone().run());
         tasks.spawn_until_stop(inner.pull_tracker.clone().report_pulls());
         tasks.spawn_until_stop(inner.upstream_cache.clone().refresh_pins());
+        tasks.spawn_until_stop(inner.upstream_cache.clone().cache_running_images());
         tasks.spawn_until_stop(inner.upstream_cache.clone().complete_cached_images());
         tasks.spawn_until_stop(repairer.clone().run_repairs(queues.queue));
         tasks.spawn_until_stop(

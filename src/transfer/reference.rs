@@ -4,11 +4,29 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use crate::model::oci::{Digest, Reference, RepositoryName, Tag};
+use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag};
 use crate::model::upstream::DOCKER_HUB_ADDRESS;
 
 /// Maps a source repository and a target tag to the source reference that is copied under that tag.
 pub type Aliases = HashMap<(String, String), Reference>;
+
+/// The registry of a reference without a host.
+pub(crate) const DEFAULT_HOST: &str = "docker.io";
+
+/// Splits a reference into its host and image. As in a container runtime, a digest overrides the
+/// tag, and the default tag is `latest`.
+pub(crate) fn parse_runtime_reference(text: &str) -> Option<(&str, ImageName)> {
+    let (host, path) = split_host(text);
+    let path: ImagePath = path.parse().ok()?;
+    let image = ImageName {
+        repository: path.repository.parse().ok()?,
+        reference: match path.digest {
+            Some(digest) => Reference::Digest(digest),
+            None => Reference::Tag(path.tag.or_else(|| "latest".parse().ok())?),
+        },
+    };
+    Some((host.unwrap_or(DEFAULT_HOST), image))
+}
 
 /// Splits off the first component if Docker would treat it as a registry host.
 pub(crate) fn split_host(name: &str) -> (Option<&str>, &str) {

@@ -259,6 +259,7 @@ prefix PUT    /holds/{*image}                        /holds/acme/app:v1
 all    DELETE /holds/{*image}                        /holds/acme/app:v1
 all    PUT    /in-use/{name}                         /in-use/prod
 all    PUT    /in-use/{name}/paths                   /in-use/prod/paths
+all    PUT    /in-use/{name}/running                 /in-use/prod/running
 login  GET    /in-use
 all    DELETE /in-use/{name}                         /in-use/prod
 prefix GET    /retention/{*prefix}                   /retention/acme
@@ -450,6 +451,7 @@ fn body(method: &str, path: &str) -> Value {
         ("PUT", "/api/v1/groups/made") => json!({}),
         ("POST", "/api/v1/deletions") => json!({"name": "acme/app", "plan": "outdated"}),
         ("PUT", "/api/v1/in-use/prod") => json!({"images": ["acme/app:v1"]}),
+        ("PUT", "/api/v1/in-use/prod/running") => json!({"images": [], "addresses": []}),
         ("PUT", "/api/v1/in-use/prod/paths") => json!({"probes": []}),
         ("POST", "/api/v1/restore") => json!({"name": "acme/app"}),
         ("PUT", "/api/v1/holds/acme/app:v1") => json!({"until_ms": 9_999_999_999_999u64}),

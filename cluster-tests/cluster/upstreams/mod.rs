@@ -2,6 +2,7 @@
 
 pub mod admission;
 mod completion;
+mod running;
 
 use std::io::Write;
 use std::process::Stdio;

@@ -14,7 +14,7 @@ metadata:
   name: {{ include "agent.globalName" . }}-reporter
   labels: {{- include "agent.labels" . | nindent 4 }}
 rules:
-  - {apiGroups: [""], resources: [pods, replicationcontrollers], verbs: [list]}
+  - {apiGroups: [""], resources: [nodes, pods, replicationcontrollers], verbs: [list]}
   - {apiGroups: [apps], resources: [controllerrevisions, daemonsets, deployments, replicasets, statefulsets], verbs: [list]}
   - {apiGroups: [batch], resources: [cronjobs, jobs], verbs: [list]}
   {{- range $report.extraResources }}
@@ -86,6 +86,9 @@ spec:
                 {{- $nodes := .Values.nodes }}
                 {{- $failsOver := or $nodes.externalFailover (and $nodes.enabled $nodes.hostsDir (not $nodes.remove)) }}
                 - {name: ROADSTEAD_NODE_FAILOVER, value: {{ not (empty $failsOver) | quote }}}
+                {{- with $nodes.mirrors }}
+                - {name: ROADSTEAD_NODE_MIRRORS, value: {{ join "," . | quote }}}
+                {{- end }}
                 {{- with (.Values.pullSecrets).namespaces }}
                 - {name: ROADSTEAD_PULL_SECRETS, value: {{ join "," . | quote }}}
                 {{- end }}

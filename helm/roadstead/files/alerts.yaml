@@ -316,6 +316,13 @@ alerts:
     annotations:
       summary: A pull secret does not work, or is not being refreshed
       description: Run `roadstead in-use list` to find the namespace, and check the CronJob roadstead-refresher in its cluster.
+  - alert: RoadsteadRunningImagesNotCached
+    expr: roadstead_running_images_unfetched > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: Running images would not survive an outage of their registry
+      description: Their upstream has `--cache-running`, but fetching them fails. Run `roadstead in-use list` for the reasons.
   - alert: RoadsteadClusterWithoutFallback
     expr: roadstead_in_use_clusters_without_fallback > 0
     # Longer than two reports, so that one failed probe raises no alert.

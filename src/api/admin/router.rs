@@ -83,6 +83,7 @@ fn all_routes() -> Vec<Route> {
         images::untagged::routes(),
         in_use::list::routes(),
         in_use::report::routes(),
+        in_use::running::routes(),
         jobs::routes(),
         policies::routes(),
         regions::changes::routes(),

@@ -13,9 +13,10 @@ use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
 use crate::api::types;
 use crate::api::types::{
-    Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
+    Allowance, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
+    UpstreamRequest, UpstreamTest,
 };
-use crate::api::types::{UpstreamSpec, WithEffects};
+use crate::api::types::{DeclaredUpstream, WithEffects};
 use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::{EcrApi, Upstream, parse_address};
 use crate::util::budget::REQUEST_BUDGET;
@@ -32,16 +33,16 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("upstream-list"),
         )
         .summary("List upstream registries")
-        .response::<Upstreams>(),
+        .response::<UpstreamList>(),
         Route::get(UPSTREAM_PATH, show, Access::GlobalAdmin("upstream-show"))
             .summary("Get an upstream registry")
-            .response::<types::Upstream>()
+            .response::<UpstreamDetails>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
         Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
             .summary("Add or update an upstream registry")
-            .response::<WithEffects<types::Upstream>>()
+            .response::<WithEffects<UpstreamDetails>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<UpstreamRequest>()
+            .body::<UpstreamChange>()
             .errors(&[409]),
         Route::delete(
             UPSTREAM_PATH,
@@ -79,7 +80,8 @@ fn pin(pin: pb::Pin) -> UpstreamPin {
     }
 }
 
-fn describe_upstream(api: &Api, upstream: Upstream) -> types::Upstream {
+fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamDetails> {
+    let running = api.metadata.view().running_cache(&upstream.name)?;
     let registry = api.registry.as_ref();
     let last_error = registry.and_then(|registry| registry.upstream_cache().last_error(&upstream));
     let settings = upstream.settings;
@@ -93,7 +95,7 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> types::Upstream {
         window_seconds: limit.window_s,
         at_ms: limit.at_ms,
     });
-    types::Upstream {
+    let upstream = types::Upstream {
         name: upstream.name,
         registry: settings.host,
         address: settings.address,
@@ -113,36 +115,42 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> types::Upstream {
         ecr: settings.ecr.is_some(),
         ecr_region,
         ecr_endpoint,
-    }
+    };
+    Ok(UpstreamDetails { upstream, running })
 }
 
-async fn list(State(api): State<Api>) -> ApiResult<Upstreams> {
+async fn list(State(api): State<Api>) -> ApiResult<UpstreamList> {
     let stored = api.metadata.view().upstreams()?.into_iter();
     let upstreams = stored
         .map(|upstream| describe_upstream(&api, upstream))
-        .collect();
-    Ok(Json(Upstreams { upstreams }))
+        .collect::<Result<_, _>>()?;
+    Ok(Json(UpstreamList { upstreams }))
 }
 
-async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Upstream> {
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<UpstreamDetails> {
     let upstream = find(&api, &name)?;
-    Ok(Json(describe_upstream(&api, upstream)))
+    Ok(Json(describe_upstream(&api, upstream)?))
 }
 
 async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(request): Body<UpstreamRequest>,
-) -> ApiResult<WithEffects<types::Upstream>> {
-    let (before, pins) = (api.metadata.view().upstream(&name)?, request.pins.clone());
-    let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
-    apply_request(&mut edit, request)?;
+    Body(change): Body<UpstreamChange>,
+) -> ApiResult<WithEffects<UpstreamDetails>> {
+    let (before, pins) = (
+        api.metadata.view().upstream(&name)?,
+        change.request.pins.clone(),
+    );
+    let mut edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
+    update_field(&mut edit.spec.cache_running, change.cache_running);
+    update_field(&mut edit.spec.platforms, change.platforms);
+    apply_request(&mut edit, change.request)?;
     let mut checked = edit.check(&api, HINT).await?;
     let deadline = tokio::time::Instant::now() + REQUEST_BUDGET;
     let mut images = Vec::new();
     if let (Some(before), Some(pins)) = (before, pins) {
-        let updated = Upstream::from_record(&name, checked.record.clone());
+        let updated = Upstream::from_record(&name, checked.record.0.clone());
         let updated = updated.map_err(|error| ApiError::invalid(error, HINT))?;
         for pinned in upstream_pins::pins_to_verify(&before, &updated) {
             let digests = upstream_pins::resolve(&api, &pinned, deadline).await?;
@@ -150,7 +158,7 @@ async fn set(
         }
         if !images.is_empty() {
             // Do not overwrite changes that were made while waiting for the upstream.
-            let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+            let mut edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
             if find(&api, &name)?.settings.pins != before.settings.pins {
                 return Err(ApiError::conflict(
                     "another request changed the pins",
@@ -161,16 +169,22 @@ async fn set(
             checked = edit.check(&api, HINT).await?;
         }
     }
-    let detail = format!("{} under {}", checked.record.host, checked.record.prefix);
+    let detail = format!(
+        "{} under {}",
+        checked.record.0.host, checked.record.0.prefix
+    );
     let effects = checked.commit(&api, &caller, &detail).await?;
     for (pinned, digests) in images {
         upstream_pins::fetch(&api, &pinned, digests, deadline).await?;
     }
-    respond(describe_upstream(&api, find(&api, &name)?), effects)
+    respond(describe_upstream(&api, find(&api, &name)?)?, effects)
 }
 
 /// Applies the fields that `request` sets.
-fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Result<(), ApiError> {
+fn apply_request(
+    edit: &mut Edit<DeclaredUpstream>,
+    request: UpstreamRequest,
+) -> Result<(), ApiError> {
     edit.spec.password = edit.secret(
         request
             .user
@@ -179,7 +193,7 @@ fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Res
     );
     let spec = &mut edit.spec;
     let host = |text: &str| parse_address(text).ok().map(|(_, host)| host);
-    let server = |spec: &UpstreamSpec| host(spec.address.as_ref().unwrap_or(&spec.registry));
+    let server = |spec: &DeclaredUpstream| host(spec.address.as_ref().unwrap_or(&spec.registry));
     let before = server(spec);
     if let Some(registry) = request.registry {
         // Repeating the same registry name must not reset a custom address.
@@ -226,7 +240,7 @@ async fn remove(
     Path(name): Path<String>,
 ) -> ApiResult<WithEffects<UpstreamRemoved>> {
     let prefix = find(&api, &name)?.prefix;
-    let edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+    let edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
     let (_, effects) = edit.remove(&api, &caller).await?;
     respond(UpstreamRemoved { name, prefix }, effects)
 }
@@ -258,9 +272,10 @@ mod tests {
         record: Option<pb::UpstreamRecord>,
         request: &Value,
     ) -> Option<pb::UpstreamRecord> {
-        Edit::simulate(record, |edit| {
+        Edit::simulate(record.map(|record| (record, Default::default())), |edit| {
             apply_request(edit, serde_json::from_value(request.clone()).unwrap())
         })
+        .map(|(record, _)| record)
     }
 
     #[test]

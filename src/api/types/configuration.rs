@@ -50,7 +50,7 @@ sparse_structs! {
         ci: BTreeMap<String, CiSpec>,
         /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
         policies: BTreeMap<String, PolicySpec>,
-        upstreams: BTreeMap<String, UpstreamSpec>,
+        upstreams: BTreeMap<String, DeclaredUpstream>,
         webhooks: BTreeMap<String, WebhookSpec>,
         scanners: BTreeMap<String, ScannerSpec>,
         providers: BTreeMap<String, DeclaredProvider>,
@@ -151,7 +151,8 @@ sparse_structs! {
 
     /// An upstream registry of the pull-through cache.
     #[schemars(extend("required" = ["registry"]))]
-    pub struct UpstreamSpec {
+    #[schemars(rename = "UpstreamSpec")]
+    pub(crate) struct DeclaredUpstream {
         /// The registry name used in image references, such as `docker.io`.
         registry: String,
         /// The URL to fetch images from, such as a mirror. Defaults to the address of `registry`.
@@ -176,6 +177,10 @@ sparse_structs! {
         max_size: Option<String>,
         /// A CA certificate to trust, in PEM format.
         ca: String,
+        /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
+        cache_running: bool,
+        /// The platforms to cache of those images. Defaults to linux/amd64 and linux/arm64.
+        platforms: Vec<String>,
         pins: Vec<UpstreamPin>,
         /// Renew Amazon ECR passwords automatically, using each node's AWS identity. To use an AWS access
         /// key instead, set `user` to its ID and `password` to its secret.

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::{NodeSetup, PathProbe, ProbePlan, Reach};
+use crate::model::running::RunningImage;
 
 /// The maximum number of references in one report, including those of other registries.
 pub(crate) const MAX_REPORT_REFERENCES: usize = 40_000;
@@ -57,6 +58,9 @@ pub(crate) struct ReportChange {
     /// The test pulls for `PUT /api/v1/in-use/NAME/paths`. Absent below cluster version 15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<ProbePlan>,
+    /// Whether the registry accepts `PUT /api/v1/in-use/NAME/running`, which needs cluster version 16.
+    #[serde(default)]
+    pub accepts_running: bool,
 }
 
 /// Request and response body of `PUT /api/v1/in-use/NAME/paths`.
@@ -111,6 +115,36 @@ pub(crate) struct Report {
     pub warm_regions: Vec<String>,
     #[serde(default)]
     pub paths: Option<ConsumerPaths>,
+    /// Null on later pages, and if the report lists no running container.
+    #[serde(default)]
+    pub coverage: Option<Coverage>,
+}
+
+/// Request body of `PUT /api/v1/in-use/NAME/running`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RunningReport {
+    pub images: Vec<RunningImage>,
+    /// The URLs under which the cluster knows this registry.
+    pub addresses: Vec<String>,
+}
+
+/// How many of a cluster's running images survive the loss of their registry.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Coverage {
+    pub covered: usize,
+    pub total: usize,
+    pub gaps: Vec<CoverageGap>,
+    /// The images that Roadstead, its Gateway or the Pod sandbox needs to start. They are not counted.
+    pub bootstrap: Vec<CoverageGap>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct CoverageGap {
+    /// The reference in the Pods.
+    pub image: String,
+    /// The name of the image's upstream, if it has one.
+    pub upstream: Option<String>,
+    pub reason: String,
 }
 
 /// A reported image that a node may be unable to pull.

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::running::RunningCache;
+
 /// Response of `GET /api/v1/upstreams`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Upstreams {
@@ -128,4 +130,36 @@ pub struct UpstreamRemoved {
     pub name: String,
     /// The prefix under which the cached images remain.
     pub prefix: String,
+}
+
+/// Response of `GET /api/v1/upstreams`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Upstreams")]
+pub(crate) struct UpstreamList {
+    pub upstreams: Vec<UpstreamDetails>,
+}
+
+/// An upstream registry of the pull-through cache.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Upstream")]
+pub(crate) struct UpstreamDetails {
+    #[serde(flatten)]
+    pub upstream: Upstream,
+    #[serde(flatten)]
+    pub running: RunningCache,
+}
+
+/// Request body of `PUT /api/v1/upstreams/{name}`. Omitted fields are unchanged.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "UpstreamRequest")]
+pub(crate) struct UpstreamChange {
+    #[serde(flatten)]
+    pub request: UpstreamRequest,
+    /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache_running: Option<bool>,
+    /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub platforms: Option<Vec<String>>,
 }

@@ -10,10 +10,13 @@ use crate::api::types::{
 };
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
+use crate::cli::kubernetes::coverage::UpstreamRisk;
+use crate::cli::kubernetes::in_use;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 use crate::model::consumer::Reach;
 use crate::model::topology::RegionName;
+use crate::model::validation::check_name;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  roadstead risk\n  roadstead risk --lose r2")]
@@ -21,10 +24,20 @@ pub struct Args {
     /// List the tags that cannot be pulled if this region fails [default: a summary for every region]
     #[arg(long, value_name = "REGION")]
     lose: Option<RegionName>,
+    /// List the images in use that are at risk if this upstream registry fails
+    #[arg(long, value_name = "NAME", conflicts_with = "lose", value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
+    lose_upstream: Option<String>,
 }
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let client = client.with_timeout(4 * REQUEST_TIMEOUT);
+    if let Some(name) = args.lose_upstream {
+        let upstream = client.get(&format!("/api/v1/upstreams/{name}")).await?;
+        return format.show(
+            &UpstreamRisk::of(upstream, in_use::list(&client, None).await?),
+            UpstreamRisk::render,
+        );
+    }
     let path = match args.lose {
         Some(region) => format!("/api/v1/risk?lose={region}"),
         None => "/api/v1/risk".to_owned(),

@@ -7,10 +7,12 @@ use reqwest::Method;
 
 use crate::agent::api_server::{ApiServer, parse_resource};
 use crate::agent::listing::Listing;
-use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports};
+use crate::api::types::{
+    MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports, RunningReport,
+};
 use crate::cli::connection::{Client, Connection, Credential, normalize_server_url};
 use crate::cli::kubernetes::node_setup::NodeArgs;
-use crate::cli::kubernetes::paths;
+use crate::cli::kubernetes::{coverage, paths};
 use crate::cli::output::{Failure, Format};
 use crate::cli::{input, output};
 use crate::model::topology::RegionName;
@@ -211,6 +213,10 @@ async fn report(
         .nodes
         .describe(kubernetes.as_ref(), &client, &hosts, &listing)
         .await;
+    let running = RunningReport {
+        images: listing.containers.running(&listing.images),
+        addresses: [client.servers(), &hosts].concat(),
+    };
     let report = NewReport {
         images: listing.images,
         possible_images: listing
@@ -236,6 +242,12 @@ async fn report(
         let mut result: Result<ReportChange, Failure> = receiver
             .send(Method::PUT, &format!("{path}{query}"), &report)
             .await;
+        if result.as_ref().is_ok_and(|change| change.accepts_running) {
+            result = receiver
+                .send::<ReportChange>(Method::PUT, &format!("{path}/running"), &running)
+                .await
+                .and(result);
+        }
         let plan = result.as_mut().ok().and_then(|change| change.probe.take());
         // A node's socket is no path of a Kubernetes cluster.
         if let Some(plan) = plan.filter(|_| connection.data_dir.is_none()) {
@@ -271,7 +283,7 @@ async fn report(
     Err(failure)
 }
 
-async fn list(client: &Client, name: Option<&str>) -> Result<Reports, Failure> {
+pub(in crate::cli) async fn list(client: &Client, name: Option<&str>) -> Result<Reports, Failure> {
     let path = format!(
         "{PATH}?{}",
         name.map_or(String::new(), |name| format!("name={name}&"))
@@ -334,7 +346,7 @@ fn render_reports(all: &Reports) -> String {
         [] => {
             "no reports that you may view; to send one: roadstead in-use report NAME\n".to_owned()
         }
-        reports => render_table(reports) + &paths::render(reports),
+        reports => render_table(reports) + &paths::render(reports) + &coverage::render(reports),
     };
     if all.reports.iter().any(|report| report.overdue) {
         text += "\nwarning: an overdue report still protects its images, but not those deployed since; check the cluster's reporter\n";

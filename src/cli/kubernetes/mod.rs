@@ -1,5 +1,6 @@
 //! Commands that run in Kubernetes clusters.
 
+pub(super) mod coverage;
 pub mod credential_provider;
 pub mod in_use;
 mod install;

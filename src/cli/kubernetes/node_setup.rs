@@ -13,10 +13,8 @@ use crate::agent::listing::{Listing, PULL_SECRET};
 use crate::agent::paths::STEP_TIMEOUT;
 use crate::auth::{CI_USERNAME, unverified_claims};
 use crate::cli::connection::{Client, Credential};
-use crate::cli::output::{self, Failure};
 use crate::model::consumer::{NodeSetup, SecretProblem};
 use crate::transfer::reference::{ImagePath, split_host};
-use crate::model::validation::check_name;
 use crate::util::clock::wall_ms;
 
 /// The refresher has missed four runs by then.
@@ -29,6 +27,15 @@ pub struct NodeArgs {
     /// Declare whether the nodes fail over to every `--server`. Without this, the fallback is unknown
     #[arg(long, env = "ROADSTEAD_NODE_FAILOVER", value_name = "BOOL")]
     node_failover: Option<bool>,
+    /// Declare that the nodes also try every `--server` for images of these registries (comma-separated)
+    #[arg(
+        long,
+        env = "ROADSTEAD_NODE_MIRRORS",
+        value_delimiter = ',',
+        value_name = "HOST",
+        requires = "node_failover"
+    )]
+    mirror: Vec<String>,
     /// Inside a Pod, check the refreshed pull secret of these namespaces (comma-separated)
     #[arg(
         long,
@@ -166,6 +173,8 @@ impl NodeArgs {
         Some(NodeSetup {
             servers,
             hosts: named,
+            mirrors: self.mirror.iter().cloned().collect(),
+            address: None,
             pull_secrets,
         })
     }

@@ -10,7 +10,8 @@ use reqwest::Method;
 use secrecy::ExposeSecret;
 
 use crate::api::types::{
-    Upstream, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
+    Upstream, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
+    UpstreamRequest, UpstreamTest, Upstreams,
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs};
 use crate::cli::output;
@@ -138,18 +139,24 @@ pub struct Settings {
     /// Require authentication for cache misses
     #[arg(long, value_name = "BOOL")]
     needs_login: Option<bool>,
+    /// Cache the images that reporting Kubernetes clusters run from this upstream. With credentials, this implies `--needs-login true`
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    cache_running: Option<bool>,
+    /// Cache these platforms of running images (comma-separated) [default: linux/amd64,linux/arm64]
+    #[arg(long, value_delimiter = ',', value_name = "OS/ARCH")]
+    platform: Option<Vec<String>>,
 }
 
 impl Settings {
     /// Builds the API request, reading the password and the CA certificates if they were given.
-    fn request(self) -> Result<UpstreamRequest, Failure> {
+    fn request(self, registry: Option<String>) -> Result<UpstreamChange, Failure> {
         let without_empty = |list: Option<Vec<String>>| {
             list.map(|list| list.into_iter().filter(|item| !item.is_empty()).collect())
         };
         let password = self.login.password()?;
         let ca = self.login.ca()?;
-        Ok(UpstreamRequest {
-            registry: None,
+        let request = UpstreamRequest {
+            registry,
             address: self.address,
             prefix: self.prefix,
             mirrors: without_empty(self.mirror),
@@ -166,6 +173,11 @@ impl Settings {
             ecr: self.ecr,
             ecr_region: self.ecr_region,
             ecr_endpoint: self.ecr_endpoint,
+        };
+        Ok(UpstreamChange {
+            request,
+            cache_running: self.cache_running,
+            platforms: without_empty(self.platform),
         })
     }
 }
@@ -239,16 +251,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     &next_step,
                 ));
             }
-            let request = UpstreamRequest {
-                registry: Some(registry),
-                ..settings.request()?
-            };
-            let added: Upstream = client.send(Method::PUT, &path, &request).await?;
+            let request = settings.request(Some(registry))?;
+            let added: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
             // The upstream is added even if it is unreachable now.
             let test_result: Result<UpstreamTest, _> =
                 client.call(Method::POST, &format!("{path}/test")).await;
             let test_error = test_result.ok().and_then(|test_result| test_result.why);
-            format.show(&added, |added| render_added(added, test_error.as_deref()))
+            format.show(&added, |added| {
+                render_added(&added.upstream, test_error.as_deref())
+            })
         }
         Command::Set {
             name,
@@ -260,15 +271,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 // Fail for an unknown upstream, which the `PUT` below would otherwise create.
                 let _: Upstream = client.get(&path).await?;
             }
-            let request = UpstreamRequest {
-                registry,
-                ..settings.request()?
-            };
-            let changed: Upstream = client.send(Method::PUT, &path, &request).await?;
+            let request = settings.request(registry)?;
+            let changed: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
             format.show(&changed, |changed| render(std::slice::from_ref(changed)))
         }
         Command::List => {
-            let upstreams: Upstreams = client.get("/api/v1/upstreams").await?;
+            let upstreams: UpstreamList = client.get("/api/v1/upstreams").await?;
             format.show(&upstreams, |upstreams| match upstreams.upstreams.as_slice() {
                 [] => "no upstreams are configured; to add one: roadstead upstream add hub docker.io\n"
                     .to_owned(),

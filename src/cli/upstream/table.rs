@@ -5,7 +5,7 @@
 //! A pin exempts an image from eviction. An `Allowance` is a region's rate limit at the upstream,
 //! with `left` of `most` pulls remaining, and `trouble` is the last error.
 
-use crate::api::types::{Allowance, Upstream};
+use crate::api::types::{Allowance, Upstream, UpstreamDetails};
 use crate::cli::output;
 
 /// Describes a new upstream. `test_error` is the reason why its connection test failed, if it did.
@@ -68,7 +68,8 @@ fn list_or_all(items: &[String]) -> String {
 }
 
 /// Formats the table of upstreams, followed by a table of their pinned images.
-pub(super) fn render(upstreams: &[Upstream]) -> String {
+pub(super) fn render(details: &[UpstreamDetails]) -> String {
+    let upstreams = &Vec::from_iter(details.iter().map(|it| it.upstream.clone()));
     let user = |upstream: &Upstream| match (upstream.ecr, upstream.user.as_deref()) {
         (true, key) => format!("{} (ECR)", key.unwrap_or("node identity")),
         (false, user) => output::or_dash(user),
@@ -83,6 +84,13 @@ pub(super) fn render(upstreams: &[Upstream]) -> String {
         .column("PULLS LEFT", |upstream| pulls_left(&upstream.allowances))
         .optional("LAST ERROR", |upstream| upstream.trouble.as_ref())
         .render();
+    for it in details.iter().filter(|it| it.running.cache_running) {
+        text += &format!(
+            "{} caches running images for {}\n",
+            it.upstream.name,
+            it.running.clone().effective_platforms().join(", ")
+        );
+    }
     let pins = upstreams.iter().flat_map(|upstream| {
         upstream.pins.iter().map(|pin| {
             let platforms = list_or_all(&pin.platforms);
@@ -135,7 +143,11 @@ mod tests {
                 platforms: Vec::new(),
             }],
         };
-        let text = render(std::slice::from_ref(&hub));
+        let details = UpstreamDetails {
+            upstream: hub,
+            running: Default::default(),
+        };
+        let (text, hub) = (render(std::slice::from_ref(&details)), details.upstream);
         let row = text.lines().nth(1).unwrap();
         let words: Vec<&str> = row.split_whitespace().collect();
         let expected = "hub docker.io hub/ - library/* 30 d, 500 GiB eu: 76 of 100 -";

@@ -11,10 +11,7 @@ use crate::model::fault::Fault;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName};
 use crate::model::upstream::{Upstream, owner};
 use crate::state::View;
-use crate::transfer::{ImagePath, split_host};
-
-/// The registry of a reference without a host.
-const DEFAULT_HOST: &str = "docker.io";
+use crate::transfer::reference::{DEFAULT_HOST, parse_runtime_reference};
 
 /// The images that the references of a report stand for.
 #[derive(Default)]
@@ -53,21 +50,6 @@ fn repositories(upstreams: &[Upstream], host: &str, path: &RepositoryName) -> Ve
     found
 }
 
-/// Splits a reference into its host and image. As in a container runtime, a digest overrides the
-/// tag, and the default tag is `latest`.
-fn parse(text: &str) -> Option<(&str, ImageName)> {
-    let (host, path) = split_host(text);
-    let path: ImagePath = path.parse().ok()?;
-    let image = ImageName {
-        repository: path.repository.parse().ok()?,
-        reference: match path.digest {
-            Some(digest) => Reference::Digest(digest),
-            None => Reference::Tag(path.tag.or_else(|| "latest".parse().ok())?),
-        },
-    };
-    Some((host.unwrap_or(DEFAULT_HOST), image))
-}
-
 impl Resolver<'_> {
     /// A `possible` reference, or a bare digest among them, counts only if its image is stored.
     pub fn resolve(
@@ -100,7 +82,7 @@ impl Resolver<'_> {
             let (is_certain, mut is_own) = (certain.contains(text), false);
             // Each image that the reference stands for, and whether the reporter may protect it.
             let mut matches: Vec<(ImageName, bool)> = Vec::new();
-            if let Some((host, named)) = parse(text) {
+            if let Some((host, named)) = parse_runtime_reference(text) {
                 is_own = self
                     .own_hosts
                     .iter()

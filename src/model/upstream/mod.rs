@@ -108,6 +108,19 @@ pub fn parse_address(text: &str) -> Result<(String, String), UpstreamInvalid> {
     })
 }
 
+pub(crate) fn check_platforms(platforms: &[String]) -> Result<(), UpstreamInvalid> {
+    let is_platform_char = |b: u8| b.is_ascii_alphanumeric() || b"/._-".contains(&b);
+    let are_platforms = platforms.iter().all(|platform| {
+        platform.len() <= 100 && platform.contains('/') && platform.bytes().all(is_platform_char)
+    });
+    if !are_platforms || platforms.len() > MAX_LIST_LEN {
+        return invalid(format!(
+            "invalid platform list; use platforms such as linux/amd64, at most {MAX_LIST_LEN} per image"
+        ));
+    }
+    Ok(())
+}
+
 impl Upstream {
     /// Validates the name and settings of an upstream.
     pub fn from_record(name: &str, settings: UpstreamRecord) -> Result<Upstream, UpstreamInvalid> {
@@ -164,17 +177,7 @@ impl Upstream {
             return invalid(format!("at most {MAX_PINS} images can be pinned"));
         }
         for pin in &upstream.settings.pins {
-            let is_platform_char = |b: u8| b.is_ascii_alphanumeric() || b"/._-".contains(&b);
-            let are_platforms = pin.platforms.iter().all(|platform| {
-                platform.len() <= 100
-                    && platform.contains('/')
-                    && platform.bytes().all(is_platform_char)
-            });
-            if !are_platforms || pin.platforms.len() > MAX_LIST_LEN {
-                return invalid(format!(
-                    "invalid platform list; use platforms such as linux/amd64, at most {MAX_LIST_LEN} per image"
-                ));
-            }
+            check_platforms(&pin.platforms)?;
             if upstream.resolve_pin(pin).is_none() {
                 let image: String = pin.image.chars().take(300).collect();
                 return invalid(format!(
@@ -256,7 +259,7 @@ impl Upstream {
     }
 
     /// Returns whether `host`, with or without its port, is one of this upstream's mirror hosts.
-    fn matches_mirror_host(&self, host: &str) -> bool {
+    pub(crate) fn matches_mirror_host(&self, host: &str) -> bool {
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let mut mirrors = self.settings.mirrors.iter();
         mirrors.any(|mirror| mirror.eq_ignore_ascii_case(host) || mirror.eq_ignore_ascii_case(name))

@@ -225,7 +225,7 @@ impl Repository {
         let metadata = self.registry.metadata();
         let is_linearizable = self.registry.view().reads_are_linearizable(&self.name)?;
         let cache = self.registry.upstream_cache();
-        let (upstream_tags, warning) = match self.origin_to_list()? {
+        let (upstream_tags, warning) = match self.origin_for_caller()? {
             Some(origin) => cache.list_tags(origin, after.is_none()).await?,
             None => Default::default(),
         };
@@ -285,7 +285,7 @@ impl Repository {
     ) -> Result<WithWarning<(Vec<Referrer>, Option<Digest>)>, Error> {
         let cache = self.registry.upstream_cache();
         let warning = if after.is_none()
-            && let Some(origin) = self.origin_to_list()?
+            && let Some(origin) = self.origin_for_caller()?
         {
             cache.cache_referrers(origin, subject).await?
         } else {
@@ -375,6 +375,13 @@ impl Repository {
     fn origin_to_list(&self) -> Result<Option<Origin>, Error> {
         let origin = self.registry.upstream_cache().origin_of(&self.name)?;
         Ok(origin.filter(|origin| !self.only_whole && origin.upstream.allows(&origin.remote_name)))
+    }
+
+    /// Like [`Self::origin_to_list`], unless the caller may get only what is cached.
+    fn origin_for_caller(&self) -> Result<Option<Origin>, Error> {
+        Ok(self
+            .origin_to_list()?
+            .filter(|origin| origin.check_may_fetch(&self.principal).is_ok()))
     }
 
     /// Fails if a push would create a tag that it could not move, and that an open upstream has for

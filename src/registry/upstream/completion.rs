@@ -145,7 +145,11 @@ impl UpstreamCache {
         Ok(present)
     }
 
-    async fn fetch_child(self: &Arc<Self>, origin: &Origin, digest: Digest) -> Result<(), Error> {
+    pub(super) async fn fetch_child(
+        self: &Arc<Self>,
+        origin: &Origin,
+        digest: Digest,
+    ) -> Result<(), Error> {
         if self.node.view().has_manifest(&origin.repository, &digest)? {
             return Ok(());
         }

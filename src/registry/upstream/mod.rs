@@ -19,6 +19,7 @@ mod lone_blobs;
 pub(super) mod origin;
 mod pins;
 mod rate_limits;
+mod running;
 mod signatures;
 mod store;
 mod tag_lists;

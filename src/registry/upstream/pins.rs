@@ -12,7 +12,7 @@ use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
 
 /// The time limit for one image. The next round continues an unfinished one.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(1800);
 
 impl UpstreamCache {
     /// Refreshes all pinned images periodically. One region claims and fetches each image, which is

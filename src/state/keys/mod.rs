@@ -443,6 +443,15 @@ pub(crate) fn in_use_report(name: &str) -> Vec<u8> {
     with_name(IN_USE_REPORTS, name.as_bytes())
 }
 
+/// With an empty `id`, returns the prefix of the report's running images.
+pub(crate) fn running_image(report: &str, id: &str) -> Vec<u8> {
+    [b"}", report.as_bytes(), &[0], id.as_bytes()].concat()
+}
+
+pub(crate) fn running_cache(upstream: &str) -> Vec<u8> {
+    with_name(b"|", upstream.as_bytes())
+}
+
 pub(crate) fn consumer_paths(name: &str) -> Vec<u8> {
     with_name(b"%", name.as_bytes())
 }

@@ -95,6 +95,16 @@ impl Apply<'_> {
                 prefix_admin,
             } => self.extend_robot(&name, expires_at_ms, prefix_admin),
             Extension::AwaitRegion { region, settings } => self.await_region(&region, settings),
+            Extension::UpdateRunning {
+                name,
+                reporter,
+                added,
+                removed,
+            } => self.update_running(&name, &reporter, &added, &removed),
+            Extension::RecordFetch { name, id, failure } => self.record_fetch(&name, &id, failure),
+            Extension::SetRunningCache { name, settings } => {
+                self.set_running_cache(&name, &settings)
+            }
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
             Extension::RecordRetentionRun { prefix, run } => {

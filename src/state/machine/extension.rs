@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::PathRecord;
 use crate::model::policy::SignerRules;
+use crate::model::running::{FetchFailure, RunningCache, RunningRecord};
 use crate::model::topology::Role;
 use crate::state::machine::images::blocks::BlockRecord;
 
@@ -54,6 +55,24 @@ pub(crate) enum Extension {
         name: String,
         reporter: String,
         paths: PathRecord,
+    },
+    /// Changes the running images of the report `name`, if `reporter` still owns it. `removed` has their IDs.
+    UpdateRunning {
+        name: String,
+        reporter: String,
+        added: Vec<RunningRecord>,
+        removed: Vec<String>,
+    },
+    /// Records or clears the failure to fetch a running image, if the report `name` still has it.
+    RecordFetch {
+        name: String,
+        id: String,
+        failure: Option<FetchFailure>,
+    },
+    /// Changes how the upstream `name` caches running images.
+    SetRunningCache {
+        name: String,
+        settings: RunningCache,
     },
     /// Blocks a digest, or lifts its block.
     SetBlock {

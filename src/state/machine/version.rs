@@ -187,6 +187,9 @@ pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;
 /// Stores how the nodes of a Kubernetes cluster pull, with its probes.
 pub(crate) const VERSION_WITH_NODE_SETUP: u32 = 16;
 
+/// Stores the images that clusters run from any registry, and which upstreams cache them.
+pub(crate) const VERSION_WITH_RUNNING_IMAGES: u32 = 16;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -285,6 +288,9 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
         Extension::RecordPaths { paths, .. } if paths.nodes.is_some() => VERSION_WITH_NODE_SETUP,
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
+        Extension::UpdateRunning { .. }
+        | Extension::RecordFetch { .. }
+        | Extension::SetRunningCache { .. } => VERSION_WITH_RUNNING_IMAGES,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,

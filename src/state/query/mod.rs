@@ -14,6 +14,7 @@ mod integrations;
 mod members;
 mod placement;
 mod records;
+mod running;
 pub(crate) mod view;
 
 pub use access::accounts;

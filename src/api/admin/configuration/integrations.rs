@@ -3,21 +3,23 @@
 use std::io;
 
 use crate::api::admin::configuration::accounts::remove_account;
-use crate::api::admin::configuration::kind::conflict;
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
+use crate::api::admin::configuration::kind::{conflict, require_version};
 use crate::api::admin::configuration::scanner_account::{self, Provisioning};
 use crate::api::admin::configuration::values::{
     format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
 };
-use crate::api::types::{FieldChange, ScannerSpec, UpstreamPin, UpstreamSpec, WebhookSpec};
+use crate::api::types::{DeclaredUpstream, FieldChange, ScannerSpec, UpstreamPin, WebhookSpec};
 use crate::model::origin::{is_same_origin, origin};
 use crate::model::policy::{ALL, Prefix};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::running::RunningCache;
 use crate::model::scanner::Scanner;
-use crate::model::upstream::{Upstream, parse_address};
+use crate::model::upstream::{Upstream, check_platforms, parse_address};
 use crate::model::webhook::{Format, Webhook};
-use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
+use crate::state::machine::extension::Extension;
+use crate::state::machine::version::{VERSION_WITH_RUNNING_IMAGES, VERSION_WITH_SCANS_PER_SCANNER};
 use crate::state::{View, keys};
 
 /// A segment of a URL path that is at least this long may be a token.
@@ -53,23 +55,28 @@ fn check_upstream(
     Ok(())
 }
 
-impl Kind for UpstreamSpec {
+impl Kind for DeclaredUpstream {
     const SECTION: &'static str = "upstreams";
     const AUDIT_ACTIONS: [&'static str; 3] = ["upstream-set", "upstream-set", "upstream-remove"];
-    type Record = pb::UpstreamRecord;
+    type Record = (pb::UpstreamRecord, RunningCache);
 
-    fn stored(view: &View) -> io::Result<Vec<(String, pb::UpstreamRecord)>> {
+    fn stored(view: &View) -> io::Result<Vec<(String, Self::Record)>> {
         let upstreams = view.upstreams()?.into_iter();
-        Ok(upstreams
-            .map(|upstream| (upstream.name, upstream.settings))
-            .collect())
+        upstreams
+            .map(|it| {
+                Ok((
+                    it.name.clone(),
+                    (it.settings, view.running_cache(&it.name)?),
+                ))
+            })
+            .collect()
     }
 
     fn key(name: &str) -> Vec<u8> {
         keys::upstream(name)
     }
 
-    fn describe(record: &pb::UpstreamRecord, placeholders: &Placeholders) -> UpstreamSpec {
+    fn describe((record, running): &Self::Record, placeholders: &Placeholders) -> DeclaredUpstream {
         let record = record.clone();
         let is_default_address =
             parse_address(&record.host).is_ok_and(|(address, _)| address == record.address);
@@ -78,7 +85,7 @@ impl Kind for UpstreamSpec {
             platforms: pin.platforms,
         };
         let ecr = record.ecr.clone().unwrap_or_default();
-        UpstreamSpec {
+        DeclaredUpstream {
             registry: record.host,
             address: (!is_default_address).then_some(record.address),
             prefix: Some(record.prefix),
@@ -88,6 +95,8 @@ impl Kind for UpstreamSpec {
             allow: record.allow,
             tag_age: format_duration(record.tag_age_ms),
             needs_login: record.needs_login,
+            cache_running: running.cache_running,
+            platforms: running.platforms.clone(),
             open: record.open,
             keep: format_duration(record.keep_ms),
             max_size: format_size(record.most_bytes),
@@ -102,9 +111,16 @@ impl Kind for UpstreamSpec {
     fn put(
         &self,
         object: &mut Object,
-        old: Option<&pb::UpstreamRecord>,
-    ) -> Result<(pb::UpstreamRecord, Vec<Step>), Error> {
-        let old = old.cloned().unwrap_or_default();
+        old: Option<&Self::Record>,
+    ) -> Result<(Self::Record, Vec<Step>), Error> {
+        let (old, old_running) = old.cloned().unwrap_or_default();
+        check_platforms(&self.platforms).map_err(|error| invalid("platforms", error))?;
+        // The nodes' mirror would otherwise lend the credentials to the author of any Pod.
+        let needs_login =
+            self.needs_login || self.cache_running && (self.ecr || !self.user.is_empty());
+        if needs_login && !self.needs_login {
+            object.warnings.push("the upstream has credentials and caches running images, so cache misses require a login".to_owned());
+        }
         let (mut url, host) = address("registry", &self.registry)?;
         if let Some(custom) = &self.address {
             url = address("address", custom)?.0;
@@ -143,7 +159,7 @@ impl Kind for UpstreamSpec {
             password: object.secret("password", self.password.as_ref(), stored, is_moved)?,
             allow: self.allow.clone(),
             tag_age_ms: parse_duration("tag_age", self.tag_age.as_deref())?,
-            needs_login: self.needs_login,
+            needs_login,
             ca: self.ca.clone(),
             allowances: Vec::new(),
             keep_ms: parse_duration("keep", self.keep.as_deref())?,
@@ -158,10 +174,25 @@ impl Kind for UpstreamSpec {
             name: new.name,
             upstream: Some(new.settings.clone()),
         });
-        Ok((new.settings, vec![step]))
+        let running = RunningCache {
+            cache_running: self.cache_running,
+            platforms: self.platforms.clone(),
+        };
+        let mut steps = vec![step];
+        if running != old_running {
+            require_version(&object.context.view, VERSION_WITH_RUNNING_IMAGES)?;
+            steps.push(
+                Extension::SetRunningCache {
+                    name: object.name.to_owned(),
+                    settings: running.clone(),
+                }
+                .into(),
+            );
+        }
+        Ok(((new.settings, running), steps))
     }
 
-    fn remove(_: &Context, name: String, _: &pb::UpstreamRecord) -> io::Result<Vec<Step>> {
+    fn remove(_: &Context, name: String, _: &Self::Record) -> io::Result<Vec<Step>> {
         Ok(vec![Step::RemoveUpstream(pb::RemoveUpstream { name })])
     }
 }

@@ -12,9 +12,10 @@ use tokio::time::{Instant, timeout};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_optional, parse_query,
 };
+use crate::api::admin::in_use::coverage::{Assessor, summarize};
 use crate::api::admin::in_use::paths;
 use crate::api::admin::status::gather;
-use crate::api::types::{Report, ReportedProblem, Reports};
+use crate::api::types::{Coverage, Report, ReportedProblem, Reports};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
@@ -91,9 +92,20 @@ async fn list(
     let inputs = gather(&api, false).await?;
     let (serving, responding, nodes) = (inputs.serving(), inputs.responding(), inputs.nodes);
     let mut reports = Vec::from_iter(visible.map(|(name, record)| describe(&caller, name, record)));
+    let deadline = Instant::now() + PAGE_TIME;
     for consumer in api.metadata.view().consumers(now_ms)? {
         if let Ok(i) = reports.binary_search_by(|report| report.name.cmp(&consumer.name)) {
-            reports[i].paths = Some(paths::describe(consumer, &nodes, &responding));
+            reports[i].paths = Some(paths::describe(consumer.clone(), &nodes, &responding));
+            if after.is_none() {
+                let assessor = Assessor {
+                    view: api.metadata.view(),
+                    consumer,
+                    nodes: nodes.clone(),
+                    serving: serving.clone(),
+                    has_accounts: api.login.has_accounts(),
+                };
+                reports[i].coverage = coverage(&api, &caller, assessor, deadline).await?;
+            }
         }
     }
     let walked = api.walk(move |view| {
@@ -145,6 +157,33 @@ async fn list(
     }))
 }
 
+async fn coverage(
+    api: &Api,
+    caller: &Caller,
+    assessor: Assessor,
+    deadline: Instant,
+) -> Result<Option<Coverage>, ApiError> {
+    let (mut images, view) = (
+        api.walk(move |_| assessor.assess()).await?,
+        api.metadata.view(),
+    );
+    for image in &mut images {
+        let Some((name, digest)) = &image.to_admit else {
+            continue;
+        };
+        image.gap = if !view.checks_pulls(&name.repository)? {
+            view.image_block(digest)?
+        } else if Instant::now() > deadline {
+            Some("its pull policies were not evaluated in time; try again".to_owned())
+        } else {
+            admit(api, caller, name, digest)
+                .await
+                .map(|(_, reason)| reason)
+        };
+    }
+    Ok(summarize(images))
+}
+
 fn describe(caller: &Caller, name: &str, record: &pb::InUseRecord) -> Report {
     Report {
         name: name.to_owned(),
@@ -155,6 +194,7 @@ fn describe(caller: &Caller, name: &str, record: &pb::InUseRecord) -> Report {
         overdue: is_overdue(record, caller.now_ms()),
         warm_regions: record.warm_regions.clone(),
         paths: None,
+        coverage: None,
     }
 }
 

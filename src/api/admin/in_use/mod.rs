@@ -1,5 +1,7 @@
 //! Reports of the images that Kubernetes clusters use.
 
+mod coverage;
 pub mod list;
 mod paths;
 pub mod report;
+pub mod running;

@@ -22,17 +22,17 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_NODE_SETUP;
+use crate::state::machine::version::{VERSION_WITH_NODE_SETUP, VERSION_WITH_RUNNING_IMAGES};
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
 const PATH: &str = "/api/v1/in-use/{name}";
-const NAME_DESCRIPTION: &str = "Name of the Kubernetes cluster";
-const REPORT_ACTION: &str = "in-use-report";
+pub(super) const NAME_DESCRIPTION: &str = "Name of the Kubernetes cluster";
+pub(super) const REPORT_ACTION: &str = "in-use-report";
 const REMOVE_ACTION: &str = "in-use-remove";
-const HINT: &str = "nothing was changed; see `roadstead in-use report --help`";
-const MAX_BODY_BYTES: usize = 16 << 20;
+pub(super) const HINT: &str = "nothing was changed; see `roadstead in-use report --help`";
+pub(super) const MAX_BODY_BYTES: usize = 16 << 20;
 const MAX_PATHS_BYTES: usize = 64 << 10;
 const MAX_WARM_REGIONS: usize = 64;
 const DEFAULT_OVERDUE_SECONDS: u64 = 3600;
@@ -246,8 +246,39 @@ async fn replace(
         ignored_images: resolved.ignored,
         effects,
         probe,
+        accepts_running: api.metadata.view().supports(VERSION_WITH_RUNNING_IMAGES)?,
         ..change
     }))
+}
+
+/// Returns the account that owns the report, and the repositories that the caller may report.
+pub(super) async fn owner_of(
+    api: &Api,
+    caller: &Caller,
+    name: &str,
+) -> Result<(String, Vec<Pattern>), ApiError> {
+    let reports = api.metadata.read(|view| view.in_use_reports()).await?.value;
+    let reporter = reports
+        .into_iter()
+        .find(|(own, _)| own == name)
+        .unwrap_or_default()
+        .1
+        .reporter;
+    let (accounts, patterns) = reporters(api, caller)?;
+    if !caller.is_global_admin() && !accounts.contains(&reporter) {
+        return Err(deny(
+            caller,
+            name,
+            "only the account that owns a report may add to it".to_owned(),
+        ));
+    }
+    if reporter.is_empty() {
+        return Err(ApiError::conflict(
+            format!("report {name:?} does not exist"),
+            "send the report first",
+        ));
+    }
+    Ok((reporter, patterns))
 }
 
 async fn replace_paths(
@@ -256,17 +287,12 @@ async fn replace_paths(
     Path(name): Path<String>,
     request: Request,
 ) -> ApiResult<PathReport> {
-    let reports = api.metadata.read(|view| view.in_use_reports()).await?.value;
-    let report = reports.into_iter().find(|(own, _)| *own == name);
-    let reporter = report.unwrap_or_default().1.reporter;
-    if !caller.is_global_admin() && !reporters(&api, &caller)?.0.contains(&reporter) {
-        let message = "only the account that owns a report may send its probes";
-        return Err(deny(&caller, &name, message.to_owned()));
-    }
+    let (reporter, _) = owner_of(&api, &caller, &name).await?;
+    let (parts, body) = request.into_parts();
     let Body(PathReport {
         mut probes,
         nodes: mut setup,
-    }) = Body::read_up_to(request.into_body(), MAX_PATHS_BYTES).await?;
+    }) = Body::read_up_to(body, MAX_PATHS_BYTES).await?;
     let is_valid = |probe: &PathProbe| {
         let mut texts = probe
             .error
@@ -281,11 +307,10 @@ async fn replace_paths(
         );
         return Err(ApiError::invalid(message, HINT));
     }
-    if reporter.is_empty() {
-        return Err(ApiError::conflict(
-            format!("report {name:?} does not exist"),
-            "send the report first",
-        ));
+    if let Some(setup) = &mut setup {
+        setup.address = api
+            .login
+            .rule_address(api.login.request_origin(&parts).client);
     }
     let view = api.metadata.view();
     let (nodes, earlier) = (view.nodes()?, view.path_record(&name)?.probes);

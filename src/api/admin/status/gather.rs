@@ -48,6 +48,7 @@ fn redact(inputs: &mut StatusInputs) {
     inputs.is_for_admin = false;
     // A reporter could use the number to find out which repositories exist.
     inputs.denied_reports = 0;
+    inputs.unfetched_images = 0;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
         status.savings = None;
@@ -142,6 +143,7 @@ pub(super) async fn observe(
         failing_rules: failing_rules.count(),
         overdue_reports: view.overdue_reports(now_ms)?,
         denied_reports: view.denied_reports()?,
+        unfetched_images: api.metadata.metrics().running_images_unfetched.get(),
         consumers: view.consumers(now_ms)?,
         warm_regions: view
             .in_use_reports()?

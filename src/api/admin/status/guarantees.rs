@@ -104,6 +104,12 @@ impl StatusInputs {
                 self.overdue_reports
             ));
         }
+        if self.unfetched_images > 0 {
+            findings.warnings.push(format!(
+                "{} running image(s) could not be cached; see `roadstead in-use list`",
+                self.unfetched_images
+            ));
+        }
         if self.denied_reports > 0 {
             findings.warnings.push(format!(
                 "{} report(s) list images that their reporter may not protect; \

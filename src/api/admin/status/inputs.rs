@@ -72,6 +72,8 @@ pub struct StatusInputs {
     /// The number of overdue reports of images in use.
     pub overdue_reports: usize,
     pub denied_reports: usize,
+    /// The running images that an upstream should cache, but has not.
+    pub unfetched_images: i64,
     pub consumers: Vec<Consumer>,
     /// The regions that reports ask to store the images in use.
     pub warm_regions: BTreeSet<String>,

@@ -34,8 +34,20 @@ const FALLBACKS = { direct: 'ok', shared: 'depends on the load balancer', unknow
 /**
  * @typedef {{ regions: Record<string, string>, fallback: keyof typeof FALLBACKS, probes: { address: string, error: ?string }[],
  *   warnings: string[] }} Paths
- * @typedef {{ name: string, paths: Paths }} Report
+ * @typedef {{ image: string, reason: string }} Gap
+ * @typedef {{ name: string, paths: Paths, coverage: ?{ covered: number, total: number, gaps: Gap[], bootstrap: Gap[] } }} Report
  */
+
+/** @param {Report} report */
+function coverageOf({ name, coverage }) {
+  if (!coverage) return null;
+  /** @type {import('./ui.js').Column<Gap>[]} */
+  const columns = [['Not covered', gap => gap.image], ['Reason', gap => gap.reason]];
+  const rows = [...coverage.gaps, ...coverage.bootstrap];
+  return html`<h2>Coverage of ${name}</h2>
+    <p>${coverage.covered} of ${coverage.total} running images survive the loss of their registry.</p>
+    ${rows.length > 0 && Table({ of: `Coverage of ${name}`, columns, rows, stacked: true })}`;
+}
 
 /** @param {{ reports: Report[] }} response */
 function pathTable({ reports }) {
@@ -48,7 +60,8 @@ function pathTable({ reports }) {
   return html`<h2>Failover paths</h2>${Table({ of: 'Failover paths', columns, rows, stacked: true })}
     ${rows.map(row => row.paths.warnings.map(text => html`<p class="warning">${row.name}: ${text}</p>`))}
     ${rows.map(row => row.paths.probes.filter(probe => probe.error).map(probe => html`
-      <p class="warning">${row.name} cannot pull from ${probe.address}: ${probe.error}</p>`))}`;
+      <p class="warning">${row.name} cannot pull from ${probe.address}: ${probe.error}</p>`))}
+    ${rows.map(coverageOf)}`;
 }
 
 export function FailoverPaths() {

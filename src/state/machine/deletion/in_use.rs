@@ -12,6 +12,7 @@ use crate::model::consumer::PathRecord;
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, referrers_tag};
 use crate::model::proto::state::v1 as pb;
+use crate::model::running::{FetchFailure, RunningRecord};
 use crate::model::validation::check_report_name;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
@@ -83,6 +84,9 @@ impl Apply<'_> {
                 None if references == 0 => {
                     apply.tx.delete(keys::in_use_report(name));
                     apply.tx.delete(keys::consumer_paths(name));
+                    for (key, _) in apply.tx.scan(&keys::running_image(name, ""))? {
+                        apply.tx.delete(key);
+                    }
                 }
                 None => return Err(refusal::report_not_empty().into()),
             }
@@ -128,17 +132,54 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
+    fn check_reporter(&self, name: &str, reporter: &str) -> Decision {
+        let report: Option<pb::InUseRecord> = self.tx.message(&keys::in_use_report(name))?;
+        if report.is_none_or(|report| report.reporter != reporter) {
+            return Err(refusal::report_changed(name).into());
+        }
+        Ok(DONE)
+    }
+
     pub(crate) fn record_paths(
         &mut self,
         name: &str,
         reporter: &str,
         paths: &PathRecord,
     ) -> Decision {
-        let report: Option<pb::InUseRecord> = self.tx.message(&keys::in_use_report(name))?;
-        if report.is_none_or(|report| report.reporter != reporter) {
-            return Err(refusal::report_changed(name).into());
-        }
+        self.check_reporter(name, reporter)?;
         self.tx.put_json(keys::consumer_paths(name), paths)?;
+        Ok(DONE)
+    }
+
+    pub(crate) fn update_running(
+        &mut self,
+        name: &str,
+        reporter: &str,
+        added: &[RunningRecord],
+        removed: &[String],
+    ) -> Decision {
+        self.check_reporter(name, reporter)?;
+        for id in removed {
+            self.tx.delete(keys::running_image(name, id));
+        }
+        for record in added {
+            self.tx
+                .put_json(keys::running_image(name, &record.image.id()), record)?;
+        }
+        Ok(DONE)
+    }
+
+    pub(crate) fn record_fetch(
+        &mut self,
+        name: &str,
+        id: &str,
+        failure: Option<FetchFailure>,
+    ) -> Decision {
+        let key = keys::running_image(name, id);
+        if let Some(record) = self.tx.json::<RunningRecord>(&key)? {
+            self.tx
+                .put_json(key, &RunningRecord { failure, ..record })?;
+        }
         Ok(DONE)
     }
 

@@ -9,6 +9,7 @@ use std::io;
 
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
+use crate::model::running::RunningCache;
 use crate::model::upstream::Upstream;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
@@ -51,6 +52,17 @@ impl Apply<'_> {
             return Err(refusal::unknown_upstream(&remove.name).into());
         }
         self.tx.delete(key);
+        if self.tx.has(&keys::running_cache(&remove.name))? {
+            self.tx.delete(keys::running_cache(&remove.name));
+        }
+        Ok(DONE)
+    }
+
+    pub(crate) fn set_running_cache(&mut self, name: &str, settings: &RunningCache) -> Decision {
+        if !self.tx.has(&keys::upstream(name))? {
+            return Err(refusal::unknown_upstream(name).into());
+        }
+        self.tx.put_json(keys::running_cache(name), settings)?;
         Ok(DONE)
     }
 

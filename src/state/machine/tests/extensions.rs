@@ -164,3 +164,47 @@ fn a_region_is_awaited_until_the_operator_gives_up() {
     }
     replica.record_on_request();
 }
+
+#[test]
+fn running_images_belong_to_their_report_and_reporter() {
+    let mut replica = Replica::new();
+    replica.report("prod", &["a:v1".to_owned()]);
+    let record = json!({"image": {"reference": "a:v1"}, "host": "docker.io", "is_own": false, "local": "", "since_ms": 1});
+    let update = |reporter: &str| json!({"UpdateRunning": {"name": "prod", "reporter": reporter, "added": [record], "removed": []}});
+    let fail = json!({"RecordFetch": {"name": "prod", "id": "a:v1 ", "failure": {"error": "e", "attempts": 1, "retry_at_ms": 2}}});
+    let paths =
+        json!({"lineage": LINEAGE, "probed_at_ms": 7, "probes": [], "nodes": {"servers": ["a"]}});
+    for (json, is_valid, failures) in [
+        (
+            json!({"SetRunningCache": {"name": "none", "settings": {"cache_running": true}}}),
+            false,
+            vec![],
+        ),
+        (
+            json!({"RecordPaths": {"name": "prod", "reporter": "", "paths": paths}}),
+            true,
+            vec![],
+        ),
+        (update("other"), false, vec![]),
+        (fail.clone(), true, vec![]),
+        (update(""), true, vec![false]),
+        (fail, true, vec![true]),
+        (
+            json!({"UpdateRunning": {"name": "prod", "reporter": "", "added": [], "removed": ["a:v1 "]}}),
+            true,
+            vec![],
+        ),
+    ] {
+        let body = serde_json::from_value::<Extension>(json.clone())
+            .unwrap()
+            .into();
+        assert_eq!(of_command(&body), 16);
+        assert_eq!(is_done(&replica.propose(1, body)), is_valid, "{json}");
+        let stored = replica.view().running_images("prod").unwrap();
+        assert_eq!(
+            Vec::from_iter(stored.iter().map(|it| it.failure.is_some())),
+            failures
+        );
+    }
+    replica.record_on_request();
+}

@@ -1,0 +1,150 @@
+//! Tests `--cache-running` and the coverage of running images.
+
+use std::time::Duration;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::harness::admin::{call, expect_ok, put_policy, token};
+use crate::harness::client::Image;
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{command, output_text};
+use crate::harness::images::run;
+use crate::harness::mock_upstream::{Behavior, MockUpstream};
+use crate::harness::wait::eventually;
+use crate::upstreams::push_to_origin;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
+    let origin = Cluster::start(1).await;
+    let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
+    let cluster = Cluster::start_with_accounts(2, &[("ROADSTEAD_TEST__PINS_EVERY", "300")]).await;
+    let (admin, node, host) = (
+        cluster.client(0),
+        cluster.client(1).anonymous(),
+        upstream.host(),
+    );
+    let settings = json!({"registry": upstream.url(), "user": "u", "password": "p", "cache_running": true, "platforms": ["linux/amd64"]});
+    assert_eq!(
+        expect_ok(call(&admin, Method::PUT, "/api/v1/upstreams/up", &settings).await)["needs_login"],
+        true
+    );
+    let [old, new, arm, secret] = ["old", "new", "arm", "secret"].map(Image::small);
+    let (index, signature) = (
+        Image::index(&[("amd64", &new), ("arm64", &arm)]),
+        old.referrer("signature"),
+    );
+    for (repository, tag, image) in [
+        ("a/app", "old", &old),
+        ("a/app", "sig", &signature),
+        ("a/app", "moved", &new),
+        ("a/app", "arm", &arm),
+        ("a/app", "multi", &index),
+        ("a/secret", "v1", &secret),
+        ("secret", "v1", &secret),
+    ] {
+        push_to_origin(&origin, repository, tag, image).await;
+    }
+    let pod = |name: &str, running: Option<&Image>| {
+        let id = running.map_or(String::new(), |it| {
+            format!("{host}/{}@{}", name.split(':').next().unwrap(), it.digest)
+        });
+        let container = json!({"name": "c", "image": format!("{host}/{name}"), "imageID": id});
+        json!({"kind": "Pod", "spec": {"containers": [container]}, "status": {"containerStatuses": [container]}})
+    };
+    let pods = [
+        pod("a/app:moved", Some(&old)),
+        pod("a/app:deleted", Some(&old)),
+        pod(&format!("a/app:unused@{}", old.digest), Some(&old)),
+        pod("a/app:multi", Some(&index)),
+        pod("a/gone:v1", Some(&old)),
+        pod("a/secret:v1", None),
+        pod("secret:v1", Some(&secret)),
+    ];
+    std::fs::write(
+        cluster.dir().join("pods"),
+        json!({"items": pods}).to_string(),
+    )
+    .unwrap();
+    let (reporter, root) = (
+        token(&admin, "reporter", &["up/a/*:pull", "*:report"]).await,
+        token(&admin, "root", &["*:admin"]).await,
+    );
+    let cli = |secret: &str, line: &str| {
+        let output = run(command(&Vec::from_iter(line.split(' ')))
+            .args(["--server", &cluster.servers()])
+            .env("ROADSTEAD_TOKEN", secret)
+            .current_dir(cluster.dir()));
+        assert!(output.status.success(), "{line}: {}", output_text(&output));
+        output_text(&output)
+    };
+    let shows = async |line: &str, part: &str| {
+        eventually(part, TIMEOUT, || async {
+            cli(&root, line).contains(part).then_some(())
+        })
+        .await
+    };
+    cli(&reporter, "in-use report prod -f pods --node-failover true");
+    shows("in-use list", "nodes.mirrors").await;
+    cli(
+        &reporter,
+        &format!("in-use report prod -f pods --node-failover true --mirror {host}"),
+    );
+    shows("in-use list", "anonymous-from").await;
+    shows("in-use list", "0 of 6").await;
+    put_policy(&admin, "up", json!({"anonymous-from": "127.0.0.0/8"})).await;
+    shows("in-use list", "4 of 6").await;
+    shows("status", "1 running image(s) could not be cached").await;
+    shows("risk --lose-upstream up", "a/gone:v1").await;
+    shows("dump", "cache_running: true").await;
+    eventually("the signature is cached", TIMEOUT, || async {
+        node.pull("up/a/app", &signature.digest.to_string(), &signature)
+            .await
+            .ok()
+    })
+    .await;
+
+    for path in [
+        "manifests/v1".to_owned(),
+        "tags/list".to_owned(),
+        format!("referrers/{}", secret.digest),
+        format!("blobs/{}", secret.blobs[0].0),
+    ] {
+        node.get(&format!("/v2/a/secret/{path}?ns={host}"))
+            .await
+            .unwrap();
+    }
+    for never in ["secret", "unused", arm.digest.hex()] {
+        assert_eq!(upstream.count_requests(never), 0, "{never}");
+    }
+    upstream.set_behavior(Behavior::ServerError);
+    for (reference, image) in [
+        ("moved", &new),
+        ("deleted", &old),
+        (&old.digest.to_string(), &old),
+        ("multi", &index),
+    ] {
+        node.pull("up/a/app", reference, image).await.unwrap();
+    }
+    cli(
+        &root,
+        &format!("image block {} --reason test --yes", old.digest),
+    );
+    shows("in-use list", "2 of 6").await;
+    cli(&root, "in-use remove prod --yes");
+    expect_ok(
+        call(
+            &admin,
+            Method::PUT,
+            "/api/v1/in-use/prod",
+            &json!({"images": ["a:v1"]}),
+        )
+        .await,
+    );
+    assert_eq!(
+        admin.json("/api/v1/in-use").await.unwrap()["reports"][0]["coverage"],
+        Value::Null
+    );
+}

@@ -1,0 +1,212 @@
+//! Finds the images that containers have run, from the statuses of Pods.
+//!
+//! The registry fetches these with its own credentials. Only the kubelet's word counts as evidence,
+//! because a Pod's author can name any image, also after the container has started.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::model::oci::Reference;
+use crate::model::running::RunningImage;
+use crate::transfer::reference::{DEFAULT_HOST, parse_runtime_reference};
+
+/// The names of common Gateways and their controllers, in the label `app.kubernetes.io/name`.
+const GATEWAYS: [&str; 4] = ["envoy", "gateway-helm", "traefik", "ingress-nginx"];
+
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns the repository of a reference as containerd writes it, and the tag or digest.
+fn normalize(text: &Value) -> Option<(String, Reference)> {
+    let (host, image) = parse_runtime_reference(text.as_str()?.rsplit("://").next()?)?;
+    let library = if host == DEFAULT_HOST && !image.repository.as_str().contains('/') {
+        "library/"
+    } else {
+        ""
+    };
+    Some((
+        format!("{host}/{library}{}", image.repository),
+        image.reference,
+    ))
+}
+
+/// Describes the image of a container that has started.
+fn started_image(pod: &Value, spec: &Value, status: &Value) -> Option<RunningImage> {
+    status["imageID"].as_str().filter(|id| !id.is_empty())?;
+    let (named, id) = (normalize(&spec["image"])?, normalize(&status["imageID"]));
+    // The status has the image's first name on the node, or the new reference while the container waits.
+    let is_named = status["state"]["waiting"].is_null()
+        && normalize(&status["image"]).as_ref() == Some(&named);
+    let has_run = pod["metadata"]["generation"] == 1 || is_named || id.as_ref() == Some(&named);
+    let digest = match (&named.1, id) {
+        (Reference::Tag(_), Some((repository, Reference::Digest(digest))))
+            if has_run || repository == named.0 =>
+        {
+            digest.to_string()
+        }
+        _ => String::new(),
+    };
+    Some(RunningImage {
+        reference: spec["image"].as_str()?.to_owned(),
+        digest,
+        has_run,
+        ..RunningImage::default()
+    })
+}
+
+#[derive(Debug, Default)]
+pub struct Containers {
+    /// Each image by its ID, with the nodes that run it.
+    images: BTreeMap<String, (RunningImage, BTreeSet<String>)>,
+    /// The platform of each node.
+    platforms: BTreeMap<String, String>,
+    sandboxes: BTreeSet<String>,
+    gateways: BTreeSet<String>,
+    runs_roadstead: bool,
+}
+
+impl Containers {
+    /// A finished Pod proves that its tag has run, which matters for a CronJob. Its digest is no longer needed.
+    pub fn add_pod(&mut self, pod: &Value, is_finished: bool) {
+        let labels = &pod["metadata"]["labels"];
+        let app = labels["app.kubernetes.io/name"]
+            .as_str()
+            .unwrap_or_default();
+        self.runs_roadstead |= app == "roadstead";
+        for list in ["container", "initContainer"] {
+            for spec in items(&pod["spec"][format!("{list}s")]) {
+                let status = items(&pod["status"][format!("{list}Statuses")])
+                    .find(|it| it["name"] == spec["name"]);
+                let Some(mut image) = status.and_then(|status| started_image(pod, spec, status))
+                else {
+                    continue;
+                };
+                if is_finished {
+                    image.digest.clear();
+                }
+                if GATEWAYS.contains(&app)
+                    || labels["gateway.networking.k8s.io/gateway-name"].is_string()
+                {
+                    self.gateways.insert(image.reference.clone());
+                }
+                let (known, nodes) = self
+                    .images
+                    .entry(image.id())
+                    .or_insert((image.clone(), BTreeSet::new()));
+                known.has_run |= image.has_run;
+                known.is_bootstrap |= ["roadstead", "roadstead-agent"].contains(&app);
+                nodes.extend(pod["spec"]["nodeName"].as_str().map(str::to_owned));
+            }
+        }
+    }
+
+    /// Pods do not name the sandbox image, so it is recognized among the node's images.
+    pub fn add_node(&mut self, node: &Value) {
+        let info = &node["status"]["nodeInfo"];
+        if let [Some(name), Some(os), Some(arch)] = [
+            &node["metadata"]["name"],
+            &info["operatingSystem"],
+            &info["architecture"],
+        ]
+        .map(Value::as_str)
+        {
+            self.platforms
+                .insert(name.to_owned(), format!("{os}/{arch}"));
+        }
+        let names = items(&node["status"]["images"])
+            .flat_map(|image| items(&image["names"]))
+            .filter_map(Value::as_str);
+        self.sandboxes.extend(
+            names
+                .filter(|name| name.contains("pause:"))
+                .map(str::to_owned),
+        );
+    }
+
+    /// Returns the sandbox images, and the images that have run and are still `in_use`.
+    pub fn running(&self, in_use: &BTreeSet<String>) -> Vec<RunningImage> {
+        let used = self
+            .images
+            .values()
+            .filter(|(image, _)| in_use.contains(&image.reference));
+        let used = used.map(|(image, nodes)| RunningImage {
+            platforms: nodes
+                .iter()
+                .filter_map(|node| self.platforms.get(node).cloned())
+                .collect(),
+            is_bootstrap: image.is_bootstrap
+                || self.runs_roadstead && self.gateways.contains(&image.reference),
+            ..image.clone()
+        });
+        let sandbox = |name: &String| RunningImage {
+            reference: name.clone(),
+            is_bootstrap: true,
+            ..RunningImage::default()
+        };
+        self.sandboxes.iter().map(sandbox).chain(used).collect()
+    }
+}
+
+#[test]
+fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
+    use serde_json::json;
+    let digest = format!("sha256:{}", "a".repeat(64));
+    let (id, pinned, other) = (
+        format!("docker.io/library/app@{digest}"),
+        format!("app:v1@{digest}"),
+        format!("app@sha256:{}", "b".repeat(64)),
+    );
+    for (named, shown, state, id, generation, expected) in [
+        (
+            "app:v1",
+            "docker.io/library/app:v1",
+            "running",
+            &*id,
+            2,
+            Some((true, true)),
+        ),
+        (
+            "app:v1",
+            "app:v1",
+            "running",
+            &digest,
+            2,
+            Some((true, false)),
+        ),
+        ("alias:v2", "app:v1", "running", &id, 1, Some((true, true))),
+        (&pinned, &digest, "running", &id, 2, Some((true, false))),
+        ("secret:v1", "secret:v1", "waiting", "", 1, None),
+        (
+            "secret:v1",
+            "secret:v1",
+            "waiting",
+            &id,
+            2,
+            Some((false, false)),
+        ),
+        (
+            "secret:v1",
+            "app:v1",
+            "running",
+            &id,
+            2,
+            Some((false, false)),
+        ),
+        ("app:v2", "app:v1", "running", &id, 2, Some((false, true))),
+        (&other, "app:v1", "running", &id, 2, Some((false, false))),
+    ] {
+        let status = json!({"image": shown, "imageID": id, "state": {state: {}}});
+        let image = started_image(
+            &json!({"metadata": {"generation": generation}}),
+            &json!({"image": named}),
+            &status,
+        );
+        assert_eq!(
+            image.map(|it| (it.has_run, it.digest == digest)),
+            expected,
+            "{named}: {status}"
+        );
+    }
+}

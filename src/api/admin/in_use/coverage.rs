@@ -1,0 +1,202 @@
+//! Determines which running images of a cluster survive the loss of their registry. For an image that
+//! was pushed here, that is the loss of one region. Unknown does not count as covered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use crate::api::types::{Coverage, CoverageGap};
+use crate::model::consumer::{Consumer, Reach};
+use crate::model::oci::{Digest, ImageName};
+use crate::model::running::RunningRecord;
+use crate::model::upstream::{Upstream, owner, parse_address};
+use crate::state::View;
+use crate::state::query::NodeInfo;
+use crate::state::query::Serving;
+
+/// One running image, with the reason why it is not covered, if one is known so far.
+pub struct Assessed {
+    record: RunningRecord,
+    upstream: Option<String>,
+    pub gap: Option<String>,
+    /// The manifest for which the caller must still evaluate the pull policies.
+    pub to_admit: Option<(ImageName, Digest)>,
+}
+
+pub struct Assessor {
+    pub view: View,
+    pub consumer: Consumer,
+    pub nodes: Vec<NodeInfo>,
+    pub serving: Serving,
+    pub has_accounts: bool,
+}
+
+impl Assessor {
+    pub fn assess(&self) -> io::Result<Vec<Assessed>> {
+        let (view, upstreams, mut all) = (&self.view, self.view.upstreams()?, Vec::new());
+        for record in view.running_images(&self.consumer.name)? {
+            let (name, host, mut to_admit) = (record.name(), &record.host, None);
+            let upstream = match &name {
+                Some(name) => owner(&upstreams, &name.repository),
+                None => upstreams.iter().find(|it| it.serves_host(host)),
+            };
+            let gap = match name {
+_ if record.image.is_bootstrap => Some("Roadstead or the Pod sandbox needs it to start".to_owned()),
+None if record.is_own || upstream.is_some() => Some("at the last report, its reporter could not pull it here; grant pull and report on its prefix".to_owned()),
+// The command is meant to be pasted, and a Pod's author chooses the host.
+None => Some(match parse_address(host) {
+Ok((_, host)) => format!("no upstream; run: roadstead upstream add {} {host} --cache-running", host.replace(['.', ':', '[', ']'], "-").trim_matches('-')),
+Err(_) => "its host is invalid".to_owned(),
+}),
+Some(name) => {
+let gap = self.storage_gap(&record, &name, upstream)?.or(self.access_gap(&record, &name)?);
+to_admit = view.resolve_image(&name)?.filter(|_| gap.is_none()).map(|digest| (name, digest));
+gap
+}
+};
+            all.push(Assessed {
+                upstream: upstream.map(|it| it.name.clone()),
+                record,
+                gap,
+                to_admit,
+            });
+        }
+        Ok(all)
+    }
+
+    fn storage_gap(
+        &self,
+        record: &RunningRecord,
+        name: &ImageName,
+        upstream: Option<&Upstream>,
+    ) -> io::Result<Option<String>> {
+        let view = &self.view;
+        let settings = view.running_cache(upstream.map_or("", |it| &it.name))?;
+        let (is_cached, configured) = (settings.cache_running, settings.effective_platforms());
+        let known = Vec::from_iter(record.image.platforms.iter().cloned());
+        let platforms = if known.is_empty() {
+            &configured
+        } else {
+            &known
+        };
+        if !view.is_stored_for(name, platforms)? {
+            return Ok(Some(match (upstream, &record.failure) {
+                (None, _) => "missing or incomplete; push it again".to_owned(),
+                (Some(it), _) if !is_cached => format!(
+                    "not cached; run: roadstead upstream set {} --cache-running",
+                    it.name
+                ),
+                (Some(it), _)
+                    if !it
+                        .remote_name(&name.repository)
+                        .is_some_and(|remote| it.allows(remote)) =>
+                {
+                    "the upstream's `--allow` patterns exclude it".to_owned()
+                }
+                (_, Some(failure)) => format!("failed to fetch it: {}", failure.error),
+                _ if view.is_stored_for(name, &configured)? => format!(
+                    "it runs on {}; add that to the upstream's `--platform`",
+                    known.join(",")
+                ),
+                _ if !record.image.has_run && record.digest().is_none() => {
+                    "the container may have started from another image; restart its Pod".to_owned()
+                }
+                _ => "waiting to be fetched".to_owned(),
+            }));
+        }
+        for manifest in view.manifests_to_run(name, platforms)?.unwrap_or_default() {
+            for blob in view.blobs_for_pull(&name.repository, &manifest)? {
+                let holders = view.blob(&blob)?.map(|it| it.holders).unwrap_or_default();
+                let stores = |node: &&NodeInfo| {
+                    self.serving.has(node.id)
+                        && holders.iter().any(|it| it.node == node.id && it.counted)
+                };
+                if BTreeSet::from_iter(self.nodes.iter().filter(stores).map(|node| &node.region))
+                    .len()
+                    < 2
+                {
+                    return Ok(Some(format!(
+                        "fewer than two working regions store it; see: roadstead image where {name}"
+                    )));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn access_gap(&self, record: &RunningRecord, name: &ImageName) -> io::Result<Option<String>> {
+        let (consumer, repository, up) = (
+            &self.consumer,
+            &name.repository,
+            self.serving.regions(&self.nodes),
+        );
+        let Some(setup) = &consumer.nodes else {
+            return Ok(Some(
+                "it is unknown whether the nodes ask Roadstead for it".to_owned(),
+            ));
+        };
+        let has_server = consumer.probes.iter().any(|it| {
+            it.error.is_none()
+                && setup.servers.contains(&it.address)
+                && it
+                    .region
+                    .as_deref()
+                    .is_some_and(|region| up.contains(&region))
+        });
+        Ok(if record.is_own {
+            (consumer.fallback(&up) < Reach::Shared)
+                .then(|| "the nodes have no verified fallback".to_owned())
+        } else if !setup.mirrors.contains(&record.host) || setup.servers.is_empty() {
+            Some(format!(
+                "the nodes do not ask Roadstead; set nodes.enabled, and add {} to nodes.mirrors",
+                record.host
+            ))
+        } else if !has_server {
+            Some("the nodes reach no working region".to_owned())
+        } else if self.has_accounts
+            && !self.view.policy(&repository.into())?.public.value
+            && !self.view.is_open_to(repository, setup.address)?
+        {
+            Some(format!(
+                "a mirror is used anonymously; add the nodes' networks to anonymous-from of {repository}"
+            ))
+        } else {
+            None
+        })
+    }
+}
+
+/// Counts each reference once, although Pods may run several digests of it.
+pub fn summarize(images: Vec<Assessed>) -> Option<Coverage> {
+    let (mut counted, mut gaps, mut bootstrap) =
+        (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    for Assessed {
+        record: RunningRecord { image, .. },
+        upstream,
+        gap,
+        ..
+    } in images
+    {
+        counted.extend((!image.is_bootstrap).then(|| image.reference.clone()));
+        let list = if image.is_bootstrap {
+            &mut bootstrap
+        } else {
+            &mut gaps
+        };
+        list.extend(gap.map(|reason| {
+            (
+                image.reference.clone(),
+                CoverageGap {
+                    image: image.reference,
+                    upstream,
+                    reason,
+                },
+            )
+        }));
+    }
+    (counted.len() + bootstrap.len() > 0).then(|| Coverage {
+        covered: counted.len() - gaps.len(),
+        total: counted.len(),
+        gaps: gaps.into_values().collect(),
+        bootstrap: bootstrap.into_values().collect(),
+    })
+}

@@ -1,0 +1,173 @@
+//! The route that replaces the running images of a report. Only the differences enter the Raft log.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{Path, Request, State};
+
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::in_use::report::{
+    HINT, MAX_BODY_BYTES, NAME_DESCRIPTION, REPORT_ACTION, owner_of,
+};
+use crate::api::types::{ReportChange, RunningReport};
+use crate::model::access::Rights;
+use crate::model::consumer::MAX_ADDRESSES;
+use crate::model::oci::ImageName;
+use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
+use crate::model::upstream::{Upstream, owner};
+use crate::state::machine::extension::Extension;
+use crate::transfer::reference::parse_runtime_reference;
+
+const MAX_IMAGE_BYTES: usize = 1200;
+const IMAGES_PER_ENTRY: usize = 200;
+
+pub fn routes() -> Vec<Route> {
+    let access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
+    vec![Route::put("/api/v1/in-use/{name}/running", replace, access)
+.summary("Report the images that the containers of a Kubernetes cluster have run, from any registry")
+.response::<ReportChange>().path_param("name", NAME_DESCRIPTION, "prod").body::<RunningReport>().errors(&[409])]
+}
+
+/// Finds the name under which this registry would serve `image`. Returns `None` for an invalid reference.
+fn locate(
+    image: RunningImage,
+    upstreams: &[Upstream],
+    addresses: &[String],
+    since_ms: u64,
+) -> Option<RunningRecord> {
+    let (
+        host,
+        ImageName {
+            repository,
+            reference,
+        },
+    ) = parse_runtime_reference(&image.reference)?;
+    let is_own = addresses
+        .iter()
+        .filter_map(|url| url.split_once("://"))
+        .any(|(_, own)| own.eq_ignore_ascii_case(host));
+    let by_host = upstreams.iter().find(|it| it.serves_host(host));
+    let repository = match by_host.or(owner(upstreams, &repository).filter(|_| is_own)) {
+        Some(upstream) => upstream.local_name(&repository),
+        None => is_own.then_some(repository),
+    };
+    Some(RunningRecord {
+        local: repository.map_or(String::new(), |repository| {
+            ImageName {
+                repository,
+                reference,
+            }
+            .to_string()
+        }),
+        is_own: is_own || by_host.is_some_and(|it| it.matches_mirror_host(host)),
+        host: host.to_owned(),
+        image,
+        since_ms,
+        failure: None,
+    })
+}
+
+async fn replace(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+    request: Request,
+) -> ApiResult<ReportChange> {
+    let (reporter, patterns) = owner_of(&api, &caller, &name).await?;
+    let (parts, body) = request.into_parts();
+    let Body(RunningReport {
+        images,
+        mut addresses,
+    }) = Body::read_up_to(body, MAX_BODY_BYTES).await?;
+    let is_too_long = |image: &RunningImage| {
+        image.id().len() + image.platforms.iter().map(|it| it.len() + 1).sum::<usize>()
+            > MAX_IMAGE_BYTES
+    };
+    if images.len() > MAX_RUNNING_IMAGES
+        || addresses.len() > 2 * MAX_ADDRESSES
+        || images.iter().any(is_too_long)
+    {
+        return Err(ApiError::invalid(
+            format!(
+                "a report can have {MAX_RUNNING_IMAGES} running images of {MAX_IMAGE_BYTES} bytes each"
+            ),
+            HINT,
+        ));
+    }
+    addresses.extend(api.login.origins(&parts));
+    let (report, principal, now_ms, references) = (
+        name.clone(),
+        caller.principal.clone(),
+        caller.now_ms(),
+        images.len(),
+    );
+    let (added, removed) = api
+        .walk(move |view| {
+            let mut stored = BTreeMap::from_iter(
+                view.running_images(&report)?
+                    .into_iter()
+                    .map(|it| (it.image.id(), it)),
+            );
+            let (upstreams, mut added) = (view.upstreams()?, Vec::new());
+            for mut record in images
+                .into_iter()
+                .filter_map(|image| locate(image, &upstreams, &addresses, now_ms))
+            {
+                if let Some(ImageName { repository, .. }) = &record.name()
+                    && !(patterns.iter().any(|it| it.matches(repository))
+                        && view
+                            .rights(&principal, repository, now_ms)?
+                            .has(Rights::PULL))
+                {
+                    record.local.clear();
+                }
+                let old = stored.remove(&record.image.id());
+                if old.is_none_or(|old| {
+                    RunningRecord {
+                        since_ms: now_ms,
+                        failure: None,
+                        ..old
+                    } != record
+                }) {
+                    added.push(record);
+                }
+            }
+            Ok((added, Vec::from_iter(stored.into_keys())))
+        })
+        .await?;
+    // Removals come first, so that interrupted requests cannot exceed the limit.
+    let removals = removed
+        .chunks(IMAGES_PER_ENTRY)
+        .map(|ids| (Vec::new(), ids.to_vec()));
+    let batches = Vec::from_iter(
+        removals.chain(
+            added
+                .chunks(IMAGES_PER_ENTRY)
+                .map(|records| (records.to_vec(), Vec::new())),
+        ),
+    );
+    for (added, removed) in batches {
+        let detail = format!(
+            "running images added: {}, removed: {}",
+            added.len(),
+            removed.len()
+        );
+        let command = Extension::UpdateRunning {
+            name: name.clone(),
+            reporter: reporter.clone(),
+            added,
+            removed,
+        };
+        caller
+            .commit(REPORT_ACTION, &name, detail, command.into())
+            .await?;
+    }
+    Ok(Json(ReportChange {
+        name,
+        references,
+        added: added.len(),
+        removed: removed.len(),
+        accepts_running: true,
+        ..ReportChange::default()
+    }))
+}

@@ -1,0 +1,100 @@
+//! Renders which running images survive the loss of their registry.
+
+use serde::Serialize;
+
+use crate::api::types::{Report, Reports, Upstream};
+use crate::cli::output;
+use crate::util::terminal::escape_line;
+
+pub fn render(reports: &[Report]) -> String {
+    let mut text = String::new();
+    for (name, coverage) in reports
+        .iter()
+        .filter_map(|it| Some((&it.name, it.coverage.as_ref()?)))
+    {
+        text += &format!(
+            "\n{name}: {} of {} running images survive the loss of their registry\n",
+            coverage.covered, coverage.total
+        );
+        if !coverage.gaps.is_empty() {
+            text += &output::Columns::of(&coverage.gaps)
+                .column("NOT COVERED", |gap| &gap.image)
+                .column("REASON", |gap| &gap.reason)
+                .render();
+        }
+        for gap in &coverage.bootstrap {
+            text += &format!(
+                "needed to start, so keep it available elsewhere: {}\n",
+                escape_line(&gap.image)
+            );
+        }
+    }
+    text
+}
+
+/// The output of `risk --lose-upstream`.
+#[derive(Serialize)]
+pub struct UpstreamRisk {
+    upstream: String,
+    images: Vec<ImageAtRisk>,
+    /// The clusters whose running images are not known.
+    unknown: Vec<String>,
+    reports: usize,
+}
+
+#[derive(Serialize)]
+struct ImageAtRisk {
+    image: String,
+    cluster: String,
+    reason: String,
+}
+
+impl UpstreamRisk {
+    pub fn of(upstream: Upstream, all: Reports) -> UpstreamRisk {
+        let (reports, mut images, mut unknown) = (all.reports.len(), Vec::new(), Vec::new());
+        for report in all.reports {
+            unknown
+                .extend((report.overdue || report.coverage.is_none()).then(|| report.name.clone()));
+            let gaps = report
+                .coverage
+                .into_iter()
+                .flat_map(|it| it.gaps.into_iter().chain(it.bootstrap));
+            let own = gaps.filter(|gap| gap.upstream.as_ref() == Some(&upstream.name));
+            images.extend(own.map(|gap| ImageAtRisk {
+                image: gap.image,
+                cluster: report.name.clone(),
+                reason: gap.reason,
+            }));
+        }
+        // These include the images of workloads that have not run.
+        for it in all.problems {
+            if upstream.prefix.is_empty() && it.problem == "not cached"
+                || it.image.starts_with(&format!("{}/", upstream.prefix)) && it.problem != "cold"
+            {
+                images.extend(it.clusters.into_iter().map(|cluster| ImageAtRisk {
+                    image: it.image.clone(),
+                    cluster,
+                    reason: it.problem.clone(),
+                }));
+            }
+        }
+        UpstreamRisk {
+            upstream: upstream.name,
+            images,
+            unknown,
+            reports,
+        }
+    }
+
+    pub fn render(&self) -> String {
+        let mut text = match (self.reports, self.images.len()) {
+(0, _) => "the risk is unknown, because no cluster reports its images; install the agent chart\n".to_owned(),
+(_, 0) => format!("no reported image is known to depend on {}\n", self.upstream),
+_ => output::Columns::of(&self.images).column("AT RISK", |it| &it.image).column("USED IN", |it| &it.cluster).column("REASON", |it| &it.reason).render(),
+};
+        for name in &self.unknown {
+            text += &format!("warning: {name} has no current report of its running containers\n");
+        }
+        text
+    }
+}

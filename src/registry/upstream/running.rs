@@ -1,0 +1,211 @@
+//! Caches the images that Kubernetes clusters run from an upstream, without waiting for a pull.
+//!
+//! One region claims an upstream, and fetches one image at a time, under the same rules as a pull.
+//!
+//! Invariant: this never moves a tag, and fetches a tag only if a container has run it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::model::consumer::MAX_TEXT_CHARS;
+use crate::model::oci::{ImageName, Reference};
+use crate::model::running::{FetchFailure, RunningRecord};
+use crate::model::upstream::Upstream;
+use crate::registry::error::Error;
+use crate::registry::upstream::backlog::Job;
+use crate::registry::upstream::cache::UpstreamCache;
+use crate::registry::upstream::origin::{Origin, upstream_error};
+use crate::registry::upstream::pins::REFRESH_TIMEOUT;
+use crate::state::machine::extension::Extension;
+use crate::util::backoff::Backoff;
+use crate::util::budget::Budget;
+use crate::util::tasks::blocking;
+
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
+const MAX_IMAGES_PER_ROUND: usize = 60;
+
+/// Returns whether more than a quarter of the upstream's rate limit is left. The rest is for clients.
+async fn has_spare_requests(origin: &Origin, reference: &Reference) -> bool {
+    let is_low = || {
+        origin
+            .remote
+            .rate_limit_quota()
+            .is_some_and(|quota| quota.left <= quota.most / 4)
+    };
+    if is_low() {
+        // A HEAD request is free, and its response has the current figure.
+        let _ = origin
+            .remote
+            .digest(&origin.remote_name, &reference.to_string())
+            .await;
+    }
+    !is_low() && !origin.remote.is_limited()
+}
+
+impl UpstreamCache {
+    pub async fn cache_running_images(self: Arc<Self>) {
+        let interval = self.node.metadata.tuning().pin_refresh_interval;
+        loop {
+            tokio::time::sleep(interval).await;
+            let upstreams = self.node.view().upstreams().unwrap_or_default();
+            let rounds = upstreams
+                .into_iter()
+                .map(|upstream| self.fetch_round(upstream, interval));
+            for error in join_all(rounds).await.into_iter().filter_map(Result::err) {
+                tracing::info!(%error, "failed to cache running images; will retry");
+            }
+        }
+    }
+
+    /// Fetches some of the images that `upstream` lacks, new ones first. A short round keeps its list current.
+    async fn fetch_round(
+        self: &Arc<Self>,
+        upstream: Upstream,
+        interval: Duration,
+    ) -> Result<(), Error> {
+        let (view, metadata, name) = (self.node.view(), &self.node.metadata, upstream.name.clone());
+        let (settings, now_ms) = (view.running_cache(&name)?, metadata.wall_ms());
+        let platforms = settings.clone().effective_platforms();
+        let wanted = platforms.clone();
+        let mut due = blocking(move || {
+            let mut due = view.running_from(&upstream, now_ms)?;
+            due.retain(|(_, record)| match &record.failure {
+                Some(failure) => failure.retry_at_ms <= now_ms,
+                None => !record
+                    .names()
+                    .iter()
+                    .all(|name| view.is_stored_for(name, &wanted).unwrap_or(false)),
+            });
+            Ok(due)
+        })
+        .await?;
+        due.sort_by_key(|(_, record)| record.failure.as_ref().map(|it| it.retry_at_ms));
+        for (report, record) in due.into_iter().take(MAX_IMAGES_PER_ROUND) {
+            let Some(image) = record.name() else { continue };
+            let Some(origin) = self
+                .origin_of(&image.repository)?
+                .filter(|it| it.upstream.allows(&it.remote_name))
+            else {
+                continue;
+            };
+            if !metadata.has_recent_quorum()
+                || self.node.view().running_cache(&name)? != settings
+                || self
+                    .claims
+                    .claim(format!("running images of {name}"), interval * 2, None)
+                    .await
+                    != self.node.id()
+                || !has_spare_requests(&origin, &image.reference).await
+            {
+                break;
+            }
+            let mut result = Ok(());
+            for image in record.names() {
+                let fetched = tokio::time::timeout(
+                    REFRESH_TIMEOUT,
+                    self.fetch_running(&origin, &image, &record, &platforms),
+                )
+                .await;
+                result =
+                    result
+                        .and(fetched.unwrap_or_else(|elapsed| {
+                            Err(Error::Unavailable(elapsed.to_string()))
+                        }));
+            }
+            let attempts = record
+                .failure
+                .as_ref()
+                .map_or(1, |it| it.attempts.saturating_add(1));
+            let retry_at_ms = metadata.wall_ms()
+                + Backoff::new(interval, MAX_RETRY_DELAY)
+                    .delay(attempts)
+                    .as_millis() as u64;
+            let failure = result.err().map(|error| FetchFailure {
+                error: error.to_string().chars().take(MAX_TEXT_CHARS).collect(),
+                attempts,
+                retry_at_ms,
+            });
+            if failure != record.failure {
+                let command = Extension::RecordFetch {
+                    name: report,
+                    id: record.image.id(),
+                    failure,
+                };
+                self.node.commit(command.into(), Budget::default()).await?;
+            }
+            tokio::time::sleep(interval / MAX_IMAGES_PER_ROUND as u32).await;
+        }
+        Ok(())
+    }
+
+    async fn fetch_running(
+        self: &Arc<Self>,
+        origin: &Origin,
+        image: &ImageName,
+        record: &RunningRecord,
+        platforms: &[String],
+    ) -> Result<(), Error> {
+        let view = self.node.view();
+        if view.resolve_image(image)?.is_none() {
+            self.cache_running_manifest(origin, &image.reference, record)
+                .await?;
+        }
+        for manifest in view.manifests_to_run(image, platforms)?.unwrap_or_default() {
+            if let Some(reason) = view.manifest_block(&manifest)? {
+                return Err(Error::Denied(reason));
+            }
+            self.fetch_child(origin, manifest.clone()).await?;
+            self.complete_manifest(origin, &manifest).await?;
+        }
+        if !view.is_stored_for(image, platforms)? {
+            return Err(Error::Unavailable(format!(
+                "the upstream lacks the image for {}",
+                platforms.join(" or ")
+            )));
+        }
+        Ok(())
+    }
+
+    async fn cache_running_manifest(
+        self: &Arc<Self>,
+        origin: &Origin,
+        reference: &Reference,
+        record: &RunningRecord,
+    ) -> Result<(), Error> {
+        let (Reference::Tag(tag), Some(running)) = (reference, record.digest()) else {
+            return self.cache_manifest(origin, reference).await;
+        };
+        if !record.image.has_run {
+            let current = origin
+                .remote
+                .digest(&origin.remote_name, tag.as_str())
+                .await;
+            if current.map_err(upstream_error)?.as_ref() != Some(&running) {
+                return Err(Error::Denied(
+                    "the container may have started from another tag; restart its Pod".to_owned(),
+                ));
+            }
+        }
+        match self.cache_manifest(origin, reference).await {
+            // The miss may be a remembered one, or that of a signature or platform.
+            Err(Error::ManifestUnknown)
+                if matches!(
+                    origin.manifest(tag.as_str()).await,
+                    Err(Error::ManifestUnknown)
+                ) =>
+            {
+                let fetched = origin.manifest(&running.to_string()).await?;
+                self.check_policies(origin, &fetched, true).await?;
+                self.check_blocks(origin, &fetched, &[]).await?;
+                self.commit_manifest(origin, reference, None, fetched)
+                    .await?;
+                self.enqueue(Job::Artifacts(origin.repository.clone(), running))
+                    .await;
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Reads the images that Kubernetes clusters run, and how much of each is stored.
+
+use std::io;
+
+use crate::db::decode::decode_json;
+use crate::model::oci::{Digest, ImageName, children_of};
+use crate::model::running::{RunningCache, RunningRecord};
+use crate::model::upstream::{Upstream, owner};
+use crate::state::keys;
+use crate::state::query::deletion::reports::is_overdue;
+use crate::state::query::view::View;
+
+/// How long an image may wait for its first fetch without a warning.
+const MAX_WAIT_MS: u64 = 3_600_000;
+
+impl View {
+    pub(crate) fn running_cache(&self, upstream: &str) -> io::Result<RunningCache> {
+        Ok(self
+            .json(&keys::running_cache(upstream))?
+            .unwrap_or_default())
+    }
+
+    pub(crate) fn running_images(&self, report: &str) -> io::Result<Vec<RunningRecord>> {
+        self.tree
+            .scan(&keys::running_image(report, ""))
+            .map(|pair| decode_json(&pair?.1))
+            .collect()
+    }
+
+    /// Returns the manifests that nodes of `platforms` run for `image`, if its top manifest is stored.
+    pub(crate) fn manifests_to_run(
+        &self,
+        image: &ImageName,
+        platforms: &[String],
+    ) -> io::Result<Option<Vec<Digest>>> {
+        let Some(digest) = self.resolve_image(image)? else {
+            return Ok(None);
+        };
+        if self.children_of(&digest)?.is_empty() {
+            return Ok(Some(vec![digest]));
+        }
+        Ok(self
+            .manifest(&image.repository, &digest)?
+            .map(|index| children_of(&index.bytes, platforms)))
+    }
+
+    /// Returns whether `image` has one of `platforms`, and all those that it has are complete.
+    pub(crate) fn is_stored_for(
+        &self,
+        image: &ImageName,
+        platforms: &[String],
+    ) -> io::Result<bool> {
+        let manifests = self.manifests_to_run(image, platforms)?.unwrap_or_default();
+        for manifest in &manifests {
+            if !self.has_all_parts(&image.repository, manifest)? {
+                return Ok(false);
+            }
+        }
+        Ok(!manifests.is_empty())
+    }
+
+    /// Returns the images that `upstream` is to cache, each with the name of its report. An overdue report
+    /// may be that of a reporter who has lost its permissions.
+    pub(crate) fn running_from(
+        &self,
+        upstream: &Upstream,
+        now_ms: u64,
+    ) -> io::Result<Vec<(String, RunningRecord)>> {
+        let mut found = Vec::new();
+        if !self.running_cache(&upstream.name)?.cache_running {
+            return Ok(found);
+        }
+        let upstreams = self.upstreams()?;
+        let is_allowed = |name: ImageName| {
+            owner(&upstreams, &name.repository).is_some_and(|it| it.name == upstream.name)
+                && upstream
+                    .remote_name(&name.repository)
+                    .is_some_and(|remote| upstream.allows(remote))
+        };
+        for (name, _) in self
+            .in_use_reports()?
+            .iter()
+            .filter(|(_, report)| !is_overdue(report, now_ms))
+        {
+            for record in self.running_images(name)? {
+                if (record.image.has_run || record.digest().is_some())
+                    && record.name().is_some_and(is_allowed)
+                {
+                    found.push((name.clone(), record));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Counts the running images that should be cached, but whose fetch has failed or is late.
+    pub(crate) fn unfetched_running(&self, now_ms: u64) -> io::Result<usize> {
+        let mut count = 0;
+        for upstream in self.upstreams()? {
+            let platforms = self.running_cache(&upstream.name)?.effective_platforms();
+            for (_, record) in self.running_from(&upstream, now_ms)? {
+                if (record.failure.is_some()
+                    || now_ms.saturating_sub(record.since_ms) > MAX_WAIT_MS)
+                    && let Some(name) = record.name()
+                {
+                    count += usize::from(!self.is_stored_for(&name, &platforms)?);
+                }
+            }
+        }
+        Ok(count)
+    }
+}
