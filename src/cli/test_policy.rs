@@ -1,5 +1,5 @@
 //! Finds out beforehand how the policies affect the test images of `selftest` and drills. Their
-//! repository is exempt from none.
+//! repository is exempt only from a freeze of the whole registry.
 
 use crate::api::types::{PolicyAt, Usage};
 use crate::cli::connection::Client;
@@ -7,7 +7,7 @@ use crate::cli::output;
 use crate::cli::output::Failure;
 use crate::model::units;
 
-pub(super) const REPOSITORY: &str = "roadstead-selftest";
+pub(super) const REPOSITORY: &str = crate::model::policy::TEST_REPOSITORY;
 /// A cursor from which a page of the usage includes [`REPOSITORY`].
 const USAGE_CURSOR: &str = "roadstead-selftess";
 /// The space for one test image.
@@ -50,6 +50,12 @@ pub(super) async fn check(client: &Client) -> Result<Naming, Failure> {
             .map(|entry| entry.value.to_string());
         text.unwrap_or_default().trim_matches('"').to_owned()
     };
+    if value("frozen") == "true" {
+        return Err(Failure::refused(
+            format!("{REPOSITORY} is frozen, so pushes cannot be tested"),
+            format!("run `roadstead policy unset {REPOSITORY} frozen`"),
+        ));
+    }
     if let Ok(quota) = units::size(&value("quota")) {
         check_quota(client, quota).await?;
     }

@@ -198,6 +198,9 @@ impl Gauges {
         metrics
             .in_use_clusters_without_fallback
             .set(gauge_value(exposed.len() as u64));
+        metrics
+            .frozen_prefixes
+            .set(gauge_value(view.frozen_prefixes()?.len() as u64));
         let backups = view.last_backups()?;
         let seconds = |at_ms: Option<u64>| gauge_value(at_ms.unwrap_or_default() / 1000);
         let (full, metadata) = (seconds(backups.full_ms), seconds(backups.metadata_ms));

@@ -244,6 +244,7 @@ async fn policies_replicate_and_survive_full_restart() {
         "unsigned": {"value": "allow", "from": null},
         "delegate": {"value": "none", "from": null},
         "anonymous-from": {"value": "none", "from": null},
+        "frozen": {"value": "false", "from": null},
     });
     let assert_policies_everywhere = |cluster: &Cluster| {
         for i in 0..3 {

@@ -357,6 +357,7 @@ tests:
   input_series:
   - {series: roadstead_in_use_pull_secrets_failing, values: 1x5 0x5 1x20}
   - {series: roadstead_running_images_unfetched, values: 1x5 0x5 1x20}
+  - {series: roadstead_frozen_prefixes, values: 1x5 0x5 1x20}
   - {series: roadstead_in_use_clusters_without_fallback, values: 1x5 0x5 1x20}
   promql_expr_test:
   - {expr: 'ALERTS{alertstate="firing"}', eval_time: 20m, exp_samples: []}
@@ -365,6 +366,7 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="RoadsteadPullSecretFailing",alertstate="firing",severity="warning"}', value: 1}
     - {labels: 'ALERTS{alertname="RoadsteadRunningImagesNotCached",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadPrefixFrozen",alertstate="firing",severity="warning"}', value: 1}
     - {labels: 'ALERTS{alertname="RoadsteadClusterWithoutFallback",alertstate="firing",severity="warning"}', value: 1}
 "#;
 

@@ -323,6 +323,13 @@ alerts:
     annotations:
       summary: Running images would not survive an outage of their registry
       description: Their upstream has `--cache-running`, but fetching them fails. Run `roadstead in-use list` for the reasons.
+  - alert: RoadsteadPrefixFrozen
+    expr: roadstead_frozen_prefixes > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: A freeze refuses pushes and suspends retention
+      description: Run `roadstead status` to find the prefix. Silence this alert if the freeze is meant to last.
   - alert: RoadsteadClusterWithoutFallback
     expr: roadstead_in_use_clusters_without_fallback > 0
     # Longer than two reports, so that one failed probe raises no alert.

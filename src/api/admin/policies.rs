@@ -7,7 +7,7 @@
 //!
 //! A request is fully validated before it is proposed, so an invalid one changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use axum::Json;
@@ -20,7 +20,7 @@ use crate::api::admin::call::{
     parse_query,
 };
 use crate::api::admin::configuration::{
-    check_new_values, networks_step, parse_anonymous_from, parse_key, policy_step,
+    check_new_values, networks_step, parse_anonymous_from, parse_frozen, parse_key, policy_step,
 };
 use crate::api::admin::effects::Transition;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
@@ -31,6 +31,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::View;
+use crate::state::machine::extension::Extension;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
@@ -99,11 +100,16 @@ struct Changes {
     set: Settings,
     /// The change of `anonymous-from`, if there is one. The inner `None` unsets it.
     networks: Option<Option<Networks>>,
+    frozen: Option<bool>,
 }
 
 impl Changes {
     /// Sets `key` to `value`, or unsets it.
     fn add(&mut self, key: &str, value: Option<&str>) -> Result<(), ApiError> {
+        if key == Key::FROZEN {
+            self.frozen = Some(value.map_or(Ok(false), parse_frozen).map_err(invalid)?);
+            return Ok(());
+        }
         let Some(key) = parse_key(key).map_err(invalid)? else {
             self.networks = Some(
                 value
@@ -122,7 +128,14 @@ impl Changes {
     }
 
     fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.networks.is_none()
+        self.keys.is_empty() && self.networks.is_none() && self.frozen.is_none()
+    }
+
+    fn freeze(&self, prefix: &Prefix) -> Option<Extension> {
+        self.frozen.map(|is_frozen| Extension::SetFrozen {
+            prefix: prefix.to_string(),
+            is_frozen,
+        })
     }
 
     /// Returns the settings that result from `before`.
@@ -201,6 +214,9 @@ fn own_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, Value>>
     let mut keys = settings_json(&view.policy_set(prefix)?);
     let networks = view.anonymous_networks(prefix.as_str())?;
     keys.extend(networks.map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into())));
+    if view.frozen_by(prefix.as_str())? == Some(prefix.as_str()) {
+        keys.insert(Key::FROZEN.to_owned(), "true".into());
+    }
     Ok(keys)
 }
 
@@ -210,7 +226,15 @@ fn effective_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, P
         .entries()
         .into_iter()
         .map(|(key, text, from)| (key.as_str(), value(key, &text), from));
-    let entries = entries.chain([(Key::ANONYMOUS_FROM, networks.rule().into(), from)]);
+    let frozen_by = view.frozen_by(prefix.as_str())?;
+    let entries = entries.chain([
+        (Key::ANONYMOUS_FROM, networks.rule().into(), from),
+        (
+            Key::FROZEN,
+            frozen_by.is_some().to_string().into(),
+            frozen_by,
+        ),
+    ]);
     let entry = |(key, value, from): (&str, Value, Option<&str>)| {
         (
             key.to_owned(),
@@ -237,9 +261,17 @@ fn authorize_change(
     view: &View,
     caller: &Caller,
     prefix: &Prefix,
-    Changes { keys, networks, .. }: &Changes,
+    Changes {
+        keys,
+        networks,
+        frozen,
+        ..
+    }: &Changes,
     action: &str,
 ) -> Result<Permission, ApiError> {
+    if frozen.is_some() {
+        caller.require_global_admin(&format!("{action} of {}", Key::FROZEN))?;
+    }
     if networks.is_some() {
         caller.require_global_admin(&format!("{action} of {}", Key::ANONYMOUS_FROM))?;
     }
@@ -262,18 +294,17 @@ fn editable_keys(view: &View, caller: &Caller, prefix: &Prefix) -> io::Result<Ve
             editable.push(key.to_string());
         }
     }
-    editable.extend(
-        caller
-            .is_global_admin()
-            .then(|| Key::ANONYMOUS_FROM.to_owned()),
-    );
+    if caller.is_global_admin() {
+        editable.extend([Key::ANONYMOUS_FROM, Key::FROZEN].map(str::to_owned));
+    }
     Ok(editable)
 }
 
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
     let lookup = |view: &View| {
         let mut policies = Vec::new();
-        for (name, _) in view.policies()? {
+        let names = view.policies()?.into_iter().map(|(name, _)| name);
+        for name in BTreeSet::from_iter(names.chain(view.frozen_prefixes()?)) {
             if let Ok(prefix) = name.parse::<Prefix>()
                 && caller.is_admin_of(&Pattern::from(&prefix))
             {
@@ -293,7 +324,10 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
         .map(|(key, text, _)| (key.to_string(), value(key, &text)));
     Ok(Json(Policies {
         defaults: defaults
-            .chain([(Key::ANONYMOUS_FROM.to_owned(), NO_NETWORKS.into())])
+            .chain([
+                (Key::ANONYMOUS_FROM.to_owned(), NO_NETWORKS.into()),
+                (Key::FROZEN.to_owned(), "false".into()),
+            ])
             .collect(),
         policies,
         staleness_ms: result.staleness.map(milliseconds),
@@ -395,6 +429,7 @@ async fn describe_change(
         .as_ref()
         .map(|networks| networks_step(prefix.as_str(), networks.as_ref()));
     steps.extend(rule.map(Step::SetNetworks));
+    steps.extend(changes.freeze(prefix).map(Step::from));
     let change = Transition::of_steps(api, caller, &steps).await?;
     let change = change.map_err(|refused| ApiError::from_rejection(&refused))?;
     let (before, after) = (api.metadata.view(), change.after.clone());
@@ -403,7 +438,13 @@ async fn describe_change(
         .effects(api, caller)
         .await?;
     let own = effects.remove(&("policies", prefix.to_string()));
-    let own = own.unwrap_or_default();
+    let mut own = own.unwrap_or_default();
+    if changes.frozen == Some(false)
+        && let Some(shorter) = after.frozen_by(prefix.as_str())?
+    {
+        own.warnings
+            .push(format!("{prefix} stays frozen, because {shorter} is"));
+    }
     Ok(PolicyChange {
         prefix: prefix.to_string(),
         before: own_json(&before, prefix)?,
@@ -424,7 +465,7 @@ async fn change(
 ) -> ApiResult<PolicyChange> {
     let set = (!changes.set.is_empty()).then(|| pb::PolicyRecord::from(&changes.set));
     let action = match (&set, &changes.networks) {
-        (None, None | Some(None)) => "policy-unset",
+        (None, None | Some(None)) if changes.frozen != Some(true) => "policy-unset",
         _ => "policy-set",
     };
     let view = api.metadata.view();
@@ -472,9 +513,21 @@ async fn change(
             authority: Some(caller.authority()),
         }),
     };
-    caller
-        .commit(action, prefix, detail.join(" "), command)
-        .await?;
+    if let Some(freeze) = changes.freeze(prefix) {
+        caller
+            .commit(
+                action,
+                prefix,
+                format!("{}={}", Key::FROZEN, changes.frozen == Some(true)),
+                freeze.into(),
+            )
+            .await?;
+    }
+    if !detail.is_empty() {
+        caller
+            .commit(action, prefix, detail.join(" "), command)
+            .await?;
+    }
     if let Some(deletions) = &mut response.deletions {
         deletions.items.clear();
     }

@@ -174,6 +174,9 @@ async fn handle_repository_route(
     }
     if !request.method.is_safe() {
         registry.check_writes()?;
+        if !matches!(route, Route::CancelUpload(..) | Route::PutManifest(..)) {
+            repository.check_not_frozen()?;
+        }
     }
     let auditor = Auditor {
         audit: login.audit().of(&caller.principal),

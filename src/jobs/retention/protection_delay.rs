@@ -1,6 +1,6 @@
 //! Delays automatic deletions after a protection is weakened, so that a mistake can be corrected.
 //!
-//! The protections are legal holds, pins, the limits of a pull-through cache, and the existence of
+//! The protections are freezes, legal holds, pins, the limits of a pull-through cache, and the existence of
 //! a report of images in use. Every node times changes from when it first saw them, so a failover
 //! does not shorten the delay.
 
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::consensus::Metadata;
 use crate::jobs::retention::delay::watch_changes;
 use crate::model::oci::RepositoryName;
+use crate::model::policy::ancestors;
 use crate::state::View;
 use crate::util::tasks::Tasks;
 
@@ -23,6 +24,7 @@ enum Owner {
     /// A removed report no longer says which repositories it concerned.
     Registry,
     Repository(RepositoryName),
+    Prefix(String),
     /// The upstream with this prefix.
     Cache(String),
 }
@@ -35,6 +37,9 @@ fn protections(view: &View) -> io::Result<Protections> {
     for hold in view.holds()? {
         let owner = Owner::Repository(hold.repository);
         found.insert((owner, hold.digest.to_string()), hold.record.until_ms);
+    }
+    for prefix in view.frozen_prefixes()? {
+        found.insert((Owner::Prefix(prefix), String::new()), 1);
     }
     for (name, _) in view.in_use_reports()? {
         found.insert((Owner::Registry, name), 1);
@@ -75,9 +80,15 @@ impl ProtectionDelay {
         tracker
     }
 
-    /// Returns whether no protection of the images in `repository` was weakened within the delay.
+    /// Returns whether `repository` is not frozen, and no protection of its images was weakened within the delay.
     pub fn has_elapsed(&self, view: &View, repository: &RepositoryName) -> io::Result<bool> {
         let delayed = self.delayed(view)?;
+        if view.frozen_by(repository.as_str())?.is_some()
+            || ancestors(repository.as_str())
+                .any(|it| delayed.contains(&Owner::Prefix(it.to_owned())))
+        {
+            return Ok(false);
+        }
         if delayed.is_empty() || delayed.contains(&Owner::Registry) {
             return Ok(delayed.is_empty());
         }

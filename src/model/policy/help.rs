@@ -15,6 +15,8 @@ pub struct KeyHelp {
 impl Key {
     /// A further key, which is stored apart from the others because this enum is released.
     pub(crate) const ANONYMOUS_FROM: &'static str = "anonymous-from";
+    /// Another such key.
+    pub(crate) const FROZEN: &'static str = "frozen";
 
     /// Returns the name and documentation of every key, including [`Self::ANONYMOUS_FROM`].
     pub(crate) fn documented() -> impl Iterator<Item = (&'static str, KeyHelp)> {
@@ -24,7 +26,12 @@ impl Key {
             description: "Networks from which private repositories can be pulled without credentials",
         };
         let keys = Key::all().map(|key| (key.as_str(), key.help()));
-        keys.chain([(Key::ANONYMOUS_FROM, help)])
+        let frozen = KeyHelp {
+            values: "true or false",
+            default: "false",
+            description: "Stop every change to the images. A longer prefix cannot lift this",
+        };
+        keys.chain([(Key::ANONYMOUS_FROM, help), (Key::FROZEN, frozen)])
     }
 
     /// Returns the key's accepted values, default and purpose.

@@ -39,6 +39,7 @@ pub use help::KeyHelp;
 pub use immutable::Immutable;
 pub use keep::{Keep, RetentionDecision, TagFacts};
 pub use key::{Invalid, Key};
+pub(crate) use prefix::TEST_REPOSITORY;
 pub use prefix::{ALL, Prefix, PrefixInvalid, ancestors};
 pub use quota::quota_exceeded_message;
 pub use regions::Regions;

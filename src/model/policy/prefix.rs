@@ -7,6 +7,8 @@ use crate::model::oci::{NameInvalid, RepositoryName};
 
 /// The prefix that matches every repository.
 pub const ALL: &str = "*";
+/// The repository of `selftest` and drills. A freeze of `*` leaves it out, so that they can still test pushes.
+pub(crate) const TEST_REPOSITORY: &str = "roadstead-selftest";
 
 /// A prefix of whole path components: `team` matches `team` and `team/app`, but not `teams`.
 #[derive(Clone, Debug, PartialEq, Eq)]

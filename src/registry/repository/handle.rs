@@ -172,8 +172,22 @@ impl Repository {
         Repository { import, ..self }
     }
 
-    /// Fails if the repository is a read-only pull-through cache, or this region has drained.
+    /// Refuses early what the state machine would refuse.
+    pub(crate) fn check_not_frozen(&self) -> Result<(), Error> {
+        self.registry
+            .view()
+            .freeze_of(&self.name)?
+            .map_or(Ok(()), |reason| Err(Error::Denied(reason)))
+    }
+
+    /// Fails if the repository is frozen or a read-only pull-through cache, or this region has drained.
     pub(in crate::registry) fn check_accepts_pushes(&self) -> Result<(), Error> {
+        self.check_not_frozen()?;
+        self.check_accepts_reports()
+    }
+
+    /// Like [`Self::check_accepts_pushes`], but scans continue during a freeze.
+    pub(super) fn check_accepts_reports(&self) -> Result<(), Error> {
         if let Some(upstream) = self.registry.view().read_only_upstream(&self.name)? {
             return Err(Error::Denied(format!(
                 "{} is a pull-through cache of {} and does not accept pushes; push to a repository outside {}/",

@@ -159,7 +159,11 @@ impl Registry {
 async fn upload(repository: &Repository, media_type: &str, bytes: Bytes) -> Result<Value, Error> {
     let (digest, size) = (Digest::of(Algorithm::Sha256, &bytes), bytes.len());
     let body = Box::pin(stream::iter([Ok(bytes)]));
-    repository.put_blob(&digest, body).await?;
+    repository.check_accepts_reports()?;
+    let uploads = &repository.registry.inner.uploads;
+    uploads
+        .put_blob(&repository.name, &repository.principal, &digest, body)
+        .await?;
     Ok(descriptor(media_type, &digest, size))
 }
 

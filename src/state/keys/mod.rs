@@ -144,7 +144,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -450,6 +450,10 @@ pub(crate) fn running_image(report: &str, id: &str) -> Vec<u8> {
 
 pub(crate) fn running_cache(upstream: &str) -> Vec<u8> {
     with_name(b"|", upstream.as_bytes())
+}
+
+pub(crate) fn frozen(prefix: &str) -> Vec<u8> {
+    with_name(b",", prefix.as_bytes())
 }
 
 pub(crate) fn consumer_paths(name: &str) -> Vec<u8> {

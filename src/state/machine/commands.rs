@@ -105,6 +105,7 @@ impl Apply<'_> {
             Extension::SetRunningCache { name, settings } => {
                 self.set_running_cache(&name, &settings)
             }
+            Extension::SetFrozen { prefix, is_frozen } => self.set_frozen(&prefix, is_frozen),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
             Extension::RecordRetentionRun { prefix, run } => {

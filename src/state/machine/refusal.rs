@@ -218,6 +218,7 @@ refusals! {
     legacy_hold(repository, held, manifest): Held
         "{repository}@{held} is on hold, and {manifest} stays with it: `roadstead image holds` says until when, and whom to ask"
         => "{manifest} is protected by a legal hold on {repository}@{held}; `roadstead hold list` shows who set the hold and when it ends";
+    frozen(repository, prefix): Held "{repository} is frozen, so its images cannot change (policy frozen for {prefix})";
     pinned(repository, tag): Held "{repository}:{tag} is pinned; run `roadstead upstream unpin {repository}:{tag}` first";
     part_of_index(digest, repository, tag): Held "manifest {digest} is part of {repository}:{tag}; delete that tag first";
     attached(tag, repository, image): Held "tag {tag} is attached to {repository}@{image}, which still exists";

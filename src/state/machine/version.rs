@@ -187,6 +187,9 @@ pub(crate) const VERSION_WITH_REMOVAL_AFTER_LOSS: u32 = 16;
 /// Stores how the nodes of a Kubernetes cluster pull, with its probes.
 pub(crate) const VERSION_WITH_NODE_SETUP: u32 = 16;
 
+/// Adds the policy `frozen`.
+pub(crate) const VERSION_WITH_FREEZES: u32 = 16;
+
 /// Stores the images that clusters run from any registry, and which upstreams cache them.
 pub(crate) const VERSION_WITH_RUNNING_IMAGES: u32 = 16;
 
@@ -291,6 +294,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::UpdateRunning { .. }
         | Extension::RecordFetch { .. }
         | Extension::SetRunningCache { .. } => VERSION_WITH_RUNNING_IMAGES,
+        Extension::SetFrozen { .. } => VERSION_WITH_FREEZES,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,

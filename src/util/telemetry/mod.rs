@@ -379,6 +379,7 @@ metrics! {
     in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";
     in_use_pull_secrets_failing: Gauge = "Number of refreshed pull secrets that do not work or are overdue";
     running_images_unfetched: Gauge = "Number of running images that an upstream should cache, but has not";
+    frozen_prefixes: Gauge = "Number of prefixes with the policy frozen";
     in_use_clusters_without_fallback: Gauge = "Number of Kubernetes clusters whose probes reach no second region";
     prefix_usage_bytes: Family<Vec<(&'static str, String)>, Gauge> = "Size of the blobs under each top-level prefix, if ops.usage_metrics is set";
     serving: Family<[(&'static str, &'static str); 1], Gauge<f64, AtomicU64>> = "Whether all (1), some (0.5) or none (0) of the pulls or pushes through this node can succeed";

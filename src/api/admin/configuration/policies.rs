@@ -6,13 +6,15 @@ use std::io;
 use serde_json::Value;
 
 use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, invalid, is_prunable,
+    Context, Error, Kind, Object, Placeholders, invalid, is_prunable, require_version,
 };
 use crate::api::types::PolicySpec;
 use crate::model::access::networks::Networks;
 use crate::model::policy::{Delegate, Immutable, Invalid, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::state::machine::extension::Extension;
+use crate::state::machine::version::VERSION_WITH_FREEZES;
 use crate::state::{View, keys};
 
 /// Returns the declared prefixes whose own administrators manage retention once the configuration
@@ -57,9 +59,9 @@ pub fn networks_step(prefix: &str, networks: Option<&Networks>) -> pb::SetNetwor
     }
 }
 
-/// Parses a policy key. Returns `None` for [`Key::ANONYMOUS_FROM`].
+/// Parses a policy key. Returns `None` for [`Key::ANONYMOUS_FROM`] and [`Key::FROZEN`].
 pub fn parse_key(text: &str) -> Result<Option<Key>, String> {
-    if text == Key::ANONYMOUS_FROM {
+    if [Key::ANONYMOUS_FROM, Key::FROZEN].contains(&text) {
         return Ok(None);
     }
     let names = Vec::from_iter(Key::documented().map(|(name, _)| name));
@@ -71,8 +73,12 @@ pub fn parse_anonymous_from(text: &str) -> Result<Networks, String> {
     Networks::parse_rule(text).map_err(|error| format!("{} {error}", Key::ANONYMOUS_FROM))
 }
 
-/// The keys that a prefix sets, and its `anonymous-from`.
-type Stored = (Settings, Option<Networks>);
+pub fn parse_frozen(text: &str) -> Result<bool, &'static str> {
+    text.parse().map_err(|_| "frozen must be true or false")
+}
+
+/// The keys that a prefix sets, its `anonymous-from`, and whether it is frozen.
+type Stored = (Settings, Option<Networks>, bool);
 
 /// Rejects the values of `new` that are valid in a stored policy, but surely a mistake in a new one.
 pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, String)> {
@@ -105,16 +111,28 @@ impl Kind for PolicySpec {
         let mut rules = view.network_rules(keys::ANONYMOUS_NETWORKS)?;
         let stored = view.policies()?.into_iter().map(|(prefix, settings)| {
             let networks = rules.remove(&prefix);
-            (prefix, (settings, networks))
+            (prefix, (settings, networks, false))
         });
-        Ok(stored.collect())
+        let mut stored = BTreeMap::from_iter(stored);
+        for prefix in view.frozen_prefixes()? {
+            stored.entry(prefix).or_default().2 = true;
+        }
+        Ok(stored.into_iter().collect())
+    }
+
+    fn is_removal(&self) -> bool {
+        self.0.len() == 1
+            && self
+                .0
+                .get(Key::FROZEN)
+                .is_some_and(|value| *value == false || *value == "false")
     }
 
     fn key(name: &str) -> Vec<u8> {
         keys::policy(name)
     }
 
-    fn describe((settings, networks): &Stored, _: &Placeholders) -> PolicySpec {
+    fn describe((settings, networks, is_frozen): &Stored, _: &Placeholders) -> PolicySpec {
         let entry = |key: Key| {
             let text = settings.get(key)?;
             let value = match text.parse::<u64>() {
@@ -126,7 +144,13 @@ impl Kind for PolicySpec {
         let rule = networks
             .iter()
             .map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into()));
-        PolicySpec(Key::all().filter_map(entry).chain(rule).collect())
+        PolicySpec(
+            Key::all()
+                .filter_map(entry)
+                .chain(rule)
+                .chain(is_frozen.then(|| (Key::FROZEN.to_owned(), "true".into())))
+                .collect(),
+        )
     }
 
     fn put(
@@ -140,6 +164,9 @@ impl Kind for PolicySpec {
         );
         // Removing `none` would open the prefix to the networks of a shorter one.
         let mut networks = old_networks.clone().filter(Networks::is_empty);
+        // A scheduled `apply` must not lift a freeze that was set by hand.
+        let was_frozen = stored.is_some_and(|stored| stored.2);
+        let mut is_frozen = was_frozen;
         let prefix = object.name.parse::<Prefix>();
         let prefix = prefix.map_err(|error| invalid("", error))?;
         let mut settings = Settings::default();
@@ -164,13 +191,16 @@ impl Kind for PolicySpec {
                 Some(key) => settings
                     .set(key, &text)
                     .map_err(|error| invalid(name, error))?,
+                None if name == Key::FROZEN => {
+                    is_frozen = parse_frozen(&text).map_err(|error| invalid(name, error))?
+                }
                 None => {
                     networks =
                         Some(parse_anonymous_from(&text).map_err(|error| invalid(name, error))?)
                 }
             }
         }
-        if settings.is_empty() && networks.is_none() {
+        if settings.is_empty() && networks.is_none() && !self.0.contains_key(Key::FROZEN) {
             return Err(invalid("", "a policy must set at least one key"));
         }
         let checked = check_new_values(&settings, &old.cloned().unwrap_or_default());
@@ -193,10 +223,20 @@ impl Kind for PolicySpec {
                 Step::SetNetworks(networks_step(object.name, networks.as_ref())),
             );
         }
-        Ok(((settings, networks), steps))
+        if is_frozen != was_frozen {
+            require_version(&object.context.view, VERSION_WITH_FREEZES)?;
+            steps.push(
+                Extension::SetFrozen {
+                    prefix: prefix.to_string(),
+                    is_frozen,
+                }
+                .into(),
+            );
+        }
+        Ok(((settings, networks, is_frozen), steps))
     }
 
-    fn remove(_: &Context, prefix: String, (_, networks): &Stored) -> io::Result<Vec<Step>> {
+    fn remove(_: &Context, prefix: String, (_, networks, _): &Stored) -> io::Result<Vec<Step>> {
         let rule = networks
             .as_ref()
             .map(|_| Step::SetNetworks(networks_step(&prefix, None)));
@@ -208,6 +248,6 @@ impl Kind for PolicySpec {
 #[test]
 fn error_for_an_unknown_key_covers_anonymous_from() {
     let error = |text| parse_key(text).unwrap_err();
-    assert!(error("retention").ends_with("delegate, anonymous-from"));
+    assert!(error("retention").ends_with("delegate, anonymous-from, frozen"));
     assert!(error("anonymous_from").ends_with("did you mean anonymous-from?"));
 }

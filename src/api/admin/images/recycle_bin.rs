@@ -191,6 +191,12 @@ async fn purge(
 ) -> ApiResult<WithUsers<Emptied>> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let (repository, only) = parse_selection(&text)?;
+    if let Some(reason) = api.metadata.view().freeze_of(&repository)? {
+        return Err(ApiError::conflict(
+            reason,
+            "ask a registry administrator to lift the freeze",
+        ));
+    }
     let action = "bin-empty";
     let name = repository.clone();
     let walked = api.walk(move |view| {

@@ -130,7 +130,9 @@ struct WithVisibility {
     shown: RepositoryShown,
     /// Whether anyone may pull without logging in.
     is_public: bool,
-    /// Whether `anonymous-from` allows that to some networks.
+    /// Whether the policy `frozen` applies.
+    is_frozen: bool,
+    /// Whether `anonymous-from` opens it to some networks.
     has_anonymous_networks: bool,
 }
 
@@ -201,6 +203,7 @@ async fn show(
     Ok(Json(WithVisibility {
         shown,
         is_public: !api.login.has_accounts() || view.policy(&(&name).into())?.public.value,
+        is_frozen: view.frozen_by(name.as_str())?.is_some(),
         has_anonymous_networks: !view.anonymous_from(name.as_str())?.0.is_empty(),
     }))
 }

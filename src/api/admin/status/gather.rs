@@ -143,6 +143,7 @@ pub(super) async fn observe(
         failing_rules: failing_rules.count(),
         overdue_reports: view.overdue_reports(now_ms)?,
         denied_reports: view.denied_reports()?,
+        frozen: view.frozen_prefixes()?,
         unfetched_images: api.metadata.metrics().running_images_unfetched.get(),
         consumers: view.consumers(now_ms)?,
         warm_regions: view

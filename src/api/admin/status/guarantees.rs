@@ -110,6 +110,14 @@ impl StatusInputs {
                 self.unfetched_images
             ));
         }
+        if !self.frozen.is_empty() {
+            let names = if self.is_for_admin {
+                self.frozen.join(", ")
+            } else {
+                format!("{} prefix(es)", self.frozen.len())
+            };
+            findings.warnings.push(format!("frozen, so pushes and deletions are refused: {names:.300}; see `roadstead policy show`"));
+        }
         if self.denied_reports > 0 {
             findings.warnings.push(format!(
                 "{} report(s) list images that their reporter may not protect; \

@@ -72,6 +72,7 @@ pub struct StatusInputs {
     /// The number of overdue reports of images in use.
     pub overdue_reports: usize,
     pub denied_reports: usize,
+    pub frozen: Vec<String>,
     /// The running images that an upstream should cache, but has not.
     pub unfetched_images: i64,
     pub consumers: Vec<Consumer>,

@@ -15,7 +15,8 @@ import { bytes, counted, shellWord, short } from './words.js';
  * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
  *   complete_in: string[], pulled_at_ms: number | null, badges?: import('./badges.js').BadgeFacts}} TagRow
  * @typedef {{description: string, manifests: number, pushed_at_ms: number | null, pulled_at_ms: number | null, tags: TagRow[],
- *   allowed?: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean, last: string | null}} TagPage
+ *   allowed?: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean,
+ *   is_frozen?: boolean, last: string | null}} TagPage
  * @typedef {Event & {currentTarget: {value: string}}} FieldEvent
  */
 
@@ -79,6 +80,7 @@ function PullAccess({ name, page }) {
   const rule = page.is_public ? 'Anyone can pull without logging in.'
     : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
   return html`${page.is_public !== undefined && html`<p><span class="badge">${page.is_public ? 'Public' : 'Private'}</span> ${rule}</p>`}
+    ${page.is_frozen && html`<p><span class="badge">Frozen</span> Pushes and deletions are refused.</p>`}
     ${tag && html`<${Command} text="docker pull ${location.host}/${name}:${tag}" />`}`;
 }
 

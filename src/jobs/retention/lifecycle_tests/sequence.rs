@@ -50,12 +50,13 @@ enum Operation {
     Rollback,
     PassTime,
     Partition,
+    Freeze,
     CollectGarbage,
 }
 
 use Operation::*;
 
-const WEIGHTS: [(Operation, usize); 25] = [
+const WEIGHTS: [(Operation, usize); 26] = [
     (Push, 6),
     (Sign, 4),
     (Retag, 2),
@@ -80,6 +81,7 @@ const WEIGHTS: [(Operation, usize); 25] = [
     (Rollback, 2),
     (PassTime, 5),
     (Partition, 1),
+    (Freeze, 1),
     (CollectGarbage, 3),
 ];
 
@@ -134,7 +136,7 @@ impl Sequence {
             }
             Report if rng.bool() => *rng.choice(model.restorable.keys())?,
             Undelete => *rng.choice(model.restorable.keys())?,
-            Sign | Pull | Hold | Pin | Report | ApplyPins | Delete | Rollback => {
+            Freeze | Sign | Pull | Hold | Pin | Report | ApplyPins | Delete | Rollback => {
                 *rng.choice(model.tags.keys())?
             }
             _ => "",
@@ -159,6 +161,7 @@ impl Sequence {
         ));
         match operation {
             Push | Retag | Promote | Import | Rollback if is_cache => return None,
+            Freeze => system.attempt_changes_while_frozen(name, image),
             Push | Retag => {
                 let parts = if operation == Push {
                     image.parts()

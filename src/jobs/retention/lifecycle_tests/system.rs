@@ -14,6 +14,7 @@ use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::sync::{Action, Comparison, Direction};
 use crate::state::View;
+use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::accounts;
 use crate::state::machine::tests::replica::{Replica, receipt};
 use crate::state::query::{RestoreScope, SyncPeer};
@@ -209,6 +210,68 @@ impl System {
                 .replica
                 .propose_ok(Body::Pulled(pb::Pulled { pulls: vec![pull] })),
         }
+    }
+
+    /// Asserts that neither a user nor a job changes a tag, a manifest or the recycle bin during a freeze.
+    pub fn attempt_changes_while_frozen(&mut self, tag: &str, image: Image) {
+        let freeze = |prefix: &str, is_frozen| {
+            Extension::SetFrozen {
+                prefix: prefix.into(),
+                is_frozen,
+            }
+            .into()
+        };
+        let content = |system: &System| {
+            let keys =
+                |kind| Vec::from_iter(system.view.tree.scan(kind).map(|pair| pair.unwrap().0));
+            [
+                crate::state::keys::MANIFEST_TAGS,
+                crate::state::keys::REPOSITORY_MANIFESTS,
+            ]
+            .map(keys)
+        };
+        let (before, repository) = (content(self), self.repository.to_string());
+        self.replica.propose_ok(freeze("*", true));
+        self.replica.propose_ok(freeze(&repository, false));
+        let put = pb::PutManifest {
+            repository: repository.clone(),
+            tags: vec!["new".into()],
+            ..image.manifest()
+        };
+        for body in [
+            Body::PutManifest(pb::PutManifest {
+                import: Some(Default::default()),
+                ..put.clone()
+            }),
+            Body::PutManifest(put),
+            Body::DeleteTag(pb::DeleteTag {
+                repository: repository.clone(),
+                tag: tag.into(),
+                ..Default::default()
+            }),
+            Body::DeleteManifest(pb::DeleteManifest {
+                repository: repository.clone(),
+                digest: image.digest().to_string(),
+                ..Default::default()
+            }),
+            Body::Restore(pb::Restore {
+                repository: repository.clone(),
+                ..Default::default()
+            }),
+        ] {
+            let outcome = format!("{:?}", self.replica.propose(1, body));
+            assert!(outcome.contains("is frozen"), "{outcome}");
+        }
+        assert!(
+            self.replica
+                .delete(&repository, crate::state::Scope::Repository)
+                .is_err()
+        );
+        self.run_retention();
+        self.evict(1, 1);
+        self.collect_garbage();
+        assert_eq!(content(self), before);
+        self.replica.propose_ok(freeze("*", false));
     }
 
     pub fn toggle_partition(&mut self) {

@@ -167,6 +167,7 @@ impl Apply<'_> {
         ) else {
             return Err(refusal::not_a("repository name and digest").into());
         };
+        self.check_not_frozen(repository.as_str())?;
         if self.link_count(repository.as_str(), &digest)? > 0 {
             return Err(refusal::blob_in_use(&digest).into());
         }

@@ -3,7 +3,7 @@
 //! Every deletion of a tag or manifest must pass these rules. Plans and previews evaluate the same
 //! rules on a read-only view.
 //!
-//! An item is protected if it is immutable, is under a *legal hold* (a ban on deletion until a
+//! An item is protected if it is frozen or immutable, is under a *legal hold* (a ban on deletion until a
 //! date), or is *pinned* (an operator told the pull-through cache to keep the tag). Depending on
 //! the `Cause` of the deletion, it is also protected while an index lists it, or while it is
 //! *attached* to an image as a signature or similar artifact. *Eviction* is deletion by the cache.
@@ -88,6 +88,12 @@ impl Apply<'_> {
         let Some(digest) = &self.target(repository, deletion)? else {
             return Ok(None);
         };
+        // Scans continue during a freeze, and replace their earlier reports.
+        if let Some(refusal) = self.freeze_refusal(repository.as_str())?
+            && !self.is_internal(repository.as_str(), digest)?
+        {
+            return Ok(Some(Protection::new("frozen", refusal)));
+        }
         let checks: [&dyn Fn() -> Check; 5] = [
             // First, because it is cheap and protects the most images.
             &|| match cause {

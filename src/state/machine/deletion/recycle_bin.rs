@@ -146,6 +146,7 @@ impl Apply<'_> {
     /// All checks run before the first write.
     pub fn restore(&mut self, restore: &pb::Restore) -> Decision {
         let (repository, manifests, moves) = parse(restore)?;
+        self.check_not_frozen(repository.as_str())?;
         let name = repository.as_str();
         let mut missing = Vec::new();
         for digest in &manifests {
@@ -314,7 +315,9 @@ impl Apply<'_> {
         let days = self.policy(&(&repository).into())?.bin_days.value;
         let is_paused = self.cluster()?.collection_pause.is_some();
         // A nonzero `days` marks an automatic purge, which yields to a pause or a longer period.
-        if empty.days > 0 && (is_paused || days > empty.days) {
+        if empty.days > 0 && (is_paused || days > empty.days)
+            || self.frozen_by(repository.as_str())?.is_some()
+        {
             return Ok(DONE);
         }
         let mut reported = BTreeMap::new();

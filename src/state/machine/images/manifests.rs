@@ -127,6 +127,9 @@ impl Apply<'_> {
     /// have too few valid receipts.
     pub fn put_manifest(&mut self, put: &pb::PutManifest) -> Decision {
         let push = Push::parse(put)?;
+        if !(put.fetched || put.again || put.internal) {
+            self.check_not_frozen(push.repository.as_str())?;
+        }
         if self.tracks_parent_indexes() && push.children.len() > MAX_ITEMS_PER_PUSH {
             return Err(refusal::manifest_too_large().into());
         }

@@ -1,6 +1,7 @@
 //! Commands that store manifests and tags, and the records that are derived from them.
 
 pub(crate) mod blocks;
+pub(crate) mod freezes;
 pub(super) mod indexes;
 pub(super) mod links;
 pub(super) mod manifests;

@@ -208,3 +208,35 @@ fn running_images_belong_to_their_report_and_reporter() {
     }
     replica.record_on_request();
 }
+
+#[test]
+fn a_freeze_admits_only_cache_fills_and_test_images() {
+    let mut replica = Replica::new();
+    let freeze = |prefix: &str, is_frozen| {
+        Body::from(Extension::SetFrozen {
+            prefix: prefix.into(),
+            is_frozen,
+        })
+    };
+    assert_eq!(of_command(&freeze("a", true)), 16);
+    assert!(!is_done(&replica.propose(1, freeze("not a prefix", true))));
+    for (prefix, repository, fetched, is_accepted) in [
+        ("a", "a/b", false, false),
+        ("a", "a/b", true, true),
+        ("a", "ab", false, true),
+        ("*", "ab", false, false),
+        ("*", "roadstead-selftest", false, true),
+    ] {
+        replica.propose_ok(freeze(prefix, true));
+        let outcome = replica.propose(
+            1,
+            put(pb::PutManifest {
+                fetched,
+                ..push(repository, 100, &["v1"], &[1])
+            }),
+        );
+        assert_eq!(is_done(&outcome), is_accepted, "{prefix}, {repository}");
+        replica.propose_ok(freeze(prefix, false));
+    }
+    replica.record_on_request();
+}

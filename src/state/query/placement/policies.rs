@@ -36,6 +36,25 @@ pub(crate) struct AckPolicy {
 }
 
 impl View {
+    pub(crate) fn frozen_prefixes(&self) -> io::Result<Vec<String>> {
+        self.tree
+            .scan(&keys::frozen(""))
+            .map(|pair| Ok(String::from_utf8_lossy(&pair?.0[1..]).into_owned()))
+            .collect()
+    }
+
+    /// Returns the longest frozen prefix of a repository or prefix.
+    pub(crate) fn frozen_by<'n>(&self, name: &'n str) -> io::Result<Option<&'n str>> {
+        self.dry_run(|apply| apply.frozen_by(name))
+    }
+
+    /// Returns the message for clients if the repository is frozen.
+    pub(crate) fn freeze_of(&self, repository: &RepositoryName) -> io::Result<Option<String>> {
+        Ok(self
+            .dry_run(|apply| apply.freeze_refusal(repository.as_str()))?
+            .map(|refusal| refusal.to_string()))
+    }
+
     pub(crate) fn signers(&self) -> io::Result<Vec<KeylessSigner>> {
         self.dry_run(|apply| apply.signers())
     }
