@@ -1,6 +1,6 @@
 //! The records of who pulled an image, which nodes exchange as JSON.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use schemars::JsonSchema;
@@ -66,9 +66,17 @@ impl Tally {
 }
 
 /// One node's response to a [`PullQuery`].
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct NodePulls {
+    /// Each subject ends with a zero byte and the reason. `None` from a release that records no refusals.
+    pub refused: Option<Vec<(Puller, Tally)>>,
+    /// The nodes that have left the cluster, by ID, and when this node noticed.
+    pub removed: BTreeMap<u64, (String, u64)>,
     pub rows: Vec<(Puller, Tally)>,
     /// The reasons why the rows may be incomplete.
     pub gaps: Vec<String>,
 }
+
+/// Follows the digest in the refusal of a blocked manifest. Transfers recognize it, also from other registries.
+pub(crate) const BLOCKED: &str = " is blocked by a registry administrator";

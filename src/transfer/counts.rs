@@ -37,6 +37,8 @@ pub struct Counts {
     /// Tags that were left out on purpose. They are not differences.
     pub skipped: AtomicU64,
     skipped_images: Mutex<BTreeMap<String, &'static str>>,
+    /// The refusal of each image that was skipped because of a block.
+    blocks: Mutex<BTreeMap<String, String>>,
     /// The digest of each image that already matched, if [`Counts::with_proof`] was used.
     verified: Option<Mutex<BTreeMap<String, Digest>>>,
     differences: Mutex<Vec<Difference>>,
@@ -118,6 +120,22 @@ impl Counts {
     /// Returns the first skipped tags with their reasons.
     pub fn skipped_images(&self) -> BTreeMap<String, &'static str> {
         lock(&self.skipped_images).clone()
+    }
+
+    /// Like [`Self::skipped_images`], and names each block.
+    pub(crate) fn skip_reasons(&self) -> BTreeMap<String, String> {
+        let reasons = self
+            .skipped_images()
+            .into_iter()
+            .map(|(image, reason)| (image, reason.to_owned()));
+        reasons.chain(lock(&self.blocks).clone()).collect()
+    }
+
+    pub(super) fn record_block(&self, image: String, refusal: String) {
+        self.record_skip(image.clone(), "blocked by a registry administrator");
+        if lock(&self.skipped_images).contains_key(&image) {
+            lock(&self.blocks).insert(image, refusal);
+        }
     }
 
     pub(super) fn record_skip(&self, image: String, reason: &'static str) {

@@ -61,10 +61,10 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    pub async fn is_blocked(&self, digest: &Digest) -> Result<bool, TransferError> {
+    pub async fn check_not_blocked(&self, digest: &Digest) -> Result<(), TransferError> {
         match self.image(&Reference::Digest(digest.clone())) {
-            Some((cluster, image)) => Ok(cluster.is_blocked(&image).await?),
-            None => Ok(false),
+            Some((cluster, image)) => Ok(cluster.check_not_blocked(&image).await?),
+            None => Ok(()),
         }
     }
 

@@ -16,7 +16,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::model::oci::{Digest, attached_tags, subject_of_tag};
+use crate::model::pulls::BLOCKED;
 use crate::model::sync::Action;
+use crate::net::remote::RemoteError;
 use crate::transfer::copy::{Copier, ImageMapping};
 use crate::transfer::counts::Counts;
 use crate::transfer::error::TransferError;
@@ -243,7 +245,17 @@ impl Transfer {
         let mapping = ImageMapping::parse(repository, target_repo, tag);
         let completed = self.copier.counts.completed();
         let result = match &mapping {
-            Ok(mapping) => self.with_retries(|| self.sync(mapping)).await,
+            Ok(mapping) => match self.with_retries(|| self.sync(mapping)).await {
+                Err(TransferError::Remote(
+                    RemoteError::Denied(registry, reason) | RemoteError::Refused(registry, reason),
+                )) if reason.contains(BLOCKED) => {
+                    self.copier
+                        .counts
+                        .record_block(mapping.image(), format!("{registry}: {reason}"));
+                    Ok(())
+                }
+                result => result,
+            },
             Err(reason) => {
                 self.record_difference(image, reason.clone());
                 return Ok(());

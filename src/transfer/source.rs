@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::blobs::Address;
 use crate::model::oci::{Digest, Manifest, Reference};
-use crate::net::remote::{FetchedManifest, Remote};
+use crate::net::remote::{FetchedManifest, Remote, RemoteError};
 use crate::transfer::addresses::Addresses;
 use crate::transfer::distribution_storage::DistributionStorage;
 use crate::transfer::error::TransferError;
@@ -182,9 +182,13 @@ impl Source {
             Reference::Tag(tag) => tag.as_str(),
         };
         match &self.kind {
-            Kind::Registry(addresses) => match addresses.current().digest(repository, tag).await? {
-                Some(digest) => Ok(digest),
-                None => Ok(addresses.current().manifest(repository, tag).await?.digest),
+            Kind::Registry(addresses) => match addresses.current().digest(repository, tag).await {
+                Ok(Some(digest)) => Ok(digest),
+                // Only the response to a GET has the reason for a refusal.
+                Ok(None) | Err(RemoteError::Denied(..)) => {
+                    Ok(addresses.current().manifest(repository, tag).await?.digest)
+                }
+                Err(error) => Err(error.into()),
             },
             Kind::Storage(store) => store.digest(repository, tag).await,
             Kind::Layouts(layouts) => layouts.digest(repository, tag),

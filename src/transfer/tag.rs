@@ -46,7 +46,7 @@ pub(super) struct TagSync<'a> {
 
 impl<'a> TagSync<'a> {
     /// Reads both sides. Returns `None`, after counting the tag, if the cluster has no complete
-    /// image to export, or blocks the image.
+    /// image to export.
     pub async fn read(
         copier: &'a Copier,
         mapping: &'a ImageMapping,
@@ -70,10 +70,8 @@ impl<'a> TagSync<'a> {
             counts.found.fetch_sub(1, Ordering::Relaxed);
             return Ok(None);
         };
-        if ledger.is_blocked(&source).await? {
-            counts.record_skip(mapping.image(), "blocked by a registry administrator");
-            return Ok(None);
-        }
+        // The registry refuses the tag anyway, but only after the layers have been copied.
+        ledger.check_not_blocked(&source).await?;
         let target = match (&state, direction) {
             (Some(state), Direction::Import) => digest(state),
             _ => copier.target.digest(target_repo, reference).await?,

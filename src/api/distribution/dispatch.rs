@@ -91,6 +91,8 @@ pub async fn dispatch(
             repository.is_push_check = request.method == axum::http::Method::HEAD
                 && caller.principal.scopes.is_some()
                 && caller.principal.scope_limit(name).has_any(Rights::PUSH);
+            repository.is_transfer = headers::text(&request.headers, header::USER_AGENT)
+                .is_some_and(|agent| agent.starts_with("roadstead"));
             // With this header, reads see only completely stored images and contact no upstream.
             repository.only_whole(request.headers.contains_key(headers::COMPLETE_ONLY))
         }

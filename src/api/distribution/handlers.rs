@@ -19,8 +19,9 @@ use crate::api::distribution::query::{Page, Query, next_referrers_link};
 use crate::api::distribution::range::parse_ranges;
 use crate::api::distribution::{auth, headers, multipart};
 use crate::model::oci::{Digest, OCI_INDEX, Reference, Tag};
+use crate::model::pulls::BLOCKED;
 use crate::registry::{
-    DRAINING, ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
+    DRAINING, Error, ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
 };
 use crate::util::budget::Budget;
 use crate::util::transfer_budget::TRANSFERS;
@@ -209,36 +210,60 @@ pub(super) async fn get_manifest(
     caller: &Caller,
     request: &Parts,
 ) -> HandlerResult {
-    let repository = match auth::unverified_name(caller, request) {
+    let mut repository = match auth::unverified_name(caller, request) {
         Some(name) => repository.with_claimed_user(&name),
         None => repository,
     };
-    let (read, upstream_check) = repository
-        .pull_manifest(reference, Budget::default())
-        .await?;
-    let manifest = read.value;
     let details = ManifestRequest {
         user_agent: headers::text(&request.headers, header::USER_AGENT).unwrap_or_default(),
         is_head: request.method == Method::HEAD,
         address: caller.origin.client,
     };
-    if details.is_head
-        && matches!(reference, Reference::Tag(_))
-        && repository
-            .hides_from_push(&manifest.digest)
-            .map_err(crate::registry::Error::from)?
-    {
-        return Err(crate::registry::Error::ManifestUnknown.into());
-    }
-    let warning = repository.admit(&manifest, details).await?;
-    let is_not_modified = headers::is_not_modified(&request.headers, &manifest.digest);
-    if !repository.is_probe {
-        repository.record_pull(
-            &manifest.digest,
-            !details.is_head && !is_not_modified,
-            details.address,
+    // The read counts as a pull only if it is not refused.
+    let is_probe = std::mem::replace(&mut repository.is_probe, true);
+    let found = repository.pull_manifest(reference, Budget::default()).await;
+    repository.is_probe = is_probe;
+    let record_refusal = |image: &str, reason: &str| {
+        repository.record_pull(image, !details.is_head, details.address, Some(reason))
+    };
+    if let Err(Error::Denied(reason)) = &found {
+        record_refusal(
+            reason
+                .split_once(BLOCKED)
+                .map_or(&reference.to_string(), |(digest, _)| digest),
+            reason,
         );
     }
+    let (read, upstream_check) = found?;
+    let (digest, manifest) = (read.value.digest.to_string(), read.value);
+    if details.is_head
+        && repository
+            .hides_from_push(&manifest.digest)
+            .map_err(Error::from)?
+    {
+        // A transfer replaces a tag only if it knows the tag's digest.
+        if repository.is_transfer {
+            return Ok(with_digest(
+                empty_response(StatusCode::OK),
+                &manifest.digest,
+            ));
+        } else if matches!(reference, Reference::Tag(_)) {
+            return Err(Error::ManifestUnknown.into());
+        }
+    }
+    let admitted = repository.admit(&manifest, details).await;
+    match &admitted {
+        Err(Error::Denied(reason)) => record_refusal(&digest, reason),
+        _ => repository.count_for_retention(&manifest.digest)?,
+    }
+    let warning = admitted?;
+    let is_not_modified = headers::is_not_modified(&request.headers, &manifest.digest);
+    repository.record_pull(
+        &digest,
+        !details.is_head && !is_not_modified,
+        details.address,
+        None,
+    );
     let mut response = if is_not_modified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
@@ -263,7 +288,7 @@ pub(super) async fn get_manifest(
         response = response.with_header(header::AGE, upstream_check.age.as_secs().to_string());
         headers::add_warnings(response.headers_mut(), upstream_check.warning.as_deref());
     }
-    Ok(response.with_header(headers::CONTENT_DIGEST, manifest.digest.to_string()))
+    Ok(response.with_header(headers::CONTENT_DIGEST, digest))
 }
 
 /// Stores a manifest. A push by digest may set several tags with `tag` parameters.

@@ -24,6 +24,9 @@ pub(crate) struct Block {
 pub(crate) struct Blocks {
     /// Newest first.
     pub blocks: Vec<Block>,
+    /// The responding region, if no leader confirms its state.
+    #[serde(default)]
+    pub isolated_region: Option<String>,
     /// The regions that did not confirm that they have every block.
     pub pending_regions: BTreeSet<String>,
 }

@@ -118,8 +118,15 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     if !plan.problems.is_empty() {
         return Err(reject(&plan.problems));
     }
+    // A retry must fail for as long as a region lacks a block of the first attempt.
+    let has_blocks = !request.configuration.blocks.is_empty();
     if plan.changes.is_empty() {
-        return format.show(&plan, |_| "no changes\n".to_owned());
+        format.show(&plan, |_| "no changes\n".to_owned())?;
+        return if has_blocks && !args.dry_run {
+            confirm_regions(&client).await
+        } else {
+            Ok(())
+        };
     }
     if args.dry_run {
         return format.show(&plan, |plan| {
@@ -144,7 +151,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     format.show(&plan, |plan| {
         format!("applied {} change(s)\n", plan.changes.len())
     })?;
-    if plan.changes.iter().any(|change| change.section == "blocks") {
+    if has_blocks {
         confirm_regions(&client).await?;
     }
     Ok(())

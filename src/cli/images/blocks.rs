@@ -7,7 +7,7 @@ use reqwest::Method;
 use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
 use crate::cli::connection::Client;
 use crate::cli::output::{self, Columns, Failure, Format};
-use crate::model::oci::{Digest, ImageName};
+use crate::transfer::reference::{ImagePath, split_host};
 
 const BLOCKS_PATH: &str = "/api/v1/blocks";
 
@@ -21,7 +21,7 @@ pub enum Command {
         after_help = "Examples:\n  roadstead image block team/app:v1 --reason 'Compromised, see INC-42'"
     )]
     Block {
-        /// Manifest digest, or REPO:TAG for the digest that the tag has now
+        /// Manifest digest, image ID, or REPO:TAG for the digest that the tag has now
         #[arg(value_parser = parse_image)]
         image: String,
         /// Send this text to the clients whose pulls are refused
@@ -36,7 +36,7 @@ pub enum Command {
     },
     /// Lift the block of an image
     Unblock {
-        /// Manifest digest, or REPO:TAG for the digest that the tag has now
+        /// Manifest digest, image ID, or REPO:TAG for the digest that the tag has now
         #[arg(value_parser = parse_image)]
         image: String,
     },
@@ -46,23 +46,23 @@ pub enum Command {
     Blocks,
 }
 
-/// Accepts a tag, or a digest after any name, as advisories and Pods show it.
-fn parse_image(text: &str) -> Result<String, String> {
-    match text.split_once('@') {
-        Some((_, digest)) => digest
-            .parse::<Digest>()
-            .map(|it| it.to_string())
-            .map_err(|error| error.to_string()),
-        None if !text.contains(':') => Err("specify sha256:HEX or REPO:TAG".to_owned()),
-        None => text
-            .parse::<ImageName>()
-            .map(|_| text.to_owned())
-            .map_err(|error| error.to_string()),
-    }
+/// Checks the syntax of an image as a Pod or `docker images` shows it. The registry resolves it.
+pub(super) fn parse_image(text: &str) -> Result<String, String> {
+    let text = text.rsplit("://").next().unwrap_or_default();
+    let (host, path) = split_host(text);
+    host.map(str::parse::<crate::agent::host::Host>)
+        .transpose()?;
+    path.parse::<ImagePath>().map(|_| text.to_owned())
 }
 
 pub async fn run(command: Command, client: &Client, format: Format) -> Result<(), Failure> {
-    let path = |image: &str| format!("{BLOCKS_PATH}/{image}");
+    // A block does not depend on the name before a digest, and earlier releases accept no host there.
+    let path = |image: &str| {
+        format!(
+            "{BLOCKS_PATH}/{}",
+            image.rsplit('@').next().unwrap_or(image)
+        )
+    };
     let pending = match command {
         Command::Block {
             image,
@@ -108,7 +108,7 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
                     .column("REASON", |it| &it.reason)
                     .render()
             })?;
-            list.pending_regions
+            pending_in(list)?
         }
     };
     require_none(pending)
@@ -132,7 +132,19 @@ async fn place(client: &Client, path: &str, block: &NewBlock) -> Result<BlockCha
 
 /// Fails unless every region confirms that it has the current blocks.
 pub async fn confirm_regions(client: &Client) -> Result<(), Failure> {
-    require_none(client.get::<Blocks>(BLOCKS_PATH).await?.pending_regions)
+    require_none(pending_in(client.get(BLOCKS_PATH).await?)?)
+}
+
+fn pending_in(list: Blocks) -> Result<BTreeSet<String>, Failure> {
+    match list.isolated_region {
+        Some(region) => Err(Failure::other(
+            format!(
+                "{region} has no contact with a leader, so it may lack blocks and cannot check the other regions"
+            ),
+            "ask another region with `--server`",
+        )),
+        None => Ok(list.pending_regions),
+    }
 }
 
 fn require_none(pending_regions: BTreeSet<String>) -> Result<(), Failure> {

@@ -4,26 +4,18 @@ use std::time::Duration;
 
 use crate::api::types::Pulls;
 use crate::cli::connection::Client;
+use crate::cli::images::blocks::parse_image;
 use crate::cli::images::tags::short_digest;
 use crate::cli::output::{self, Columns, Failure, Format};
-use crate::model::oci::{ImageName, RepositoryName};
 
 #[derive(Debug, clap::Args)]
 pub struct PullsArgs {
-    /// REPO, REPO@DIGEST, REPO:TAG for the tag's latest image, or DIGEST for all repositories
-    #[arg(value_parser = parse_reference)]
+    /// REPO, REPO@DIGEST, REPO:TAG for the tag's latest image, or a digest or image ID for all repositories
+    #[arg(value_parser = parse_image)]
     reference: String,
     /// Include the days (UTC) of this period
     #[arg(long, value_parser = output::duration, default_value = "30d", value_name = "TIME")]
     since: Duration,
-}
-
-fn parse_reference(text: &str) -> Result<String, String> {
-    if text.parse::<RepositoryName>().is_err() {
-        text.parse::<ImageName>()
-            .map_err(|error| error.to_string())?;
-    }
-    Ok(text.to_owned())
 }
 
 pub async fn run(client: &Client, args: &PullsArgs, format: Format) -> Result<(), Failure> {
@@ -56,6 +48,21 @@ fn render(found: &Pulls) -> String {
         .column("CHECKS", |row| row.tally.checks)
         .optional("LAST ADDRESS", |row| row.tally.last_address)
         .render();
+    if let Some(note) = &found.note {
+        text = format!("{note}\n");
+    }
+    if !found.refused.is_empty() {
+        text += "\nThese clients were refused. One that uses a mirror may have pulled from the upstream instead.\n";
+        text += &Columns::of(&found.refused)
+            .column("LAST REFUSED", |it| output::time(it.row.tally.last_at_ms))
+            .column("REPOSITORY", |it| &it.row.puller.repository)
+            .column("ACCOUNT", |it| &it.row.puller.account)
+            .column("CLIENT", |it| &it.row.puller.subject)
+            .column("REGION", |it| &it.row.region)
+            .column("REQUESTS", |it| it.row.tally.count + it.row.tally.checks)
+            .column("REASON", |it| &it.reason)
+            .render();
+    }
     text.extend(found.gaps.iter().map(|gap| format!("warning: {gap}\n")));
     text
 }

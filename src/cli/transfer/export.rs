@@ -103,7 +103,7 @@ impl Export {
             .await;
         if result.is_ok() && counts.differences().is_empty() {
             if counts.completed() == 0 {
-                if let Some((image, reason)) = counts.skipped_images().pop_first() {
+                if let Some((image, reason)) = counts.skip_reasons().pop_first() {
                     return Err(Failure::other(
                         format!(
                             "{} was not written: every selected image was skipped ({image}: {reason})",

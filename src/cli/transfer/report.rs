@@ -73,7 +73,7 @@ pub struct Report {
     conflicts: u64,
     pub skipped: u64,
     /// The first 1,000 skipped images, each with the reason.
-    skipped_images: BTreeMap<String, &'static str>,
+    skipped_images: BTreeMap<String, String>,
 }
 
 impl Report {
@@ -90,7 +90,7 @@ impl Report {
             differences: counts.differences(),
             conflicts: count(&counts.conflicts),
             skipped: count(&counts.skipped),
-            skipped_images: counts.skipped_images(),
+            skipped_images: counts.skip_reasons(),
         }
     }
 

@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 
-use crate::api::types::{Policies, SignerList, Upstream};
+use crate::api::types::Upstream;
 use crate::cli::connection::Client;
 use crate::cli::connection::docker_config::host;
 use crate::cli::output;
 use crate::cli::output::Failure;
-use crate::model::policy::ancestors;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -75,27 +74,8 @@ fn docker_mirrors(upstream: &Upstream, servers: &[String]) -> Vec<String> {
     }
 }
 
-/// Returns whether a policy can refuse an image under the upstream's prefix.
-fn has_pull_policy(upstream: &Upstream, policies: &Policies, signers: Option<SignerList>) -> bool {
-    let is_under =
-        |name: &str, prefix: &str| prefix.is_empty() || ancestors(name).any(|it| it == prefix);
-    let is_related =
-        |prefix: &str| is_under(prefix, &upstream.prefix) || is_under(&upstream.prefix, prefix);
-    if signers.is_some_and(|list| list.signers.values().any(|it| is_related(&it.prefix))) {
-        return true;
-    }
-    let mut related = policies.policies.iter().filter(|it| is_related(&it.prefix));
-    related.any(|it| {
-        ["findings", "signed-by", "min-age"].iter().any(|key| {
-            it.set
-                .get(*key)
-                .is_some_and(|value| Some(value) != policies.defaults.get(*key))
-        })
-    })
-}
-
 impl MirrorClient {
-    /// Prints the configuration, and warns if it lets the client bypass a policy.
+    /// Prints the configuration, and warns if it lets the client bypass a block or policy.
     pub async fn print(
         self,
         client: &Client,
@@ -115,15 +95,9 @@ impl MirrorClient {
                 next_step,
             ));
         }
-        if !enforces
-            && has_pull_policy(
-                upstream,
-                &client.get("/api/v1/policies").await?,
-                client.find("/api/v1/signers").await?,
-            )
-        {
+        if !enforces {
             output::eprint(&format!(
-                "warning: the client pulls an image that a policy refuses from {} instead; {}\n",
+                "warning: the client pulls an image that a block or policy refuses from {} instead; {}\n",
                 upstream.registry,
                 workaround.unwrap_or("add `--enforce`")
             ));

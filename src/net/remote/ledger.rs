@@ -6,6 +6,7 @@
 use reqwest::{Method, header};
 
 use crate::model::oci::{Digest, ImageName};
+use crate::model::pulls::BLOCKED;
 use crate::model::sync::SyncState;
 use crate::net::remote::client::Remote;
 use crate::net::remote::error::RemoteError;
@@ -30,13 +31,20 @@ fn path(image: &ImageName, peer: &str) -> String {
 }
 
 impl Remote {
-    /// Returns whether the cluster blocks an image. An earlier release blocks none.
-    pub(crate) async fn is_blocked(&self, image: &ImageName) -> Result<bool, RemoteError> {
-        match self.get_body("", &path(image, ""), MAX_STATE_BYTES).await {
-            Err(RemoteError::NotThere(_) | RemoteError::Refused(..)) => Ok(false),
-            body => Ok(serde_json::from_slice::<serde_json::Value>(&body?)
-                .is_ok_and(|state| state["is_blocked"] == true)),
+    /// Fails if the cluster blocks an image. An earlier release blocks none, or gives no reason.
+    pub(crate) async fn check_not_blocked(&self, image: &ImageName) -> Result<(), RemoteError> {
+        let state: serde_json::Value =
+            match self.get_body("", &path(image, ""), MAX_STATE_BYTES).await {
+                Err(RemoteError::NotThere(_) | RemoteError::Refused(..)) => return Ok(()),
+                body => serde_json::from_slice(&body?).unwrap_or_default(),
+            };
+        if state["is_blocked"] != true {
+            return Ok(());
         }
+        let reason = state["block"]
+            .as_str()
+            .map_or(format!("{}{BLOCKED}", image.reference), str::to_owned);
+        Err(RemoteError::Denied(self.name().to_owned(), reason))
     }
 
     /// Reads the ledger entry of `image`. Returns `None` if the server runs an older release or

@@ -1,6 +1,7 @@
 //! The bounded table of the pulls that this node has served, in its local store.
 //!
 //! A key is `pulled/DAY 0 REPOSITORY 0 DIGEST 0 ACCOUNT 0 SUBJECT`, so the oldest rows come first.
+//! Refused requests have a table of their own, under `refused/`, so that they displace no pull.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -12,8 +13,8 @@ use crate::db::decode::invalid;
 use crate::db::kv::{Batch, Tree};
 use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
 
-const PREFIX: &str = "pulled/";
-const SUMMARY_KEY: &[u8] = b"pulled";
+/// The names of the tables. Each is also the key of its summary.
+pub(super) const TABLES: [&str; 2] = ["pulled", "refused"];
 const MAX_ROWS: usize = 100_000;
 const MAX_AGE_DAYS: u64 = 90;
 const MAX_RESULTS: usize = 10_000;
@@ -22,6 +23,7 @@ const MAX_RESULTS: usize = 10_000;
 #[derive(Default, Serialize, Deserialize)]
 struct Summary {
     rows: usize,
+    /// 0 if the table is as old as the node.
     began_ms: u64,
     /// The time of the newest pull that was dropped.
     dropped_ms: u64,
@@ -39,6 +41,7 @@ pub(super) struct Buffer {
 }
 
 pub(super) struct RecordTable {
+    name: &'static str,
     tree: Tree,
     boot: u64,
     max_rows: usize,
@@ -46,11 +49,10 @@ pub(super) struct RecordTable {
 }
 
 /// Returns the key of a row, or a prefix if `fields` are only the first ones.
-pub(super) fn key(at_ms: u64, fields: &[&str]) -> String {
+pub(super) fn key(table: &str, at_ms: u64, fields: &[&str]) -> String {
     let mut key = String::with_capacity(160);
-    key.push_str(PREFIX);
     // The day has five digits from 1997 to 2243.
-    let _ = write!(key, "{}", at_ms / DAY_MS);
+    let _ = write!(key, "{table}/{}", at_ms / DAY_MS);
     key.extend(fields.iter().flat_map(|field| ["\0", field]));
     key
 }
@@ -58,7 +60,8 @@ pub(super) fn key(at_ms: u64, fields: &[&str]) -> String {
 fn parse_key(key: &[u8]) -> Option<Puller> {
     let mut fields = std::str::from_utf8(key)
         .ok()?
-        .strip_prefix(PREFIX)?
+        .split_once('/')?
+        .1
         .splitn(5, '\0')
         .map(str::to_owned);
     Some(Puller {
@@ -71,8 +74,9 @@ fn parse_key(key: &[u8]) -> Option<Puller> {
 }
 
 impl RecordTable {
-    pub fn new(tree: Tree, boot: u64) -> RecordTable {
+    pub fn new(name: &'static str, tree: Tree, boot: u64) -> RecordTable {
         RecordTable {
+            name,
             tree,
             boot,
             max_rows: MAX_ROWS,
@@ -81,11 +85,11 @@ impl RecordTable {
     }
 
     fn summary(&self, now_ms: u64) -> io::Result<Summary> {
-        let mut summary: Summary = match self.tree.get(SUMMARY_KEY)? {
+        let mut summary: Summary = match self.tree.get(self.name.as_bytes())? {
             Some(json) => serde_json::from_slice(&json)?,
             None => {
                 return Ok(Summary {
-                    began_ms: now_ms,
+                    began_ms: if self.boot > 1 { now_ms } else { 0 },
                     ..Summary::default()
                 });
             }
@@ -110,7 +114,7 @@ impl RecordTable {
             sum.add(*tally);
             batch.put(key.as_bytes(), serde_json::to_vec(&sum)?);
         }
-        for pair in self.tree.scan(PREFIX.as_bytes()) {
+        for pair in self.tree.scan(format!("{}/", self.name).as_bytes()) {
             let (key, json) = pair?;
             let at_ms = serde_json::from_slice::<Tally>(&json)?.last_at_ms;
             if summary.rows <= self.max_rows && at_ms / DAY_MS + MAX_AGE_DAYS >= now_ms / DAY_MS {
@@ -125,7 +129,7 @@ impl RecordTable {
         if batch.is_empty() && self.has_written && !is_last && buffer.dropped_ms == 0 {
             return Ok(false);
         }
-        batch.put(SUMMARY_KEY, serde_json::to_vec(&summary)?);
+        batch.put(self.name.as_bytes(), serde_json::to_vec(&summary)?);
         self.tree.apply(batch)?;
         self.has_written = true;
         Ok(true)
@@ -159,7 +163,10 @@ impl RecordTable {
             .as_deref()
             .map_or(vec![""], |name| vec![name, ""]);
         'days: for day in (first_day.max(today.saturating_sub(MAX_AGE_DAYS))..=today + 1).rev() {
-            for pair in self.tree.scan(key(day * DAY_MS, &scope).as_bytes()) {
+            for pair in self
+                .tree
+                .scan(key(self.name, day * DAY_MS, &scope).as_bytes())
+            {
                 let (key, json) = pair?;
                 let mut puller = parse_key(&key).ok_or_else(|| invalid("invalid pull record"))?;
                 if !query.digests.is_empty() && !query.digests.contains(&puller.digest) {
@@ -186,6 +193,7 @@ impl RecordTable {
         Ok(NodePulls {
             rows: rows.into_iter().collect(),
             gaps,
+            ..NodePulls::default()
         })
     }
 }
@@ -197,7 +205,7 @@ fn the_table_is_bounded_and_reports_its_gaps() {
         .tree;
     let open = |boot| RecordTable {
         max_rows: 3,
-        ..RecordTable::new(tree.clone(), boot)
+        ..RecordTable::new("pulled", tree.clone(), boot)
     };
     let at = |day: u64| (20_000 + day) * DAY_MS + 1;
     let query = |table: &RecordTable, from, now| {
@@ -220,7 +228,11 @@ fn the_table_is_bounded_and_reports_its_gaps() {
             ..Tally::default()
         };
         let rows = [(
-            key(at(day), &[repository, "digest", "ci", "any\0text"]),
+            key(
+                "pulled",
+                at(day),
+                &[repository, "digest", "ci", "any\0text"],
+            ),
             tally,
         )]
         .into();
@@ -247,5 +259,5 @@ fn the_table_is_bounded_and_reports_its_gaps() {
     table.write(&Buffer::default(), at(93), true).unwrap();
     assert!(query(&open(3), 3, 93).1.contains("rollback"));
     assert_eq!(query(&open(2), 3, 93), (vec![1], String::new()));
-    assert_eq!(tree.all(PREFIX.as_bytes()).unwrap().len(), 2);
+    assert_eq!(tree.all(b"pulled/").unwrap().len(), 2);
 }

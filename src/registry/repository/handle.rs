@@ -23,6 +23,8 @@ pub struct Repository {
     pub(in crate::registry) only_whole: bool,
     /// If set, a manifest read does not count as a pull.
     pub(crate) is_probe: bool,
+    /// Set if the client is another Roadstead, or its CLI.
+    pub(crate) is_transfer: bool,
     /// Set for a HEAD request with a token that was requested for a push. A miss only makes its client push.
     pub(crate) is_push_check: bool,
     /// Set when pushed manifests are part of an import.
@@ -90,6 +92,7 @@ impl Registry {
             rights,
             only_whole: false,
             is_probe: false,
+            is_transfer: false,
             is_push_check: false,
             import: None,
             copied_from: None,

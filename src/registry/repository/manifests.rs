@@ -61,6 +61,16 @@ impl Repository {
             None => (metadata.confirm(budget, query).await?, None),
         };
         let value = value.ok_or(Error::ManifestUnknown)?;
+        self.count_for_retention(&value.digest)?;
+        Ok(Read {
+            value,
+            staleness,
+            applied_index: read.applied_index,
+        })
+    }
+
+    /// Counts a read of the manifest as a pull, for retention and eviction.
+    pub(crate) fn count_for_retention(&self, digest: &Digest) -> Result<(), Error> {
         if !self.is_probe {
             let tracker = self.registry.pull_tracker();
             let has_others = !self.principal.ci_login().others.is_empty();
@@ -69,43 +79,54 @@ impl Repository {
             } else {
                 None
             };
-            tracker.record(
-                &self.name,
-                &value.digest,
-                scanner.as_ref().or(self.puller()),
-            );
+            tracker.record(&self.name, digest, scanner.as_ref().or(self.puller()));
         }
-        Ok(Read {
-            value,
-            staleness,
-            applied_index: read.applied_index,
-        })
+        Ok(())
     }
 
-    /// Records that the caller has read a manifest, or only its digest.
+    /// Records that the caller has read a manifest or only its digest, or why it was refused.
     pub(crate) fn record_pull(
         &self,
-        digest: &Digest,
+        digest: &str,
         is_download: bool,
         last_address: Option<IpAddr>,
+        refusal: Option<&str>,
     ) {
+        if self.is_probe {
+            return;
+        }
         let last_at_ms = self.registry.metadata().wall_ms();
-        let subject = self
+        let mut subject = self
             .principal
             .ci_login()
             .subject
-            .map(|it| format!("{it:.MAX_SUBJECT_CHARS$}"))
-            .unwrap_or_default();
-        let digest = [digest.algorithm().as_str(), digest.hex()].join(":");
+            .map(|it| format!("{it:.MAX_SUBJECT_CHARS$}"));
+        if let Some(reason) = refusal {
+            // Each client may have fallen back to an upstream, so each gets a row.
+            let client = subject
+                .or(last_address.map(|it| it.to_string()))
+                .unwrap_or_default();
+            subject = Some(format!(
+                "{client}\0{:.MAX_SUBJECT_CHARS$}",
+                reason.replace('\0', "")
+            ));
+        }
         let tally = Tally {
             count: is_download.into(),
             checks: (!is_download).into(),
             last_at_ms,
             last_address,
         };
-        self.registry
-            .pull_records()
-            .record([self.name.as_str(), &digest, self.actor(), &subject], tally);
+        self.registry.pull_records().record(
+            [
+                self.name.as_str(),
+                digest,
+                self.actor(),
+                &subject.unwrap_or_default(),
+            ],
+            tally,
+            refusal.is_some(),
+        );
     }
 
     /// Pushes a manifest. Once its commit starts, it continues even if the client disconnects.
@@ -115,6 +136,7 @@ impl Repository {
         budget: Budget,
     ) -> Result<ManifestPut, Error> {
         self.check_accepts_pushes()?;
+        self.check_tags_no_blocked_image(&put)?;
         Box::pin(self.check_shadows_no_tag(&put)).await?;
         if self.copied_from.is_none() {
             Box::pin(self.fetch_references(&put, budget)).await?;
@@ -382,6 +404,23 @@ impl Repository {
         Ok(self
             .origin_to_list()?
             .filter(|origin| origin.check_may_fetch(&self.principal).is_ok()))
+    }
+
+    /// Fails if a transfer or copy would give a tag to a blocked image, or to an index with a blocked platform.
+    fn check_tags_no_blocked_image(&self, put: &PutManifest) -> Result<(), Error> {
+        let is_tagged = !put.tags.is_empty() || matches!(put.reference, Reference::Tag(_));
+        if is_tagged && (self.is_transfer || self.import.is_some() || self.copied_from.is_some()) {
+            let (digest, manifest) = put.validate()?;
+            for part in [digest]
+                .into_iter()
+                .chain(manifest.children.into_iter().map(|it| it.digest))
+            {
+                if let Some(reason) = self.registry.view().image_block(&part)? {
+                    return Err(Error::Denied(reason));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a push would create a tag that it could not move, and that an open upstream has for

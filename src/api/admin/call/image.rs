@@ -127,18 +127,3 @@ pub async fn resolve_image_path(
     let (digest, staleness_ms) = resolve(api, &name).await?;
     Ok((name, digest, staleness_ms))
 }
-
-/// Parses `DIGEST`, `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
-pub(crate) fn parse_image_or_digest(
-    path: PathParam,
-) -> Result<(Option<RepositoryName>, Option<Reference>), ApiError> {
-    let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
-    // A shortened digest would also be a valid repository and tag.
-    if text.starts_with("sha256:") || text.starts_with("sha512:") {
-        return Ok((
-            None,
-            Some(Reference::Digest(text.parse().map_err(invalid_image)?)),
-        ));
-    }
-    parse_image_or_repository(&text).map(|(repository, reference)| (Some(repository), reference))
-}

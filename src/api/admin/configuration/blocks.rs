@@ -56,6 +56,19 @@ impl Kind for BlockSpec {
                 format!("write one line of 1 to {MAX_REASON_BYTES} bytes"),
             ));
         }
+        let view = &object.context.view;
+        if old.is_none()
+            && !self.lifted
+            && view.manifest_record(&digest)?.is_none()
+            && view.blob_size(&digest)?.is_some()
+        {
+            return Err(invalid(
+                "",
+                format!(
+                    "this is a layer or an image ID, so a block would stop nothing; find its images with `roadstead image find --layer {digest}`"
+                ),
+            ));
+        }
         // A forgotten entry in a file must not lift the block of a later incident.
         if let Some(old) = old.filter(|old| self.lifted && old.reason != reason) {
             return Err(conflict(

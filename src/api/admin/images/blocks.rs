@@ -11,20 +11,21 @@ use tokio::time::Instant;
 
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, PathParam, Route, invalid_image, node_statuses,
-    parse_image_or_digest, resolve,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::effects::blocks::{PREVIEW_TIMEOUT, preview};
+use crate::api::admin::images::argument;
 use crate::api::types::{
     Block, BlockChange, BlockPreview, BlockSpec, Blocks, NewBlock, WithEffects,
 };
-use crate::model::oci::{Digest, ImageName, Reference};
+use crate::model::oci::Digest;
 use crate::model::topology::Role;
 use crate::state::View;
 use crate::util::budget::Budget;
 
 const BLOCK_PATH: &str = "/api/v1/blocks/{*image}";
-const IMAGE_PARAM: &str = "`DIGEST`, `REPOSITORY@DIGEST`, or `REPOSITORY:TAG` for the tag's digest";
+const IMAGE_PARAM: &str =
+    "`DIGEST`, an image ID, `REPOSITORY@DIGEST`, or `REPOSITORY:TAG` for the tag's digest";
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lets the CLI move on from an isolated region.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,20 +66,23 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn digest_of(api: &Api, path: PathParam) -> Result<Digest, ApiError> {
-    match parse_image_or_digest(path)? {
-        (_, Some(Reference::Digest(digest))) => Ok(digest),
-        (Some(repository), Some(reference)) => Ok(resolve(
-            api,
-            &ImageName {
-                repository,
-                reference,
-            },
-        )
-        .await?
-        .0),
-        _ => Err(invalid_image("specify sha256:HEX or REPOSITORY:TAG")),
-    }
+/// Returns the named digest, and the manifests that it stands for.
+async fn digests_of(
+    api: &Api,
+    caller: &Caller,
+    path: PathParam,
+) -> Result<(Digest, BTreeSet<Digest>), ApiError> {
+    // An isolated region could resolve a tag to an older image, and could not commit the block.
+    api.metadata
+        .confirm(Budget::new(LEADER_TIMEOUT), |_| Ok(()))
+        .await?;
+    let found = argument::resolve(api, caller, path, "image-block").await?;
+    Ok((
+        found
+            .digest
+            .ok_or_else(|| invalid_image("specify sha256:HEX, an image ID or REPOSITORY:TAG"))?,
+        found.manifests,
+    ))
 }
 
 /// Returns the regions in which a node that serves pulls does not confirm this node's state in time.
@@ -113,46 +117,48 @@ async fn list(State(api): State<Api>) -> ApiResult<Blocks> {
         at_ms: it.at_ms,
     }));
     blocks.sort_by_key(|block| Reverse(block.at_ms));
-    let mut pending_regions = pending_regions(&api).await?;
-    pending_regions.extend(
-        api.registry
-            .iter()
-            .filter(|_| is_stale)
-            .map(|own| own.region().to_string()),
-    );
+    let own = api.metadata.view().node(api.metadata.identity().node())?;
+    let isolated_region = own.filter(|_| is_stale).map(|node| node.region.to_string());
+    let pending_regions = match &isolated_region {
+        Some(own) => [own.clone()].into(),
+        None => pending_regions(&api).await?,
+    };
     Ok(Json(Blocks {
         blocks,
+        isolated_region,
         pending_regions,
     }))
 }
 
-async fn show(State(api): State<Api>, path: PathParam) -> ApiResult<BlockPreview> {
-    // An isolated region could resolve a tag to an older image, and could not commit the block.
-    api.metadata
-        .confirm(Budget::new(LEADER_TIMEOUT), |_| Ok(()))
-        .await?;
-    let digest = digest_of(&api, path).await?;
+async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<BlockPreview> {
+    let (digest, manifests) = digests_of(&api, &caller, path).await?;
     let deadline = Instant::now() + PREVIEW_TIMEOUT;
-    api.walk(move |view| preview(view, &digest, deadline))
-        .await
-        .map(Json)
+    api.walk(move |view| {
+        let mut all = BlockPreview {
+            digest: digest.to_string(),
+            ..BlockPreview::default()
+        };
+        for manifest in manifests {
+            let one = preview(view, &manifest, deadline)?;
+            all.images.extend(one.images);
+            all.sharing.extend(one.sharing);
+            all.clusters.extend(one.clusters);
+            all.notes.extend(one.notes);
+            all.notes.extend(
+                (manifest != digest).then(|| {
+                    format!("this is an image ID, which stands for the manifest {manifest}")
+                }),
+            );
+        }
+        Ok(Json(all))
+    })
+    .await
 }
 
-async fn open(
-    api: &Api,
-    caller: &Caller,
-    path: PathParam,
-) -> Result<(Digest, Edit<BlockSpec>), ApiError> {
-    api.metadata
-        .confirm(Budget::new(LEADER_TIMEOUT), |_| Ok(()))
-        .await?;
-    let digest = digest_of(api, path).await?;
+async fn open(api: &Api, caller: &Caller, digest: &Digest) -> Result<Edit<BlockSpec>, ApiError> {
     let (api_handle, caller, name) = (api.clone(), caller.clone(), digest.to_string());
-    Ok((
-        digest,
-        api.walk(move |_| Ok(Edit::open(&api_handle, &caller, &name, None)))
-            .await??,
-    ))
+    api.walk(move |_| Ok(Edit::open(&api_handle, &caller, &name, None)))
+        .await?
 }
 
 async fn confirm_change(api: &Api, digest: &Digest) -> Result<BlockChange, ApiError> {
@@ -169,12 +175,15 @@ async fn block(
     path: PathParam,
     Body(request): Body<NewBlock>,
 ) -> ApiResult<BlockChange> {
-    let (digest, mut edit) = open(&api, &caller, path).await?;
-    edit.spec.reason.clone_from(&request.reason);
-    let checked = edit
-        .check(&api, "see `roadstead image block --help`")
-        .await?;
-    checked.commit(&api, &caller, &request.reason).await?;
+    let (digest, manifests) = digests_of(&api, &caller, path).await?;
+    for manifest in &manifests {
+        let mut edit = open(&api, &caller, manifest).await?;
+        edit.spec.reason.clone_from(&request.reason);
+        let checked = edit
+            .check(&api, "see `roadstead image block --help`")
+            .await?;
+        checked.commit(&api, &caller, &request.reason).await?;
+    }
     confirm_change(&api, &digest).await.map(Json)
 }
 
@@ -183,9 +192,20 @@ async fn unblock(
     caller: Caller,
     path: PathParam,
 ) -> ApiResult<WithEffects<BlockChange>> {
-    let (digest, edit) = open(&api, &caller, path).await?;
-    let other_block = || api.metadata.view().image_block(&digest);
-    if edit.old.is_none() {
+    let (digest, mut manifests) = digests_of(&api, &caller, path).await?;
+    // An earlier release stored a block under an image ID.
+    manifests.insert(digest.clone());
+    let mut edits = Vec::new();
+    for manifest in &manifests {
+        edits.extend(Some(open(&api, &caller, manifest).await?).filter(|edit| edit.old.is_some()));
+    }
+    let other_block = || {
+        manifests
+            .iter()
+            .find_map(|it| api.metadata.view().image_block(it).transpose())
+            .transpose()
+    };
+    if edits.is_empty() {
         let hint = other_block()?.map_or(
             "list the blocks with `roadstead image blocks`".to_owned(),
             |reason| format!("lift the block that affects it: {reason}"),
@@ -195,7 +215,9 @@ async fn unblock(
             &hint,
         ));
     }
-    edit.remove(&api, &caller).await?;
+    for edit in edits {
+        edit.remove(&api, &caller).await?;
+    }
     let change = confirm_change(&api, &digest).await?;
     respond(
         change,

@@ -1,6 +1,7 @@
 //! Routes for images and repositories. To a caller without the pull permission, a repository
 //! appears not to exist.
 
+mod argument;
 mod badges;
 pub mod blocks;
 mod complete;

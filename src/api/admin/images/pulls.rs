@@ -11,13 +11,12 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, find_confirmed,
-    parse_image_or_digest, parse_query,
+    Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, parse_query,
 };
-use crate::api::types::{PullRow, Pulls};
-use crate::model::access::Pattern;
-use crate::model::oci::{Digest, Reference, RepositoryName};
-use crate::model::pulls::{NodePulls, PullQuery, Puller, Tally};
+use crate::api::admin::images::argument::{self, Argument};
+use crate::api::types::{PullRow, Pulls, RefusedRow};
+use crate::model::oci::{Digest, RepositoryName};
+use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
 use crate::model::topology::{NodeId, Role};
 use crate::model::units;
 use crate::state::View;
@@ -69,36 +68,38 @@ async fn list(
     path: PathParam,
     options: QueryParams<Options>,
 ) -> ApiResult<Pulls> {
-    let (repository, reference) = parse_image_or_digest(path)?;
-    caller.require_admin(
-        &repository.clone().map_or(Pattern::All, Pattern::Only),
-        "image-pulls",
-    )?;
     caller.require_current_permissions()?;
+    let Argument {
+        repository,
+        digest,
+        manifests,
+    } = argument::resolve(&api, &caller, path, "image-pulls").await?;
     let options = parse_query(options, HINT)?;
     let period = units::duration(options.since.as_deref().unwrap_or("30d"))
         .map_err(|error| ApiError::invalid(error, HINT))?;
-    let image = match (&repository, reference) {
-        (_, Some(Reference::Digest(digest))) => Some(digest),
-        (Some(name), Some(Reference::Tag(tag))) => Some(
-            find_confirmed(&api, format!("{name}:{tag}"), |view| {
-                view.last_target(name, &tag)
-            })
-            .await?
-            .0,
-        ),
-        _ => None,
-    };
     let view = api.metadata.view();
-    let parts = image.as_ref().map(|it| view.block_parts(it)).transpose()?;
+    let parts: Vec<_> = manifests
+        .iter()
+        .map(|it| view.block_parts(it))
+        .collect::<Result<_, _>>()?;
     let query = PullQuery {
         repository: repository.as_ref().map(ToString::to_string),
         digests: parts.iter().flatten().map(Digest::to_string).collect(),
         since_ms: caller.now_ms().saturating_sub(period.as_secs() * 1000),
         totals: options.totals,
     };
-    let mut pulls = collect(&api, &query, image.as_ref().map(Digest::to_string)).await?;
-    if let Some(image) = image {
+    let mut pulls = collect(&api, &query, digest.as_ref().map(Digest::to_string)).await?;
+    let is_stored = |digest| match &repository {
+        Some(name) => view.has_manifest(name, digest),
+        None => view.manifest_record(digest).map(|it| it.is_some()),
+    };
+    if pulls.pulls.is_empty() {
+        pulls.note = Some(match manifests.first().map(is_stored).transpose()? {
+Some(false) => "no stored image has this digest or ID, and no pull of it is recorded; for a layer, use `roadstead image find --layer`",
+_ => "no successful pull is recorded in this period; `--since` reaches back 90 days",
+}.to_owned());
+    }
+    for image in manifests {
         let scope = repository.clone();
         pulls.gaps.extend(
             api.walk(move |view| index_gaps(view, scope, &image))
@@ -147,13 +148,41 @@ async fn collect(api: &Api, query: &PullQuery, digest: Option<String>) -> Result
     nodes.retain(|node| node.role != Role::Witness);
     let responses = join_all(nodes.iter().map(|node| query_node(api, node.id, query))).await;
     let (mut by_manifest, mut gaps) = (BTreeMap::<(Puller, String), Tally>::new(), Vec::new());
+    let (mut refused, mut removed) = (Vec::new(), BTreeMap::<u64, (String, u64)>::new());
     for (node, response) in nodes.iter().zip(responses) {
-        let found = response.unwrap_or_else(|error| NodePulls {
-            rows: Vec::new(),
+        let mut found = response.unwrap_or_else(|error| NodePulls {
+            refused: Some(Vec::new()),
             gaps: vec![format!(
                 "did not respond, so its pulls are missing: {error}"
             )],
+            ..NodePulls::default()
         });
+        found.gaps.extend(
+            found
+                .refused
+                .is_none()
+                .then(|| "runs a release that records no refused requests".to_owned()),
+        );
+        for (mut puller, tally) in found.refused.unwrap_or_default() {
+            let (subject, reason) = puller
+                .subject
+                .rsplit_once('\0')
+                .map(|(a, b)| (a.to_owned(), b.to_owned()))
+                .unwrap_or_default();
+            puller.subject = subject;
+            refused.push(RefusedRow {
+                row: PullRow {
+                    region: node.region.to_string(),
+                    puller,
+                    tally,
+                },
+                reason,
+            });
+        }
+        for (id, (region, at_ms)) in found.removed {
+            let first = removed.entry(id).or_insert((String::new(), at_ms));
+            *first = (region.max(first.0.clone()), at_ms.min(first.1));
+        }
         gaps.extend(
             found
                 .gaps
@@ -194,10 +223,27 @@ async fn collect(api: &Api, query: &PullQuery, digest: Option<String>) -> Result
             }),
     );
     pulls.sort_by_key(|row| Reverse(row.tally.last_at_ms));
+    refused.sort_by_key(|it| Reverse(it.row.tally.last_at_ms));
+    for (id, (region, _)) in removed
+        .iter()
+        .filter(|(_, (_, at_ms))| at_ms / DAY_MS >= (query.since_ms / DAY_MS).max(1))
+    {
+        let region = if region.is_empty() {
+            "a region"
+        } else {
+            region
+        };
+        gaps.push(format!(
+            "{region} (node {}) was removed or replaced, so its pulls are missing",
+            NodeId(*id)
+        ));
+    }
     gaps.sort();
     Ok(Pulls {
         digest,
         pulls,
+        refused,
+        note: None,
         gaps,
     })
 }

@@ -64,6 +64,8 @@ struct WithChildren {
     children: Option<Vec<String>>,
     /// Whether a block covers the image or one of its platforms.
     is_blocked: bool,
+    /// The message that clients get in that case.
+    block: Option<String>,
 }
 
 /// Reads the state of the image that the request names.
@@ -106,11 +108,11 @@ async fn show(
     // An export has to work without a quorum.
     state.can_record &= api.metadata.read(|_| Ok(())).await?.staleness.is_none();
     let digest = state.digest.as_ref().and_then(|digest| digest.parse().ok());
-    let is_blocked = match (&image.reference, &digest) {
+    let block = match (&image.reference, &digest) {
         (Reference::Digest(digest), _) | (_, Some(digest)) => {
-            api.metadata.view().image_block(digest)?.is_some()
+            api.metadata.view().image_block(digest)?
         }
-        _ => false,
+        _ => None,
     };
     let record = digest
         .map(|digest| api.metadata.view().manifest_record(&digest))
@@ -118,7 +120,8 @@ async fn show(
         .flatten();
     Ok(Json(WithChildren {
         state,
-        is_blocked,
+        is_blocked: block.is_some(),
+        block,
         children: record.map(|record| record.children),
     }))
 }

@@ -5,11 +5,48 @@ use std::io;
 
 use crate::db::decode::decode_json;
 use crate::model::oci::Digest;
+use crate::model::pulls::BLOCKED;
 use crate::state::keys;
 use crate::state::machine::images::blocks::BlockRecord;
 use crate::state::query::view::View;
 
+const MAX_MANIFESTS_PER_ID: usize = 1000;
+
 impl View {
+    /// Returns the SHA-256 digest of the only manifest or blob that starts with `hex`, or `hex` if it is whole.
+    pub(crate) fn complete_digest(&self, hex: &str) -> io::Result<Option<Digest>> {
+        let padded = format!("sha256:{hex:0<64}").parse::<Digest>().ok();
+        let Some(start) = padded.as_ref().filter(|_| hex.len() < 64) else {
+            return Ok(padded);
+        };
+        let mut found = BTreeSet::new();
+        for key in [keys::manifest(start), keys::blob(start)] {
+            for (key, _) in self.tree.prefix_page(&key[..2 + hex.len() / 2], None, 16)? {
+                found.extend(
+                    keys::take_digest(&key[1..])
+                        .map(|(digest, _)| digest)
+                        .filter(|it| it.hex().starts_with(hex)),
+                );
+            }
+        }
+        Ok(found.pop_first().filter(|_| found.is_empty()))
+    }
+
+    /// Returns the manifests whose image ID is `id`, including deleted ones, unless `id` is a manifest itself.
+    pub(crate) fn manifests_with_config(&self, id: &Digest) -> io::Result<BTreeSet<Digest>> {
+        let mut found = BTreeSet::new();
+        if self.manifest_record(id)?.is_none() {
+            for manifest in
+                self.digest_page(&keys::manifests_with(id), None, MAX_MANIFESTS_PER_ID)?
+            {
+                if self.config_digest(&manifest)?.as_ref() == Some(id) {
+                    found.insert(manifest);
+                }
+            }
+        }
+        Ok(found)
+    }
+
     pub(crate) fn blocks(&self) -> io::Result<Vec<(String, BlockRecord)>> {
         let blocks = self.tree.scan(keys::BLOCKS).map(|pair| {
             let (key, json) = pair?;
@@ -51,9 +88,7 @@ impl View {
         } else {
             format!(", as part of {blocked}")
         };
-        Ok(Some(format!(
-            "{manifest} is blocked by a registry administrator{index}: {reason}"
-        )))
+        Ok(Some(format!("{manifest}{BLOCKED}{index}: {reason}")))
     }
 
     /// Returns the message for clients if a block covers `image` or one of its platforms.

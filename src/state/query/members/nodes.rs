@@ -17,6 +17,14 @@ use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::view::View;
 
 impl View {
+    pub(crate) fn removed_nodes(&self) -> io::Result<Vec<u64>> {
+        let kind = &keys::removed(NodeId(0))[..1];
+        self.tree
+            .scan(kind)
+            .map(|pair| Ok(u64::from_be_bytes(*keys::valid(pair?.0.last_chunk())?)))
+            .collect()
+    }
+
     /// Returns whether the node is known to be a witness.
     pub(crate) fn is_witness(&self, id: NodeId) -> bool {
         matches!(self.node(id), Ok(Some(node)) if node.role == Role::Witness)
