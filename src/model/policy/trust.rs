@@ -26,6 +26,40 @@ pub(crate) struct SignerRules {
     pub roots_digest: String,
 }
 
+impl SignerRules {
+    /// Returns the field and the fault of patterns that only a signer of an earlier release may keep.
+    pub(crate) fn weak_pattern(&self) -> Option<(&'static str, &'static str)> {
+        let fields = [
+            ("source_repository", &self.source_repository),
+            ("identity", &self.identity),
+        ];
+        let (field, pattern) = fields[usize::from(self.source_repository.is_empty())];
+        // The scheme, an empty part, the host and the owner.
+        if pattern.contains('/')
+            && pattern
+                .split('/')
+                .take(4)
+                .any(|part| part.contains(['*', '?']))
+        {
+            return Some((
+                field,
+                "the host and the owner must have no wildcard, or other owners could sign",
+            ));
+        }
+        let is_regex = |text: &str| {
+            text.starts_with(".*")
+                || text.contains("@.*")
+                || text.contains(".+")
+                || text.split('/').nth(4) == Some(".*")
+        };
+        let (field, _) = fields.into_iter().find(|(_, text)| is_regex(text))?;
+        Some((
+            field,
+            "regular expressions are not supported; write `*` instead of `.*`",
+        ))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeylessSigner {
     pub name: String,

@@ -27,6 +27,10 @@ pub(crate) enum Rejection {
     #[error("")]
     Unsigned,
     #[error(
+        "attestations in an `.att` tag are not read; sign the image, or attest it with cosign 3 or `--new-bundle-format`"
+    )]
+    AttestationTag,
+    #[error(
         "a signature is from an unknown authority ({0}); if you trust it, update the signer's trusted root"
     )]
     Authority(String),

@@ -258,6 +258,12 @@ impl Repository {
         let subjects = self.subjects(view, image)?;
         let (mut deferred, mut closest) = (Vec::new(), Rejection::Unsigned);
         for subject in &subjects {
+            if !trust.keyless.is_empty()
+                && let Ok(tag) = format!("{}.att", referrers_tag(&subject.digest)).parse()
+                && view.tag(&self.name, &tag)?.is_some()
+            {
+                closest = closest.max(Rejection::AttestationTag);
+            }
             let (mut candidates, mut after) = (self.tagged_candidates(view, subject)?, None);
             loop {
                 let page = view.referrer_digests(

@@ -111,7 +111,7 @@ impl Kind for SignerSpec {
     fn put(
         &self,
         object: &mut Object,
-        _: Option<&KeylessSigner>,
+        old: Option<&KeylessSigner>,
     ) -> Result<(KeylessSigner, Vec<Step>), Error> {
         require_version(&object.context.view, VERSION_WITH_KEYLESS_SIGNERS)?;
         check_name(object.name).map_err(|error| invalid("", error))?;
@@ -134,6 +134,15 @@ impl Kind for SignerSpec {
             provenance: self.provenance,
             roots_digest: Digest::of(Algorithm::Sha256, roots.as_bytes()).to_string(),
         };
+        if let Some((field, fault)) = rules.weak_pattern() {
+            if old.is_none_or(|old| {
+                (&old.rules.identity, &old.rules.source_repository)
+                    != (&rules.identity, &rules.source_repository)
+            }) {
+                return Err(invalid(field, fault));
+            }
+            object.warnings.push(format!("{field}: {fault}"));
+        }
         let name = object.name.to_owned();
         let step = Extension::SetSigner {
             name: name.clone(),
@@ -181,5 +190,39 @@ fn a_signer_must_name_an_owner() {
             ..Default::default()
         };
         assert_eq!(check_claims(&spec).is_ok(), is_valid, "{spec:?}");
+    }
+}
+
+#[test]
+fn a_new_pattern_needs_a_literal_owner_and_no_regular_expression() {
+    for (identity, source, weak) in [
+        ("*", "https://github.com/*/app", Some("source_repository")),
+        ("*", "https://github.com/acme*", Some("source_repository")),
+        ("https://gitlab.com/*/app//ci.yml", "", Some("identity")),
+        (
+            "https://github.com/acme/.*",
+            "https://github.com/acme/*",
+            Some("identity"),
+        ),
+        (
+            "https://github.com/acme/app/.*",
+            "https://github.com/acme/*",
+            None,
+        ),
+        ("*@example.com", "", None),
+    ] {
+        let rules = SignerRules {
+            identity: identity.into(),
+            source_repository: source.into(),
+            prefix: String::new(),
+            issuer: String::new(),
+            provenance: false,
+            roots_digest: String::new(),
+        };
+        assert_eq!(
+            rules.weak_pattern().map(|(field, _)| field),
+            weak,
+            "{identity} {source}"
+        );
     }
 }

@@ -48,6 +48,7 @@ fn redact(inputs: &mut StatusInputs) {
     inputs.is_for_admin = false;
     // A reporter could use the number to find out which repositories exist.
     inputs.denied_reports = 0;
+    inputs.weak_signers.clear();
     inputs.unfetched_images = 0;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
@@ -143,6 +144,15 @@ pub(super) async fn observe(
         failing_rules: failing_rules.count(),
         overdue_reports: view.overdue_reports(now_ms)?,
         denied_reports: view.denied_reports()?,
+        weak_signers: view
+            .signers()?
+            .iter()
+            .filter_map(|it| {
+                it.rules.weak_pattern().map(|(field, fault)| {
+                    format!("change the {field} of signer {}: {fault}", it.name)
+                })
+            })
+            .collect(),
         frozen: view.frozen_prefixes()?,
         unfetched_images: api.metadata.metrics().running_images_unfetched.get(),
         consumers: view.consumers(now_ms)?,

@@ -118,6 +118,7 @@ impl StatusInputs {
             };
             findings.warnings.push(format!("frozen, so pushes and deletions are refused: {names:.300}; see `roadstead policy show`"));
         }
+        findings.warnings.extend_from_slice(&self.weak_signers);
         if self.denied_reports > 0 {
             findings.warnings.push(format!(
                 "{} report(s) list images that their reporter may not protect; \

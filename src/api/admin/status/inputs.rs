@@ -72,6 +72,8 @@ pub struct StatusInputs {
     /// The number of overdue reports of images in use.
     pub overdue_reports: usize,
     pub denied_reports: usize,
+    /// A warning for each signer whose patterns would be refused today.
+    pub weak_signers: Vec<String>,
     pub frozen: Vec<String>,
     /// The running images that an upstream should cache, but has not.
     pub unfetched_images: i64,

@@ -109,6 +109,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         failing_rules: 0,
         overdue_reports: 0,
         denied_reports: 0,
+        weak_signers: Vec::new(),
         frozen: Vec::new(),
         unfetched_images: 0,
         warm_regions: Default::default(),
