@@ -27,6 +27,21 @@ impl Login {
     ) -> Result<Principal, Denied> {
         let address = self.rule_address(client);
         if let Some(who) = self.view().narrowed_to(&principal.who, address)? {
+            if who != principal.who {
+                let names = |it: &Principal| {
+                    Vec::from_iter(
+                        it.ci_login()
+                            .others
+                            .into_iter()
+                            .map(|(name, _)| name)
+                            .chain(it.account().cloned()),
+                    )
+                };
+                let kept = names(&Principal::new(who.clone()));
+                for dropped in names(&principal).iter().filter(|name| !kept.contains(name)) {
+                    self.audit().write(self.refusal(dropped.as_str(), client));
+                }
+            }
             let principal = Principal { who, ..principal };
             let others = principal.ci_login().others;
             for name in others

@@ -10,6 +10,7 @@ use reqwest::Method;
 
 use crate::api::types::{
     Changed, RejectedEvents, Webhook, WebhookDelivery, WebhookReplay, WebhookRequest, Webhooks,
+    may_contain_token,
 };
 use crate::cli::accounts::path_segment;
 use crate::cli::connection::{Client, optional_secret};
@@ -237,7 +238,14 @@ fn render(list: &Webhooks) -> String {
     };
     let mut text = output::Columns::of(&list.webhooks)
         .column("NAME", |webhook| &webhook.name)
-        .column("ENDPOINT", |webhook| &webhook.url)
+        .column("ENDPOINT", |webhook| {
+            match reqwest::Url::parse(&webhook.url) {
+                Ok(url) if may_contain_token(&webhook.url) => {
+                    url.origin().ascii_serialization() + "/..."
+                }
+                _ => webhook.url.clone(),
+            }
+        })
         .column("PREFIX", |webhook| &webhook.prefix)
         .column("EVENTS", |webhook| match webhook.events.as_slice() {
             [] => "push,delete,whole".to_owned(),

@@ -106,3 +106,12 @@ pub struct WebhookDelivery {
     /// Why the delivery failed, or null if the receiver accepted the event.
     pub error: Option<String>,
 }
+
+/// A segment of a URL path that is at least this long may be a token.
+const MIN_TOKEN_BYTES: usize = 16;
+
+/// Returns whether a webhook's URL looks like a credential, as those of Slack and Flux are.
+pub(crate) fn may_contain_token(url: &str) -> bool {
+    let mut segments = url.split('/').skip(3);
+    url.contains('?') || segments.any(|segment| segment.len() >= MIN_TOKEN_BYTES)
+}

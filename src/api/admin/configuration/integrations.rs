@@ -9,7 +9,9 @@ use crate::api::admin::configuration::scanner_account::{self, Provisioning};
 use crate::api::admin::configuration::values::{
     format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
 };
-use crate::api::types::{DeclaredUpstream, FieldChange, ScannerSpec, UpstreamPin, WebhookSpec};
+use crate::api::types::{
+    DeclaredUpstream, FieldChange, ScannerSpec, UpstreamPin, WebhookSpec, may_contain_token,
+};
 use crate::model::origin::{is_same_origin, origin};
 use crate::model::policy::{ALL, Prefix};
 use crate::model::proto::state::v1 as pb;
@@ -21,9 +23,6 @@ use crate::model::webhook::{Format, Webhook};
 use crate::state::machine::extension::Extension;
 use crate::state::machine::version::{VERSION_WITH_RUNNING_IMAGES, VERSION_WITH_SCANS_PER_SCANNER};
 use crate::state::{View, keys};
-
-/// A segment of a URL path that is at least this long may be a token.
-const MIN_TOKEN_BYTES: usize = 16;
 
 /// Returns the base URL and the host name of a registry.
 fn address(field: &str, text: &str) -> Result<(String, String), Error> {
@@ -195,12 +194,6 @@ impl Kind for DeclaredUpstream {
     fn remove(_: &Context, name: String, _: &Self::Record) -> io::Result<Vec<Step>> {
         Ok(vec![Step::RemoveUpstream(pb::RemoveUpstream { name })])
     }
-}
-
-/// Returns whether a webhook's URL looks like a credential, as those of Slack and Flux are.
-fn may_contain_token(url: &str) -> bool {
-    let mut segments = url.split('/').skip(3);
-    url.contains('?') || segments.any(|segment| segment.len() >= MIN_TOKEN_BYTES)
 }
 
 /// Returns the URL that `spec` declares. `stored` is empty for a new webhook.

@@ -27,7 +27,7 @@ const IMAGE_LAYER_PREFIXES: [&str; 2] = [
     "application/vnd.docker.image.rootfs.",
 ];
 /// Signatures, attestations, SBOMs and scan reports.
-const ATTACHMENT_TYPES: [&str; 20] = [
+const ATTACHMENT_TYPES: [&str; 21] = [
     "application/cose",
     "application/jose+json",
     "application/openvex+json",
@@ -45,6 +45,7 @@ const ATTACHMENT_TYPES: [&str; 20] = [
     "application/vnd.in-toto+json",
     "application/vnd.security.vulnerability.report+json",
     "application/vnd.syft+json",
+    "spdx+json",
     "text/spdx",
     "text/spdx+json",
     "text/spdx+xml",
