@@ -27,7 +27,7 @@ const NAME_KEYS: [&str; 4] = ["url", "repository", "image", "newName"];
 const VERSION_KEYS: [&str; 4] = ["tag", "newTag", "version", "digest"];
 const MAX_GUESS_BYTES: usize = 400;
 
-/// A list, whose items are parsed one at a time to save memory, or a single object.
+/// A list, whose items are parsed one at a time to save memory.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Page<'a> {
@@ -83,46 +83,7 @@ fn repository_of(reference: &str) -> &str {
 }
 
 impl Listing {
-    /// Parses the output of one or more runs of `kubectl get -o json`, or one reference per line.
-    pub fn parse(text: &str) -> Result<Listing, String> {
-        let mut listing = Listing::default();
-        if text.trim_start().starts_with('{') {
-            let invalid = |error: serde_json::Error| {
-                format!("it is not a complete Kubernetes listing: {error}")
-            };
-            for object in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
-                let object = object.map_err(invalid)?;
-                let mut page: Page = serde_json::from_str(object.get()).map_err(invalid)?;
-                if page.kind == "Status" {
-                    return Err(
-                        "it is not a complete Kubernetes listing: it contains an error".to_owned(),
-                    );
-                }
-                if !page.metadata.next_page.is_empty() {
-                    return Err("it is only one page of a Kubernetes listing".to_owned());
-                }
-                page.items.get_or_insert(vec![object]);
-                listing.add(&page).map_err(invalid)?;
-            }
-        } else if ["[", "apiVersion:", "---"]
-            .iter()
-            .any(|start| text.trim_start().starts_with(start))
-        {
-            return Err("it is YAML or a JSON array".to_owned());
-        } else {
-            for (line, number) in text.split('\n').zip(1..) {
-                listing
-                    .add_line(line)
-                    .map_err(|error| format!("line {number} is not an image reference: {error}"))?;
-            }
-        }
-        if listing.images.is_empty() && listing.possible_images.is_empty() {
-            return Err("it lists no images".to_owned());
-        }
-        Ok(listing)
-    }
-
-    fn add_line(&mut self, line: &str) -> Result<(), String> {
+    pub(super) fn add_line(&mut self, line: &str) -> Result<(), String> {
         for reference in line
             .split('#')
             .next()
@@ -147,44 +108,46 @@ impl Listing {
     /// Adds the images of a list. The items of a `PodList` have the kind `Pod` without saying so.
     pub(super) fn add(&mut self, page: &Page) -> serde_json::Result<()> {
         for item in page.items.iter().flatten() {
-            let object = serde_json::from_str::<Value>(item.get())?;
-            let mut own = Listing::default();
-            let kind = object["kind"]
-                .as_str()
-                .unwrap_or(page.kind.trim_end_matches("List"));
-            match kind {
-                "Pod" => self
-                    .containers
-                    .add_pod(&object, is_finished(kind, &object["status"])),
-                "Node" => self.containers.add_node(&object),
-                _ => {}
-            }
-            if is_finished(kind, &object["status"]) {
-                continue;
-            }
-            if kind != "Secret" {
-                own.collect(&object);
-                own.add_running(&object);
-            }
-            if object["status"]["phase"] == "Running"
-                && object["spec"]["imagePullSecrets"] == json!([{"name": PULL_SECRET}])
-                && let Some(namespace) = object["metadata"]["namespace"].as_str()
-            {
-                let images =
-                    items(&object["spec"]["containers"]).filter_map(|it| it["image"].as_str());
-                self.secret_users
-                    .entry(namespace.to_owned())
-                    .or_default()
-                    .extend(images.map(str::to_owned));
-            }
-            *self.kinds.entry(kind.to_owned()).or_default() |=
-                own.images.len() + own.possible_images.len() > 0;
-            self.possible_images
-                .extend(&own.possible_images - &own.images);
-            self.guesses.extend(&own.guesses - &own.images);
-            self.images.extend(own.images);
+            self.add_object(&serde_json::from_str(item.get())?, &page.kind);
         }
         Ok(())
+    }
+
+    pub(super) fn add_object(&mut self, object: &Value, list_kind: &str) {
+        let mut own = Listing::default();
+        let kind = object["kind"]
+            .as_str()
+            .unwrap_or(list_kind.trim_end_matches("List"));
+        match kind {
+            "Pod" => self
+                .containers
+                .add_pod(object, is_finished(kind, &object["status"])),
+            "Node" => self.containers.add_node(object),
+            _ => {}
+        }
+        if is_finished(kind, &object["status"]) {
+            return;
+        }
+        if kind != "Secret" {
+            own.collect(object);
+            own.add_running(object);
+        }
+        if object["status"]["phase"] == "Running"
+            && object["spec"]["imagePullSecrets"] == json!([{"name": PULL_SECRET}])
+            && let Some(namespace) = object["metadata"]["namespace"].as_str()
+        {
+            let images = items(&object["spec"]["containers"]).filter_map(|it| it["image"].as_str());
+            self.secret_users
+                .entry(namespace.to_owned())
+                .or_default()
+                .extend(images.map(str::to_owned));
+        }
+        *self.kinds.entry(kind.to_owned()).or_default() |=
+            own.images.len() + own.possible_images.len() > 0;
+        self.possible_images
+            .extend(&own.possible_images - &own.images);
+        self.guesses.extend(&own.guesses - &own.images);
+        self.images.extend(own.images);
     }
 
     /// Adds the references anywhere in `value`. The JSON parser limits the depth.
@@ -288,6 +251,10 @@ mod tests {
 
     use super::*;
 
+    fn parse(text: &str) -> Result<Listing, String> {
+        crate::agent::listing_file::read(text.as_bytes())
+    }
+
     #[test]
     fn finds_pods_volumes_templates_and_running_digests() {
         let digest = format!("sha256:{}", "a".repeat(64));
@@ -308,7 +275,7 @@ mod tests {
             {"kind": "Job", "spec": {"template": pod("r/done")}, "status": {"conditions": [{"type": "Complete", "status": "True"}]}},
         ]});
         let evicted = json!({"kind": "PodList", "items": [{"spec": pod("r/evicted")["spec"], "status": {"phase": "Failed"}}]});
-        let listing = Listing::parse(&format!("{list}\n{evicted}")).unwrap();
+        let listing = parse(&format!("{list}\n{evicted}")).unwrap();
         let images = Vec::from_iter(listing.images)
             .join(" ")
             .replace(&digest, "D");
@@ -324,7 +291,7 @@ mod tests {
 
     #[test]
     fn reads_a_plain_list() {
-        let listing = Listing::parse("# prod\r\n\r\n nginx:1 \r\nr.example/a b # two\n").unwrap();
+        let listing = parse("# prod\r\n\r\n nginx:1 \r\nr.example/a b # two\n").unwrap();
         assert_eq!(
             Vec::from_iter(listing.images),
             ["b", "nginx:1", "r.example/a"]
@@ -353,7 +320,7 @@ mod tests {
             ),
             ("a\nNAME READY STATUS".to_owned(), "line 2"),
         ] {
-            let error = Listing::parse(&text).unwrap_err();
+            let error = parse(&text).unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }
@@ -361,7 +328,7 @@ mod tests {
     proptest! {
         #[test]
         fn parsing_never_panics(text in any::<String>()) {
-            let _ = (Listing::parse(&text), repository_of(&text));
+            let _ = (parse(&text), repository_of(&text));
         }
     }
 
@@ -377,7 +344,7 @@ mod tests {
             {"kind": "Secret", "stringData": {"key": "r/secret:1"}},
             {"kind": "Service", "status": "odd"},
         ]});
-        let listing = Listing::parse(&list.to_string()).unwrap();
+        let listing = parse(&list.to_string()).unwrap();
         assert_eq!(listing.ignored_kinds(), ["Secret", "Service"]);
         assert_eq!(Vec::from_iter(listing.images), ["r/build", "r/db:s1"]);
         assert_eq!(

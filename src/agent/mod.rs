@@ -5,6 +5,7 @@ pub mod api_server;
 pub mod failover;
 pub mod host;
 pub mod listing;
+pub mod listing_file;
 pub mod node_files;
 pub mod paths;
 pub mod running;

@@ -22,7 +22,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::disk_io::may_block;
-use crate::util::durability;
+use crate::util::{durability, input_file};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The environment variable that sets the initial admin password.
@@ -143,7 +143,7 @@ impl Login {
 
 /// Returns the password in `file`, or generates one and syncs it to `file` if there is none.
 pub fn initial_password(file: &Path) -> io::Result<SecretString> {
-    match std::fs::read_to_string(file) {
+    match input_file::read_to_string(file) {
         Ok(stored) if !stored.trim().is_empty() => return Ok(stored.trim().to_owned().into()),
         Ok(_) => std::fs::remove_file(file)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -16,7 +16,7 @@ const MAX_SECRET_CHARS: usize = 256;
 /// Returns the hash of the secret that an operator has stored in `file`.
 pub(crate) fn read_supplied_secret(file: &std::path::Path) -> Result<Vec<u8>, String> {
     let text = input_file::read_to_string(file).map_err(|error| error.to_string())?;
-    let secret = text.trim_start_matches('\u{feff}').trim();
+    let secret = text.trim();
     check_supplied_secret(secret).map(|()| secret_hash(secret))
 }
 

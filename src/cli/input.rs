@@ -16,18 +16,16 @@ pub fn read_optional_file(path: Option<&Path>) -> Result<Option<String>, Failure
 
 /// Reads the next line of stdin, including its line ending. `description` names it in errors.
 pub fn read_line(description: &str) -> Result<String, Failure> {
-    let mut line = String::new();
-    let read = std::io::stdin().read_line(&mut line);
-    read.map_err(|error| Failure::failed(&format!("read {description}"), &error))?;
-    Ok(line)
+    input_file::read_line(std::io::stdin().lock())
+        .map_err(|error| Failure::failed(&format!("read {description}"), &error))
 }
 
-/// Reads a file, or stdin for `-`.
-pub fn read_file_or_stdin(path: &Path, max_mib: u64) -> Result<Vec<u8>, Failure> {
-    let read = if path == Path::new("-") {
-        input_file::read_stream(std::io::stdin(), max_mib)
-    } else {
-        input_file::read_up_to(path, max_mib)
-    };
-    read.map_err(|error| Failure::file("read", path, &error))
+/// Opens a file, or stdin for `-`. The caller must limit and decode it through `input_file`.
+pub fn open_file_or_stdin(path: &Path, max_mib: u64) -> Result<Box<dyn std::io::Read>, Failure> {
+    if path == Path::new("-") {
+        return Ok(Box::new(std::io::stdin()));
+    }
+    Ok(Box::new(
+        input_file::open(path, max_mib).map_err(|error| Failure::file("read", path, &error))?,
+    ))
 }

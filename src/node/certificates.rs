@@ -18,6 +18,7 @@ use crate::net::peers::{ClusterIdentity, Identity, Peers};
 use crate::node::config::{Config, JoinMode, JoinTokenSource};
 use crate::node::error::NodeError;
 use crate::state::View;
+use crate::util::input_file;
 use crate::util::tasks::Tasks;
 use crate::util::tuning::Tuning;
 
@@ -250,7 +251,7 @@ fn read_token(source: JoinTokenSource, identity: &Identity) -> Result<JoinToken,
         // `Word` holds the token itself.
         JoinTokenSource::Word(text) => text,
         JoinTokenSource::File(path) => {
-            std::fs::read_to_string(&path).map_err(|source| FileError::Read { path, source })?
+            input_file::read_to_string(&path).map_err(|source| FileError::Read { path, source })?
         }
     };
     let token: JoinToken = text.parse()?;

@@ -21,6 +21,7 @@ use crate::model::topology::Role;
 use crate::net::certs::{FileError, JoinToken};
 use crate::node::config::{Config, JoinMode, JoinTokenSource};
 use crate::node::error::NodeError;
+use crate::util::input_file;
 
 const FIRST_NODE_ENV: &str = "ROADSTEAD_FIRST_NODE";
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -134,7 +135,7 @@ fn token_role(config: &Config) -> Result<Option<Role>, NodeError> {
     let text = match &config.join_token {
         None => return Ok(None),
         Some(JoinTokenSource::Word(token)) => token.clone(),
-        Some(JoinTokenSource::File(path)) => match std::fs::read_to_string(path) {
+        Some(JoinTokenSource::File(path)) => match input_file::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(source) => {

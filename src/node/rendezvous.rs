@@ -28,6 +28,7 @@ use crate::node::bootstrap_guard::starts_with_tls;
 use crate::node::config::{Config, Draft, Extended, JoinMode, JoinTokenSource, ListedNode};
 use crate::node::error::NodeError;
 use crate::util::disk_io::may_block;
+use crate::util::input_file;
 use crate::util::tasks::Tasks;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,7 +114,7 @@ pub(super) async fn resolve(
 pub(super) fn reread_nodes(extended: &Extended) -> Result<Vec<ListedNode>, String> {
     let mut draft = Draft::default();
     if let Some(path) = &extended.file
-        && let Ok(content) = may_block(|| std::fs::read(path))
+        && let Ok(content) = may_block(|| input_file::read(path))
         && let Some(problem) = draft.add_file(path, &content).first()
     {
         return Err(format!("waiting for a valid configuration file: {problem}"));

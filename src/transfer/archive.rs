@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::transfer::layout_writer::blob_path;
 use crate::transfer::layouts::{INDEX_FILE, NAME_ANNOTATION, TAG_ANNOTATION, find_layouts};
-use crate::util::durability;
+use crate::util::{durability, input_file};
 
 /// Adds a regular file to the archive.
 fn append(
@@ -30,7 +30,9 @@ fn append(
 /// their names so that they are unique in the archive.
 fn index_entries(layout: &Path, repository: &str) -> io::Result<Vec<Value>> {
     let read = |name: &str| {
-        io::Result::<Value>::Ok(serde_json::from_slice(&fs::read(layout.join(name))?)?)
+        io::Result::<Value>::Ok(serde_json::from_slice(&input_file::read(
+            layout.join(name),
+        )?)?)
     };
     let mut manifests = Vec::new();
     for mut entry in serde_json::from_value::<Vec<Value>>(read(INDEX_FILE)?["manifests"].take())? {

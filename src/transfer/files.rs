@@ -18,6 +18,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::blobs::{Address, Connected, connect};
 use crate::transfer::error::TransferError;
+use crate::util::input_file;
 
 pub type Bytestream = BoxStream<'static, io::Result<Bytes>>;
 
@@ -307,7 +308,8 @@ impl Files {
     /// Parses a JSON file, ignoring a byte order mark.
     pub async fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, TransferError> {
         let bytes = self.read(name).await?;
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+        let bytes =
+            &input_file::decode(&bytes).map_err(|error| self.error(name, error.to_string()))?;
         serde_json::from_slice(bytes).map_err(|error| self.error(name, error.to_string()))
     }
 

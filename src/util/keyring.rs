@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
 
 use crate::model::secret::{CIPHERTEXT_PREFIX, Secret, split_ciphertext};
+use crate::util::input_file;
 
 const MAX_FILE_BYTES: u64 = 8 << 10;
 const KEY_ID_BYTES: usize = 8;
@@ -51,11 +52,9 @@ fn read_keys(path: &Path) -> Result<Vec<(String, RandomizedNonceKey)>, String> {
     if read.map_err(|error| error.to_string())? as u64 > MAX_FILE_BYTES {
         return Err(format!("it is larger than {MAX_FILE_BYTES} bytes"));
     }
+    let bytes = input_file::decode(&bytes).map_err(|error| error.to_string())?;
     let text = str::from_utf8(&bytes).map_err(|_| "it is not UTF-8 text")?;
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .split(['\n', '\r'])
-        .map(str::trim);
+    let lines = text.split(['\n', '\r']).map(str::trim);
     let mut keys = Vec::new();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let bytes = STANDARD.decode(line).unwrap_or_default();
@@ -246,7 +245,8 @@ mod tests {
                 format!("{one}\n{}", "ab".repeat(32)).into_bytes(),
                 "key 2 is not 32 bytes",
             ),
-            (vec![0xff, 0xfe, b'a', 0], "not UTF-8"),
+            (vec![0xff, b'a'], "not UTF-8"),
+            (vec![0xff, 0xfe, b'#', 0], "no key"),
             (vec![b'#'; 9000], "larger"),
         ] {
             std::fs::write(&file, text).unwrap();

@@ -1,9 +1,9 @@
 //! Builds the client for S3, Google Cloud Storage or Azure Blob Storage from an address and the
 //! environment.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
@@ -20,6 +20,7 @@ use reqwest::Url;
 use crate::blobs::object_storage::backend::Address;
 use crate::blobs::object_storage::credentials;
 use crate::blobs::object_storage::credentials::Environment;
+use crate::util::input_file;
 
 /// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
 /// connections. Registry clients wait slightly longer.
@@ -64,7 +65,7 @@ fn client_options(address: &Address, env: &Environment, prefix: &str) -> io::Res
     // The scheme of the endpoint decides whether TLS is used.
     options = options.with_allow_http(true);
     if let Some(ca) = &address.access.ca {
-        let pem = fs::read(ca)
+        let pem = input_file::read(ca)
             .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))?;
         for certificate in Certificate::from_pem_bundle(&pem)? {
             options = options.with_root_certificate(certificate);

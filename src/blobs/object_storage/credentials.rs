@@ -7,15 +7,17 @@
 //! identity.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fs, io};
 
 use object_store::CredentialProvider;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 use tokio::time::Instant;
+
+use crate::util::input_file;
 
 /// How often the shared files are read again, to pick up rotated keys and session tokens.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -109,8 +111,9 @@ impl Profile {
 
     /// Returns the profile's section from each readable file that has one.
     fn sections(&self) -> Vec<Settings> {
-        let read =
-            |file: &SharedFile| parse_section(&fs::read_to_string(&file.path).ok()?, &self.name);
+        let read = |file: &SharedFile| {
+            parse_section(&input_file::read_to_string(&file.path).ok()?, &self.name)
+        };
         self.files.iter().filter_map(read).collect()
     }
 
@@ -142,7 +145,7 @@ impl Profile {
             )));
         }
         for SharedFile { path, is_required } in &self.files {
-            if *is_required && let Err(error) = fs::read_to_string(path) {
+            if *is_required && let Err(error) = input_file::read_to_string(path) {
                 let path = path.display();
                 return Err(invalid(format!("failed to read {path}: {error}")));
             }

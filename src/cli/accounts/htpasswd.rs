@@ -29,7 +29,7 @@ const STATUS_UNSUPPORTED_HASH: &str = "skipped: only bcrypt hashes of cost 4 to 
 
 /// Parses `name:hash` lines, tolerating a byte order mark, CRLF line endings and comments.
 fn parse_users(text: &str) -> Vec<HtpasswdEntry> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     let pairs = lines
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once(':'));
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn parses_bom_crlf_and_comments() {
         let hash = format!("$2y$05${}", "a".repeat(53));
-        let text = format!("\u{feff}ann:{hash}\r\n\r\n# old\r\nbob:$apr1$x$y\r\n");
+        let text = format!("ann:{hash}\r\n\r\n# old\r\nbob:$apr1$x$y\r\n");
         let found = parse_users(&text);
         let found: Vec<_> = found
             .iter()

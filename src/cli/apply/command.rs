@@ -1,6 +1,5 @@
 //! Runs `apply` and `dump`, and renders a plan. The server compares and applies the configuration.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -57,23 +56,12 @@ fn invalid_file(path: &Path, problems: &str) -> Failure {
     )
 }
 
-/// Decodes UTF-8, or the UTF-16 that a redirection in Windows PowerShell writes.
-fn decode_text(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let (pairs, rest) = bytes.as_chunks();
-    String::from_utf16(&Vec::from_iter(pairs.iter().copied().map(unit)))
-        .ok()
-        .filter(|_| rest.is_empty())
-}
-
 fn read(path: &Path) -> Result<File, Failure> {
-    let bytes = input::read_file_or_stdin(path, MAX_FILE_MIB)?;
-    let text = decode_text(bytes)
-        .ok_or_else(|| invalid_file(path, "the file is neither UTF-8 nor UTF-16"))?;
+    let bytes =
+        input_file::read_stream(input::open_file_or_stdin(path, MAX_FILE_MIB)?, MAX_FILE_MIB)
+            .map_err(|error| Failure::file("read", path, &error))?;
+    let text = String::from_utf8(bytes)
+        .map_err(|_| invalid_file(path, "the file is neither UTF-8 nor UTF-16"))?;
     File::parse(&text).map_err(|error| invalid_file(path, &error))
 }
 
@@ -97,9 +85,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     };
     for (name, signer) in &mut request.configuration.signers {
         if let FileContent::Path { file } = &signer.trusted_root {
-            let text = input_file::read(directory.join(file)).and_then(|bytes| {
-                decode_text(bytes).ok_or_else(|| io::Error::other("it is neither UTF-8 nor UTF-16"))
-            });
+            let text = input_file::read_to_string(directory.join(file));
             signer.trusted_root = FileContent::Text(text.map_err(|error| {
                 reject(&[ConfigurationProblem {
                     path: ["signers", name, "trusted_root"].map(str::to_owned).into(),

@@ -12,6 +12,7 @@ use crate::net::certs::{
     Authority, CertFiles, FileError, Material, PeerFiles, SubjectNames, certificate_pem,
     certificates, write_private,
 };
+use crate::util::input_file;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -72,7 +73,7 @@ pub fn issue(
         .map_err(file_failure)?
         .swap_remove(0);
     let path = ca.join("ca-key.pem");
-    let key = std::fs::read_to_string(&path).map_err(|source| {
+    let key = input_file::read_to_string(&path).map_err(|source| {
         file_failure(FileError::Read {
             path: path.clone(),
             source,

@@ -19,6 +19,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::connection::credential::Credential;
 use crate::cli::output::Failure;
+use crate::util::input_file;
 
 /// The legacy key under which Docker stores the credentials for Docker Hub.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -37,7 +38,7 @@ fn config_path() -> Option<PathBuf> {
 
 /// Parses `config.json`. A missing file counts as empty.
 fn read_config(path: &PathBuf) -> Result<Map<String, Value>, Failure> {
-    let text = match std::fs::read(path) {
+    let text = match input_file::read(path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Map::new()),
         Err(error) => return Err(Failure::file("read", path, &error)),

@@ -12,7 +12,7 @@ const PBKDF2_ROUNDS: u32 = 4096;
 ///
 /// Returns each name's hash in the format that accounts store. Skips rows with other versions.
 pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut lines = text.trim_start_matches('\u{feff}').lines();
+    let mut lines = text.lines();
     let fields = |line: &str| {
         let fields = line
             .split(',')
@@ -55,7 +55,7 @@ mod tests {
     fn parses_psql_csv_output() {
         let hash = "00112233445566778899aabbccddeeff";
         let text = format!(
-            "\u{feff}name,hash,salt,version\r\n\"library+ci\",{hash},somesalt,sha256\r\nann,{hash},salt,sha1\r\nold,{hash},salt,md5\r\n"
+            "name,hash,salt,version\r\n\"library+ci\",{hash},somesalt,sha256\r\nann,{hash},salt,sha1\r\nold,{hash},salt,md5\r\n"
         );
         let hashes = parse(&text).unwrap();
         assert_eq!(hashes.keys().collect::<Vec<_>>(), ["ann", "library+ci"]);

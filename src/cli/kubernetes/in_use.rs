@@ -7,6 +7,7 @@ use reqwest::Method;
 
 use crate::agent::api_server::{ApiServer, parse_resource};
 use crate::agent::listing::Listing;
+use crate::agent::listing_file;
 use crate::api::types::{
     MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports, RunningReport,
 };
@@ -17,7 +18,7 @@ use crate::cli::output::{Failure, Format};
 use crate::cli::{input, output};
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
-use crate::node::config::decode_text;
+use crate::util::input_file;
 use crate::util::terminal::escape_line;
 
 const PATH: &str = "/api/v1/in-use";
@@ -135,9 +136,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
 }
 
 fn read_listing(path: &Path) -> Result<Listing, Failure> {
-    let text = decode_text(&input::read_file_or_stdin(path, MAX_FILE_MIB)?)
-        .map_err(|(_, message)| message);
-    text.and_then(|text| Listing::parse(&text)).map_err(|reason| {
+    let text = input_file::decoded(input::open_file_or_stdin(path, MAX_FILE_MIB)?, MAX_FILE_MIB);
+    listing_file::read(std::io::BufReader::new(text)).map_err(|reason| {
         Failure::refused(
             format!("cannot report {}: {reason}", path.display()),
             format!("{UNCHANGED}; pass the output of `kubectl get … -o json`, or one image reference per line"),

@@ -15,6 +15,7 @@ use crate::cli::connection::Connection;
 use crate::cli::kubernetes::setup::PROVIDER_NAME;
 use crate::cli::output::Failure;
 use crate::cli::{input, output};
+use crate::util::input_file;
 
 const RESTORE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -140,7 +141,9 @@ pub async fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     }
     let mut failover = Failover::new(connection.servers()?);
     let is_probing = args.watch && args.hosts_dir.is_some() && failover.order().len() > 1;
-    let read = |path: &PathBuf| fs::read(path).map_err(|error| Failure::file("read", path, &error));
+    let read = |path: &PathBuf| {
+        input_file::read(path).map_err(|error| Failure::file("read", path, &error))
+    };
     let (mut http, mut restore_at) = (None, Instant::now());
     loop {
         let (started, previous) = (Instant::now(), failover.order());

@@ -134,7 +134,7 @@ pub(super) fn is_sync_list(path: &Path) -> bool {
 /// Parses a list of repository names, one per line. Ignores blank lines, `#` comments, surrounding
 /// whitespace and a byte order mark.
 pub(super) fn parse_repository_list(text: &str) -> Vec<String> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     let entries = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
     entries.map(str::to_owned).collect()
 }
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn repository_list_ignores_comments_and_whitespace() {
-        let text = "\u{feff}team/app\r\n\r\n# old ones\r\n  library/nginx \n";
+        let text = "team/app\r\n\r\n# old ones\r\n  library/nginx \n";
         assert_eq!(parse_repository_list(text), ["team/app", "library/nginx"]);
     }
 }

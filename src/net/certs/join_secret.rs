@@ -34,10 +34,7 @@ pub(crate) fn join_secret_material(path: &Path, region: &RegionName) -> Result<M
 
 fn derive(path: &Path, region: &RegionName) -> Result<Material, Box<dyn Error>> {
     let content = input_file::read(path)?;
-    let secret = content
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&content)
-        .trim_ascii();
+    let secret = content.trim_ascii();
     if secret.len() < MIN_SECRET_CHARS || !secret.iter().all(u8::is_ascii_graphic) {
         return Err(format!(
             "it must be one line of at least {MIN_SECRET_CHARS} random ASCII characters; generate one with `openssl rand -hex 32`"

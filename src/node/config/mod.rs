@@ -27,4 +27,3 @@ pub(crate) use values::{local_path, peer_address};
 
 pub use crate::consensus::Profile;
 pub use crate::model::access::networks::Networks;
-pub(crate) use sources::decode_text;

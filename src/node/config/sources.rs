@@ -10,6 +10,7 @@ use toml::de::{DeTable, DeValue};
 use crate::node::config::draft::{Draft, Problem, SourcedValue};
 use crate::node::config::keys;
 use crate::node::config::values::Value;
+use crate::util::input_file;
 use crate::util::terminal::non_breaking_space_hint;
 
 impl Draft {
@@ -132,31 +133,17 @@ impl Draft {
     }
 }
 
-/// Decodes UTF-8, with or without a byte-order mark, or UTF-16 with one, as Windows editors write.
-/// An error contains the line number and a message.
-pub(crate) fn decode_text(content: &[u8]) -> Result<String, (usize, String)> {
-    let invalid = |encoding: &str| format!("the file is not valid {encoding}; save it as UTF-8");
-    let decode_utf16 = |bytes: &[u8], to_unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes
-            .chunks(2)
-            .map(|pair| to_unit([pair[0], *pair.get(1).unwrap_or(&0)]))
-            .collect();
-        String::from_utf16(&units).map_err(|_| (1, invalid("UTF-16")))
-    };
-    if let Some(rest) = content.strip_prefix(&[0xff, 0xfe]) {
-        return decode_utf16(rest, u16::from_le_bytes);
-    }
-    if let Some(rest) = content.strip_prefix(&[0xfe, 0xff]) {
-        return decode_utf16(rest, u16::from_be_bytes);
-    }
-    let content = content
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(content);
-    String::from_utf8(content.to_vec()).map_err(|error| {
-        let before = &content[..error.utf8_error().valid_up_to()];
-        let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-        (line, invalid("UTF-8"))
-    })
+/// Decodes a file. An error contains the line number and a message.
+fn decode_text(content: &[u8]) -> Result<String, (usize, String)> {
+    String::from_utf8(input_file::decode(content).map_err(|error| (1, error.to_string()))?).map_err(
+        |error| {
+            let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+            (
+                before.split(|byte| *byte == b'\n').count(),
+                "the file is not valid UTF-8; save it as UTF-8".to_owned(),
+            )
+        },
+    )
 }
 
 fn unknown_section(name: &str) -> String {

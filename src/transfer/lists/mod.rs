@@ -18,13 +18,14 @@ use pass::{Entries, parse};
 use serde::de::IgnoredAny;
 
 use crate::transfer::error::TransferError;
+use crate::util::input_file;
 
 /// Detects the format of the list at `path` and returns the passes that it requires. `prefix` is
 /// prepended to every repository name at the target.
 pub fn read(path: &Path, prefix: &str) -> Result<Vec<SyncPass>, TransferError> {
-    let text = std::fs::read_to_string(path);
+    let text = input_file::read_to_string(path);
     let text = text.map_err(|error| TransferError::file(path, &error))?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = text.as_str();
     let dir = path.parent().unwrap_or(Path::new("."));
     let read = || {
         let keys = parse::<Entries<Option<IgnoredAny>>>(text)?.0;

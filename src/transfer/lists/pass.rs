@@ -13,6 +13,7 @@ use serde_saphyr::{Spanned, UserMessageFormatter};
 use crate::model::upstream::parse_address;
 use crate::transfer::reference::{Aliases, ImagePath, split_host};
 use crate::transfer::selector::{ImageSelector, Rule};
+use crate::util::input_file;
 
 const DOCKER_HUB: &str = "docker.io";
 
@@ -133,9 +134,7 @@ pub(super) fn join(prefix: &str, rest: &str) -> String {
 
 /// Reads a file that a list refers to, without its byte order mark.
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    input_file::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Validates a registry address and returns its host. Docker Hub's aliases become `docker.io`.

@@ -12,6 +12,7 @@ use crate::net::certs::write_private;
 use crate::node::backup::error::Error;
 use crate::node::backup::manifest::Snapshot;
 use crate::node::backup::snapshot::checksum;
+use crate::util::input_file;
 
 /// The file that marks a directory as the output of `recover collect`.
 pub const COLLECTED_FILE: &str = "collected.json";
@@ -68,7 +69,7 @@ pub fn load<T: DeserializeOwned>(
             next,
         )
     };
-    let text = std::fs::read(dir.join(file)).map_err(|error| invalid(error.to_string()))?;
+    let text = input_file::read(dir.join(file)).map_err(|error| invalid(error.to_string()))?;
     serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))
 }
 
