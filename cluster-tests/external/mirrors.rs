@@ -337,4 +337,14 @@ async fn podman_containerd_and_docker_use_every_url_format_with_accounts() {
     }
     pull_with(&run("upstream client containerd"), &containerd, dir, &image)
         .expect("the default falls back");
+    run("policy unset hub findings");
+    run("image block hub/app:v1 --reason INC-1 --yes");
+    pull_with(&run("upstream client containerd"), &containerd, dir, &image)
+        .expect("also from a block");
+    let text = run("image pulls hub/app:v1");
+    assert!(
+        text.lines()
+            .any(|line| line.contains("127.0.0.1") && line.contains("INC-1")),
+        "{text}"
+    );
 }

@@ -44,3 +44,12 @@ pub fn expect_success(output: &Output) -> Value {
     assert!(output.status.success(), "{}", output_text(output));
     json(output)
 }
+
+/// Runs a command whose arguments have no spaces, checks whether it succeeds, and returns all that it printed.
+#[track_caller]
+pub fn run_line(cluster: &Cluster, line: &str, is_success: bool) -> String {
+    let output = roadstead(cluster, &Vec::from_iter(line.split(' ')));
+    let text = output_text(&output);
+    assert_eq!(output.status.success(), is_success, "{line}: {text}");
+    text
+}

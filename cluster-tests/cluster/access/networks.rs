@@ -2,6 +2,7 @@
 //! them behind a proxy.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use crate::harness::client::Client;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{output_text, run_async};
 use crate::harness::issuer::Issuer;
+use crate::harness::wait::eventually;
 
 const PASSWORD: &str = "a-password-of-its-own";
 const TAGS: &str = "/v2/acme/app/tags/list";
@@ -190,6 +192,30 @@ async fn apply_limits_a_ci_identity_and_opens_a_prefix() {
     std::fs::write(&file, &dumped).unwrap();
     run(&["apply", "--yes", "-f", file.to_str().unwrap()]).await;
     assert_eq!(run(&["dump"]).await, dumped);
+
+    // The job now matches two identities, and its address drops one.
+    let mut open = identity;
+    open["from"] = json!(["127.0.4.0/24"]);
+    std::fs::write(&file, json!({"ci": {"open": open}}).to_string()).unwrap();
+    run(&["apply", "--yes", "-f", file.to_str().unwrap()]).await;
+    fetch_bearer_token(
+        &client_in(&cluster, 4).logged_in("oidc", &job),
+        "repository:acme/app:pull",
+    )
+    .await;
+    eventually(
+        "the dropped identity is audited",
+        Duration::from_secs(20),
+        || async {
+            let is_refusal = |line: &str| {
+                ["forge", "network-check", "127.0.4."]
+                    .iter()
+                    .all(|part| line.contains(part))
+            };
+            run(&["audit"]).await.lines().any(is_refusal).then_some(())
+        },
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,28 +1,22 @@
 //! How blocks affect the cache, copies, transfers and `apply`.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok};
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{output_text, roadstead};
+use crate::harness::commands::run_line;
 use crate::harness::scanner::pull;
+use crate::harness::wait::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_spreads_a_blocked_image_or_lifts_its_block_by_accident() {
     let (origin, cluster) = tokio::join!(Cluster::start(1), Cluster::start(1));
     let (admin, url) = (cluster.client(0), format!("http://{}", origin.registry(0)));
-    let run = |line: &str, is_success: bool| {
-        let output = roadstead(&cluster, &Vec::from_iter(line.split(' ')));
-        assert_eq!(
-            output.status.success(),
-            is_success,
-            "{}",
-            output_text(&output)
-        );
-        output_text(&output)
-    };
+    let run = |line: &str, is_success| run_line(&cluster, line, is_success);
     let apply = async |blocks: Value| {
         call(
             &admin,
@@ -113,4 +107,128 @@ async fn nothing_spreads_a_blocked_image_or_lifts_its_block_by_accident() {
         assert_eq!(apply(blocks).await.0, status);
         assert_eq!(pull(&admin, "team/app", "part").await.0, pulled);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfers_skip_a_blocked_image_and_deliver_its_fix() {
+    let (main, edge) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let [bad, fixed, part] = ["bad", "fixed", "part"].map(Image::small);
+    let (client, export) = (
+        main.client(0),
+        format!("export http://{}", edge.registry(0)),
+    );
+    let block = |cluster, image: &Image, reason| {
+        run_line(
+            cluster,
+            &format!("image block {} --reason {reason} --yes", image.digest),
+            true,
+        )
+    };
+    client.push("app", "v1", &bad).await.unwrap();
+    run_line(&main, &export, true);
+    block(&edge, &bad, "INC-1");
+    client.push("app", "v1", &fixed).await.unwrap();
+    run_line(&main, &format!("{export} --overwrite"), true);
+    edge.client(0).pull("app", "v1", &fixed).await.unwrap();
+
+    for (tag, image) in [
+        ("old", &bad),
+        (&part.digest.to_string(), &part),
+        ("v1", &Image::index(&[("amd64", &part)])),
+    ] {
+        client.push("app", tag, image).await.unwrap();
+    }
+    run_line(&edge, &format!("image unblock {}", bad.digest), true);
+    block(&main, &bad, "INC-2");
+    block(&edge, &part, "INC-3");
+    for (cluster, line) in [
+        (&edge, format!("import http://{}", main.registry(0))),
+        (&main, export),
+    ] {
+        let text = run_line(cluster, &format!("{line} --overwrite -o json"), true);
+        assert!(
+            text.contains("INC-2") && text.contains("INC-3"),
+            "{line}: {text}"
+        );
+        edge.client(0).pull("app", "v1", &fixed).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_name_of_an_image_finds_its_pulls_and_each_gap_is_named() {
+    let mut cluster = Cluster::start(3).await;
+    let (client, image) = (cluster.client(0), Image::small("bad"));
+    let (digest, id) = (&image.digest, &image.blobs[0].0);
+    client.push("a/app", "v1", &image).await.unwrap();
+    let pulls = async |name: &str| client.json(&format!("/api/v1/pulls/{name}")).await.unwrap();
+    assert!(run_line(&cluster, "image pulls a/app:v1", true).contains("no successful pull"));
+    assert!(
+        run_line(&cluster, &format!("image pulls {}", image.blobs[1].0), true)
+            .contains("no stored image")
+    );
+    client.pull("a/app", "v1", &image).await.unwrap();
+    assert!(
+        run_line(
+            &cluster,
+            &format!("image block {id} --reason INC-1 --yes"),
+            true
+        )
+        .contains("a/app:v1")
+    );
+    assert_eq!(pull(&client, "a/app", "v1").await.0, 403);
+    for name in [
+        id.to_string(),
+        id.hex()[..12].to_owned(),
+        format!("docker-pullable://registry.example.com/a/app@{digest}"),
+        "localhost:5000/a/app:v1".to_owned(),
+    ] {
+        let found: Value = serde_json::from_str(&run_line(
+            &cluster,
+            &format!("image pulls {name} -o json"),
+            true,
+        ))
+        .unwrap();
+        assert_eq!(
+            json!([
+                found["pulls"][0]["count"],
+                found["refused"][0]["count"],
+                found["gaps"]
+            ]),
+            json!([1, 1, []]),
+            "{name}"
+        );
+        assert!(found["refused"][0]["reason"].to_string().contains("INC-1"));
+    }
+
+    cluster.partition(2);
+    let file = cluster.dir().join("blocks.json");
+    std::fs::write(
+        &file,
+        json!({"blocks": {Image::small("other").digest.to_string(): {"reason": "INC-2"}}})
+            .to_string(),
+    )
+    .unwrap();
+    for _attempt in 0..2 {
+        let text = run_line(
+            &cluster,
+            &format!("apply --yes -f {}", file.display()),
+            false,
+        );
+        assert!(text.contains("r3 did not confirm"), "{text}");
+    }
+    assert_eq!(
+        cluster.client(2).json("/api/v1/blocks").await.unwrap()["isolated_region"],
+        "r3"
+    );
+    cluster.kill(2);
+    run_line(&cluster, "region remove r3 --force", true);
+    eventually(
+        "the removed region is a gap",
+        Duration::from_secs(60),
+        || async {
+            let gaps = pulls("a/app").await["gaps"].to_string();
+            (gaps.contains("r3") && gaps.contains("was removed")).then_some(())
+        },
+    )
+    .await;
 }

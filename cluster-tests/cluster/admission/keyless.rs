@@ -117,6 +117,14 @@ async fn each_format_is_served_and_each_mismatch_has_its_reason() {
     admin.push("team/app", "v1", &image).await.unwrap();
     key.sign_by_tag(&admin, &image).await;
     expect(&admin, "team/app", "not signed").await;
+    let (attested, tag) = (
+        "team/attested",
+        format!("sha256-{}.att", image.digest.hex()),
+    );
+    for (tag, image) in [("v1", &image), (&tag, &Image::small("attestation"))] {
+        admin.push(attested, tag, image).await.unwrap();
+    }
+    expect(&admin, attested, "`.att` tag are not read").await;
     for prefix in ["team", "team/tag"] {
         put_policy(&admin, prefix, json!({"signed-by": key.key})).await;
     }

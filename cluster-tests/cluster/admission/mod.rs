@@ -2,6 +2,7 @@
 
 mod badges;
 mod blocks;
+mod freezes;
 mod keyless;
 mod pull_policies;
 pub mod scan_queue;

@@ -36,6 +36,8 @@ async fn vulnerability_blocks_pull_in_every_region() {
         status == StatusCode::FORBIDDEN && body.contains("has not been scanned yet"),
         "{body}"
     );
+    // Scans continue during a freeze.
+    put_policy(&admin, "acme", json!({"frozen": "true"})).await;
     let scanner =
         json!({"url": adapter.url, "registry": format!("http://{}", cluster.registry(1))});
     expect_ok(call(&admin, Method::PUT, "/api/v1/scanners/trivy", &scanner).await);

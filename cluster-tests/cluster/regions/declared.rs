@@ -209,7 +209,7 @@ async fn commands_refuse_or_correct_input_of_the_wrong_kind() {
     fleet.write(
         "hooks",
         &format!(
-            "webhooks: {{ci: {{url: 'http://{}', prefix: 'team/*'}}}}",
+            "webhooks: {{ci: {{url: 'http://{}/?token=hidden', prefix: 'team/*'}}}}",
             fleet.ports[0].ops
         ),
     );
@@ -221,4 +221,9 @@ async fn commands_refuse_or_correct_input_of_the_wrong_kind() {
         .await;
     let list = output_text(&fleet.run_as(TOKEN, 0, "webhook list -o json").await);
     assert!(list.contains("\"team\""), "{list}");
+    let table = output_text(&fleet.run_as(TOKEN, 0, "webhook list").await);
+    assert!(
+        table.contains("/...") && !table.contains("hidden"),
+        "{table}"
+    );
 }

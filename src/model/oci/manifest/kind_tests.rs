@@ -100,7 +100,8 @@ fn checksum_of_zero_makes_a_tar_header_only_if_it_is_a_number() {
 fn real_signatures_and_sboms_are_attachments() {
     let notation = "application/vnd.cncf.notary.signature";
     let indented = format!("{{{}\"a\": 1}}", " ".repeat(600));
-    let attachments: [(Blob, Blob); 5] = [
+    let attachments: [(Blob, Blob); 6] = [
+        ((EMPTY, b"{}"), ("spdx+json", TEXT)),
         ((IMAGE_CONFIG, ROOTFS), (COSIGN, TEXT)),
         ((notation, b"{}"), ("application/cose", b"\xd2\x84")),
         ((EMPTY, b"{}"), ("application/vnd.cyclonedx+xml", b"<bom/>")),
