@@ -47,6 +47,9 @@ pub struct NodeSetup {
     pub servers: BTreeSet<String>,
     /// The probed addresses that image references name.
     pub hosts: BTreeSet<String>,
+    /// Those of `hosts` for which the nodes do not try `servers`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unlisted: BTreeSet<String>,
     /// The hosts of other registries for which the nodes try `servers` first.
     pub mirrors: BTreeSet<String>,
     /// The reporter's address, which stands in for those of the nodes. The registry sets it.
@@ -155,11 +158,12 @@ impl Consumer {
                 };
                 // A pull tries every server, but only the host of its own image.
                 let host = among(&nodes.hosts).into_iter().min();
-                among(&nodes.servers)
+                let listed = among(&nodes.servers)
                     .into_iter()
                     .chain(host)
                     .max()
-                    .unwrap_or(Reach::Unknown)
+                    .unwrap_or(Reach::Unknown);
+                among(&nodes.unlisted).into_iter().fold(listed, Reach::min)
             }
         }
     }
@@ -241,6 +245,9 @@ fn a_fallback_counts_only_if_the_nodes_use_it() {
         });
         assert_eq!(prod.fallback(&up), expected, "{servers}, {hosts}");
     }
+    let mut unlisted = prod.clone();
+    unlisted.nodes.as_mut().unwrap().unlisted = set("r1");
+    assert_eq!(unlisted.fallback(&up), Reach::None);
     for (stops_pulls, expected) in [(false, Reach::Direct), (true, Reach::None)] {
         prod.nodes.as_mut().unwrap().pull_secrets = vec![SecretProblem {
             namespace: String::new(),

@@ -250,7 +250,9 @@ async fn report(
         }
         let plan = result.as_mut().ok().and_then(|change| change.probe.take());
         // A node's socket is no path of a Kubernetes cluster.
-        if let Some(plan) = plan.filter(|_| connection.data_dir.is_none()) {
+        if connection.data_dir.is_none()
+            && (plan.is_some() || result.as_ref().is_ok_and(|change| change.accepts_running))
+        {
             let check = async {
                 let prober = client
                     .clone()
@@ -259,7 +261,7 @@ async fn report(
                 paths::check(
                     &prober,
                     &hosts,
-                    &plan,
+                    plan.as_ref(),
                     nodes.clone(),
                     &receiver,
                     &format!("{path}/paths"),

@@ -170,8 +170,11 @@ impl NodeArgs {
             .filter(|_| fails_over)
             .cloned()
             .collect();
+        // The chart configures the nodes only for `hosts`.
+        let is_unlisted = |url: &&String| fails_over && !hosts.is_empty() && !hosts.contains(url);
         Some(NodeSetup {
             servers,
+            unlisted: named.iter().filter(is_unlisted).cloned().collect(),
             hosts: named,
             mirrors: self.mirror.iter().cloned().collect(),
             address: None,

@@ -12,18 +12,19 @@ use crate::model::consumer::{NodeSetup, ProbePlan};
 use crate::util::terminal::escape_line;
 
 /// Probes every server of `prober`, and sends the results through `receiver`. The `hosts` among them
-/// are shared names.
+/// are shared names. Without a plan, this withdraws the earlier results.
 pub async fn check(
     prober: &Client,
     hosts: &[String],
-    plan: &ProbePlan,
+    plan: Option<&ProbePlan>,
     nodes: Option<NodeSetup>,
     receiver: &Client,
     path: &str,
 ) -> Result<(), Failure> {
     let remotes = prober.registries()?;
     let pairs = prober.servers().iter().zip(&remotes);
-    let mut probes = join_all(pairs.map(|(address, remote)| probe(address, remote, plan))).await;
+    let mut probes =
+        join_all(pairs.filter_map(|(address, remote)| Some(probe(address, remote, plan?)))).await;
     for probe in &mut probes {
         probe.shared |= hosts.contains(&probe.address);
         if let Some(error) = &probe.error {
@@ -40,7 +41,7 @@ pub async fn check(
         .map(drop)
 }
 
-/// Returns the servers, with those that hang last, because a report waits for minutes.
+/// Sorts the servers that do not respond to the end, because a report would wait minutes for each.
 pub async fn responsive_first(client: &Client) -> Vec<&String> {
     let anonymous = client.clone().with_credential(Credential::None);
     let hangs = async |server| {

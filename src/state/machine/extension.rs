@@ -54,7 +54,7 @@ pub(crate) enum Extension {
     RecordPaths {
         name: String,
         reporter: String,
-        paths: PathRecord,
+        paths: Box<PathRecord>,
     },
     /// Changes the running images of the report `name`, if `reporter` still owns it. `removed` has their IDs.
     UpdateRunning {

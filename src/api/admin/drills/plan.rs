@@ -245,7 +245,7 @@ fn consumer_check(inputs: &StatusInputs, region: &str, force: bool) -> DrillChec
             description,
             false,
             format!(
-                "{reason}; repair the addresses that `roadstead in-use list` shows, or pass `--force`"
+                "{reason}; fix the problems that `roadstead in-use list` shows, or pass `--force`"
             ),
         ),
         _ if warnings.is_empty() => check(description, true, ""),

@@ -134,7 +134,9 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
     };
     let fallback = consumer.fallback(&serving.regions(nodes));
     let cause = match &consumer.nodes {
-        _ if consumer.probes.is_empty() => Some("no recent probe; check the reporter"),
+        _ if consumer.probes.is_empty() => {
+            Some("no recent probe; check that the reporter runs, and may pull its images")
+        }
         None => Some(
             "it is unknown whether the nodes fail over and their pull secrets work; that needs cluster version 16, and the agent chart of release 0.6.0 or `--node-failover`",
         ),
@@ -149,11 +151,13 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             it.namespace, it.problem
         )
     });
+    let unlisted = consumer.nodes.iter().flat_map(|it| &it.unlisted).map(|url| format!("images that name {url} do not fail over; add that name to `hosts` in the agent chart"));
     ConsumerPaths {
         warnings: cause
             .map(str::to_owned)
             .into_iter()
             .chain(secrets)
+            .chain(unlisted)
             .collect(),
         regions: nodes
             .iter()

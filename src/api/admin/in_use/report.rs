@@ -333,7 +333,7 @@ async fn replace_paths(
     let command = Extension::RecordPaths {
         name: name.clone(),
         reporter,
-        paths,
+        paths: Box::new(paths),
     };
     let detail = format!("addresses probed: {}", probes.len());
     caller

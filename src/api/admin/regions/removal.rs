@@ -53,7 +53,7 @@ pub(super) async fn plan_removal(
         Some(Obstacle::Outage(reason, "repair the link first"))
     } else if let Some(reason) = inputs.consumers_cut_off_by(name).filter(|_| !force) {
         let remedy = format!(
-            "repair the addresses that `roadstead in-use list` shows, or run `roadstead region drain {name} --wait` and then pass `--force`"
+            "fix the problems that `roadstead in-use list` shows, or run `roadstead region drain {name} --wait` and then pass `--force`"
         );
         Some(Obstacle::Outage(
             format!("{reason}; {remedy}"),
