@@ -62,6 +62,7 @@ async fn a_freeze_refuses_every_change_and_nothing_else() {
     assert!(run("status --check", true).contains("frozen"));
     assert!(run("dump", true).contains("frozen"));
     run("selftest", true);
-    run("policy unset * frozen", true);
+    assert!(run("policy set team keep=v1", true).contains("frozen images are not counted"));
+    assert!(run("policy unset * frozen", true).contains("retention resumes"));
     run("tag rollback team/app:v1 --to 1", true);
 }

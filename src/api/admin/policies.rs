@@ -444,6 +444,10 @@ async fn describe_change(
     {
         own.warnings
             .push(format!("{prefix} stays frozen, because {shorter} is"));
+    } else if changes.frozen == Some(false)
+        && after.policies()?.iter().any(|(_, it)| it.keep.is_some())
+    {
+        own.warnings.push(format!("retention resumes in an hour; see what it deletes with `roadstead retention plan '{prefix}'`"));
     }
     Ok(PolicyChange {
         prefix: prefix.to_string(),

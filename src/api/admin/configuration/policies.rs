@@ -236,6 +236,11 @@ impl Kind for PolicySpec {
         Ok(((settings, networks, is_frozen), steps))
     }
 
+    fn dependents(view: &View, prefix: &str) -> io::Result<Option<String>> {
+        Ok((view.frozen_by(prefix)? == Some(prefix))
+            .then(|| "the freeze is not removed; lift it with `frozen: false`".to_owned()))
+    }
+
     fn remove(_: &Context, prefix: String, (_, networks, _): &Stored) -> io::Result<Vec<Step>> {
         let rule = networks
             .as_ref()
