@@ -159,7 +159,10 @@ async fn every_name_of_an_image_finds_its_pulls_and_each_gap_is_named() {
     let mut cluster = Cluster::start(3).await;
     let (client, image) = (cluster.client(0), Image::small("bad"));
     let (digest, id) = (&image.digest, &image.blobs[0].0);
+    let block = format!("image block {id} --reason INC-1 --yes");
+    assert!(run_line(&cluster, &block, true).contains("no stored image has"));
     client.push("a/app", "v1", &image).await.unwrap();
+    assert!(run_line(&cluster, "image blocks", false).contains("still served"));
     let pulls = async |name: &str| client.json(&format!("/api/v1/pulls/{name}")).await.unwrap();
     assert!(run_line(&cluster, "image pulls a/app:v1", true).contains("no successful pull"));
     assert!(
@@ -167,15 +170,9 @@ async fn every_name_of_an_image_finds_its_pulls_and_each_gap_is_named() {
             .contains("no stored image")
     );
     client.pull("a/app", "v1", &image).await.unwrap();
-    assert!(
-        run_line(
-            &cluster,
-            &format!("image block {id} --reason INC-1 --yes"),
-            true
-        )
-        .contains("a/app:v1")
-    );
+    assert!(run_line(&cluster, &block, true).contains("a/app:v1"));
     assert_eq!(pull(&client, "a/app", "v1").await.0, 403);
+    assert!(!run_line(&cluster, &block.replace("INC-1", "INC-9"), true).contains("undo"));
     for name in [
         id.to_string(),
         id.hex()[..12].to_owned(),

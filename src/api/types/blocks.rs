@@ -22,6 +22,9 @@ pub(crate) struct Block {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Blocks {
+    /// The blocked digests that have turned out to be image IDs, and whose images are still served.
+    #[serde(default)]
+    pub ineffective: Vec<String>,
     /// Newest first.
     pub blocks: Vec<Block>,
     /// The responding region, if no leader confirms its state.
@@ -47,6 +50,9 @@ pub(crate) struct BlockPreview {
 /// A block that was placed or lifted.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BlockChange {
+    /// The manifests whose blocks changed. They differ from `digest` if that is an image ID.
+    #[serde(default)]
+    pub manifests: Option<Vec<String>>,
     pub digest: String,
     /// The regions that did not confirm the change. They apply it when they reconnect.
     pub pending_regions: BTreeSet<String>,

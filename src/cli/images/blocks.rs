@@ -87,15 +87,15 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
                 return Ok(());
             }
             let change = place(client, &path(&preview.digest), &NewBlock { reason }).await?;
-            format.show(&change, |BlockChange { digest, .. }| format!(
-                "blocked {digest}\nthe block does not reach running containers, node caches, peer mirrors, edge sites, or clients \
-                 that fall back to an upstream\nundo: roadstead image unblock {digest}\n"
-            ))?;
+            let is_stored = !preview.images.is_empty();
+            format.show(&change, |change| render_block(change, is_stored))?;
             change.pending_regions
         }
         Command::Unblock { image } => {
             let change: BlockChange = client.call(Method::DELETE, &path(&image)).await?;
-            format.show(&change, |it| format!("lifted the block of {}\n", it.digest))?;
+            format.show(&change, |it| {
+                format!("lifted the block of {}\n", changed(it).join(", "))
+            })?;
             change.pending_regions
         }
         Command::Blocks => {
@@ -143,6 +143,13 @@ fn pending_in(list: Blocks) -> Result<BTreeSet<String>, Failure> {
             ),
             "ask another region with `--server`",
         )),
+        None if !list.ineffective.is_empty() => Err(Failure::other(
+            format!(
+                "these blocks name an image ID that was unknown at the time, so the images are still served: {}",
+                list.ineffective.join(", ")
+            ),
+            "repeat `roadstead image block` for each",
+        )),
         None => Ok(list.pending_regions),
     }
 }
@@ -158,6 +165,30 @@ fn require_none(pending_regions: BTreeSet<String>) -> Result<(), Failure> {
         ),
         "reconnect or stop these regions, because clients try the next one after a refusal; check again with `roadstead image blocks`",
     ))
+}
+
+/// An earlier release does not list the manifests.
+fn changed(change: &BlockChange) -> &[String] {
+    change
+        .manifests
+        .as_deref()
+        .unwrap_or(std::slice::from_ref(&change.digest))
+}
+
+fn render_block(change: &BlockChange, is_stored: bool) -> String {
+    let scope = if is_stored {
+        ""
+    } else {
+        " as a manifest digest, which no stored image has"
+    };
+    let mut text = format!("blocked {}{scope}\n", change.digest);
+    text += "the block does not reach running containers, node caches, peer mirrors, edge sites, or clients that fall back to an upstream\n";
+    text.extend(
+        changed(change)
+            .iter()
+            .map(|digest| format!("undo: roadstead image unblock {digest}\n")),
+    );
+    text
 }
 
 fn render_preview(preview: &BlockPreview) -> String {

@@ -124,6 +124,7 @@ async fn list(State(api): State<Api>) -> ApiResult<Blocks> {
         None => pending_regions(&api).await?,
     };
     Ok(Json(Blocks {
+        ineffective: api.walk(View::ineffective_blocks).await?,
         blocks,
         isolated_region,
         pending_regions,
@@ -161,9 +162,14 @@ async fn open(api: &Api, caller: &Caller, digest: &Digest) -> Result<Edit<BlockS
         .await?
 }
 
-async fn confirm_change(api: &Api, digest: &Digest) -> Result<BlockChange, ApiError> {
+async fn confirm_change(
+    api: &Api,
+    digest: &Digest,
+    manifests: Vec<String>,
+) -> Result<BlockChange, ApiError> {
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     Ok(BlockChange {
+        manifests: Some(manifests),
         digest: digest.to_string(),
         pending_regions: pending_regions(api).await?,
     })
@@ -176,15 +182,20 @@ async fn block(
     Body(request): Body<NewBlock>,
 ) -> ApiResult<BlockChange> {
     let (digest, manifests) = digests_of(&api, &caller, path).await?;
+    let mut changed = Vec::new();
     for manifest in &manifests {
         let mut edit = open(&api, &caller, manifest).await?;
+        if *manifest != digest && edit.old.is_some() {
+            continue;
+        }
+        changed.push(manifest.to_string());
         edit.spec.reason.clone_from(&request.reason);
         let checked = edit
             .check(&api, "see `roadstead image block --help`")
             .await?;
         checked.commit(&api, &caller, &request.reason).await?;
     }
-    confirm_change(&api, &digest).await.map(Json)
+    confirm_change(&api, &digest, changed).await.map(Json)
 }
 
 async fn unblock(
@@ -195,9 +206,13 @@ async fn unblock(
     let (digest, mut manifests) = digests_of(&api, &caller, path).await?;
     // An earlier release stored a block under an image ID.
     manifests.insert(digest.clone());
-    let mut edits = Vec::new();
+    let (mut edits, mut changed) = (Vec::new(), Vec::new());
     for manifest in &manifests {
-        edits.extend(Some(open(&api, &caller, manifest).await?).filter(|edit| edit.old.is_some()));
+        let edit = open(&api, &caller, manifest).await?;
+        if edit.old.is_some() {
+            edits.push(edit);
+            changed.push(manifest.to_string());
+        }
     }
     let other_block = || {
         manifests
@@ -218,7 +233,7 @@ async fn unblock(
     for edit in edits {
         edit.remove(&api, &caller).await?;
     }
-    let change = confirm_change(&api, &digest).await?;
+    let change = confirm_change(&api, &digest, changed).await?;
     respond(
         change,
         Vec::from_iter(

@@ -56,6 +56,20 @@ impl View {
         blocks.collect()
     }
 
+    /// Returns the blocks of image IDs that were unknown at the time, unless their manifests are blocked too.
+    pub(crate) fn ineffective_blocks(&self) -> io::Result<Vec<String>> {
+        let mut found = Vec::new();
+        for (id, _) in self.blocks()? {
+            for manifest in self.manifests_with_config(&keys::valid(id.parse().ok())?)? {
+                if self.manifest_block(&manifest)?.is_none() {
+                    found.push(id);
+                    break;
+                }
+            }
+        }
+        Ok(found)
+    }
+
     pub(crate) fn block(&self, digest: &Digest) -> io::Result<Option<BlockRecord>> {
         self.dry_run(|apply| apply.block(digest))
     }
