@@ -100,7 +100,7 @@ impl Listing {
     pub fn ignored_kinds(&self) -> Vec<&str> {
         self.kinds
             .iter()
-            .filter(|(_, has_images)| !**has_images)
+            .filter(|(kind, has_images)| !**has_images && *kind != "Node")
             .map(|(kind, _)| kind.as_str())
             .collect()
     }

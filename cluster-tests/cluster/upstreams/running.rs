@@ -52,9 +52,9 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
             format!("{host}/{}@{}", name.split(':').next().unwrap(), it.digest)
         });
         let container = json!({"name": "c", "image": format!("{host}/{name}"), "imageID": id});
-        json!({"kind": "Pod", "spec": {"containers": [container]}, "status": {"containerStatuses": [container]}})
+        json!({"kind": "Pod", "spec": {"nodeName": "n", "containers": [container]}, "status": {"containerStatuses": [container]}})
     };
-    let pods = [
+    let mut pods = vec![
         pod("a/app:moved", Some(&old)),
         pod("a/app:deleted", Some(&old)),
         pod(&format!("a/app:unused@{}", old.digest), Some(&old)),
@@ -95,6 +95,15 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
     shows("in-use list", "anonymous-from").await;
     shows("in-use list", "0 of 6").await;
     put_policy(&admin, "up", json!({"anonymous-from": "127.0.0.0/8"})).await;
+    shows("in-use list", "include the nodes").await;
+    pods.push(json!({"kind": "Node", "metadata": {"name": "n"}, "status": {"nodeInfo": {"operatingSystem": "linux", "architecture": "amd64"}}}));
+    std::fs::write(
+        cluster.dir().join("pods"),
+        json!({"items": pods}).to_string(),
+    )
+    .unwrap();
+    let report = format!("in-use report prod -f pods --node-failover true --mirror {host}");
+    cli(&reporter, &report);
     shows("in-use list", "4 of 6").await;
     shows("status", "1 running image(s) could not be cached").await;
     shows("risk --lose-upstream up", "a/gone:v1").await;
@@ -133,6 +142,13 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
         &format!("image block {} --reason test --yes", old.digest),
     );
     shows("in-use list", "2 of 6").await;
+    cli(&root, "robot ungrant reporter up/a/*");
+    eventually("the failed fetch is no longer wanted", TIMEOUT, || async {
+        (!cli(&root, "status").contains("could not be cached")).then_some(())
+    })
+    .await;
+    cli(&root, "upstream remove up");
+    shows("in-use list", "0 of 6").await;
     cli(&root, "in-use remove prod --yes");
     expect_ok(
         call(

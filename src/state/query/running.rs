@@ -3,7 +3,8 @@
 use std::io;
 
 use crate::db::decode::decode_json;
-use crate::model::oci::{Digest, ImageName, children_of};
+use crate::model::access::Rights;
+use crate::model::oci::{Digest, ImageName, RepositoryName, children_of};
 use crate::model::running::{RunningCache, RunningRecord};
 use crate::model::upstream::{Upstream, owner};
 use crate::state::keys;
@@ -59,8 +60,35 @@ impl View {
         Ok(!manifests.is_empty())
     }
 
-    /// Returns the images that `upstream` is to cache, each with the name of its report. An overdue report
-    /// may be that of a reporter who has lost its permissions.
+    /// Returns whether the account that sent a report can no longer pull from `repository`.
+    pub(crate) fn is_reporter_denied(
+        &self,
+        reporter: &str,
+        repository: &RepositoryName,
+        now_ms: u64,
+    ) -> io::Result<bool> {
+        // A node's socket and a registry without authentication report under these names.
+        if matches!(reporter, "local" | "anonymous")
+            || self.policy(&repository.into())?.public.value
+        {
+            return Ok(false);
+        }
+        let account = reporter
+            .parse()
+            .ok()
+            .map(|name| self.account(&name))
+            .transpose()?
+            .flatten();
+        Ok(match account.filter(|it| !it.is_expired(now_ms)) {
+            Some(account) => !self
+                .granted(&account)?
+                .rights_to(repository, now_ms)
+                .has(Rights::PULL),
+            None => true,
+        })
+    }
+
+    /// Returns the images that `upstream` is to cache, each with the name of its report.
     pub(crate) fn running_from(
         &self,
         upstream: &Upstream,
@@ -71,20 +99,21 @@ impl View {
             return Ok(found);
         }
         let upstreams = self.upstreams()?;
-        let is_allowed = |name: ImageName| {
+        let is_allowed = |name: &ImageName| {
             owner(&upstreams, &name.repository).is_some_and(|it| it.name == upstream.name)
                 && upstream
                     .remote_name(&name.repository)
                     .is_some_and(|remote| upstream.allows(remote))
         };
-        for (name, _) in self
+        for (name, report) in self
             .in_use_reports()?
             .iter()
             .filter(|(_, report)| !is_overdue(report, now_ms))
         {
             for record in self.running_images(name)? {
                 if (record.image.has_run || record.digest().is_some())
-                    && record.name().is_some_and(is_allowed)
+                    && let Some(image) = record.name().filter(is_allowed)
+                    && !self.is_reporter_denied(&report.reporter, &image.repository, now_ms)?
                 {
                     found.push((name.clone(), record));
                 }

@@ -34,25 +34,43 @@ impl Assessor {
     pub fn assess(&self) -> io::Result<Vec<Assessed>> {
         let (view, upstreams, mut all) = (&self.view, self.view.upstreams()?, Vec::new());
         for record in view.running_images(&self.consumer.name)? {
-            let (name, host, mut to_admit) = (record.name(), &record.host, None);
+            let (host, mut to_admit) = (&record.host, None);
+            // The upstream may have been removed or changed since the report.
+            let name = record.name().filter(|name| {
+                record.is_own
+                    || owner(&upstreams, &name.repository).is_some_and(|it| it.serves_host(host))
+            });
             let upstream = match &name {
                 Some(name) => owner(&upstreams, &name.repository),
                 None => upstreams.iter().find(|it| it.serves_host(host)),
             };
             let gap = match name {
-_ if record.image.is_bootstrap => Some("Roadstead or the Pod sandbox needs it to start".to_owned()),
-None if record.is_own || upstream.is_some() => Some("at the last report, its reporter could not pull it here; grant pull and report on its prefix".to_owned()),
-// The command is meant to be pasted, and a Pod's author chooses the host.
-None => Some(match parse_address(host) {
-Ok((_, host)) => format!("no upstream; run: roadstead upstream add {} {host} --cache-running", host.replace(['.', ':', '[', ']'], "-").trim_matches('-')),
-Err(_) => "its host is invalid".to_owned(),
-}),
-Some(name) => {
-let gap = self.storage_gap(&record, &name, upstream)?.or(self.access_gap(&record, &name)?);
-to_admit = view.resolve_image(&name)?.filter(|_| gap.is_none()).map(|digest| (name, digest));
-gap
-}
-};
+                _ if record.image.is_bootstrap => {
+                    Some("Roadstead or the Pod sandbox needs it to start".to_owned())
+                }
+                None if record.is_own || upstream.is_some() => Some(
+                    "waiting for a report from an account with pull and report on its prefix"
+                        .to_owned(),
+                ),
+                // The command is meant to be pasted, and a Pod's author chooses the host.
+                None => Some(match parse_address(host) {
+                    Ok((_, host)) => format!(
+                        "no upstream; run: roadstead upstream add {} {host} --cache-running",
+                        host.replace(['.', ':', '[', ']'], "-").trim_matches('-')
+                    ),
+                    Err(_) => "its host is invalid".to_owned(),
+                }),
+                Some(name) => {
+                    let gap = self
+                        .storage_gap(&record, &name, upstream)?
+                        .or(self.access_gap(&record, &name)?);
+                    to_admit = view
+                        .resolve_image(&name)?
+                        .filter(|_| gap.is_none())
+                        .map(|digest| (name, digest));
+                    gap
+                }
+            };
             all.push(Assessed {
                 upstream: upstream.map(|it| it.name.clone()),
                 record,
@@ -100,8 +118,18 @@ gap
                 _ if !record.image.has_run && record.digest().is_none() => {
                     "the container may have started from another image; restart its Pod".to_owned()
                 }
-                _ => "waiting to be fetched".to_owned(),
+                _ => "waiting to be fetched, if its reporter may still pull it".to_owned(),
             }));
+        }
+        if known.is_empty() && !view.is_stored_for(name, &[])? {
+            return Ok(Some("only some platforms are stored, and its own is unknown; include the nodes in the listing".to_owned()));
+        }
+        for platform in &known {
+            if !view.is_stored_for(name, std::slice::from_ref(platform))? {
+                return Ok(Some(format!(
+                    "it runs on {platform}, which the image now lacks"
+                )));
+            }
         }
         for manifest in view.manifests_to_run(name, platforms)?.unwrap_or_default() {
             for blob in view.blobs_for_pull(&name.repository, &manifest)? {
