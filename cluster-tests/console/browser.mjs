@@ -49,7 +49,7 @@ export async function login(page, name, password) {
   await page.getByLabel('Username', { exact: true }).fill(name);
   await page.getByLabel('Password').fill(password);
   await page.getByRole('button', { name: 'Log in' }).click();
-  await page.getByRole('navigation').waitFor();
+  await page.getByRole('navigation', { name: 'Main' }).waitFor();
 }
 
 /** Waits until no dialog is in the page. A closed dialog loses its role a frame before its text is removed. */

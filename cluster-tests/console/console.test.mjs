@@ -155,7 +155,7 @@ test('people sign in with the account of their company, and make an access key',
   await accessible(eva.page);
   await link.click();
   await eva.page.getByRole('button', { name: 'Continue' }).click();
-  await eva.page.getByRole('navigation').waitFor();
+  await eva.page.getByRole('navigation', { name: 'Main' }).waitFor();
   await eva.page.getByText('eva', { exact: true }).first().waitFor();
   // The other site was the provider, and no page of ours asked it anything.
   assert.deepEqual(eva.complaints.filter(told => !told.startsWith(`it asked ${provider.url}`)), []);
@@ -373,6 +373,8 @@ test('whoever may do less sees less', async () => {
   await page.getByRole('link', { name: 'Images' }).click();
   await row('Repositories', 'shop/payments').waitFor();
   assert.equal(await page.getByText('data/reports').count(), 0);
+  await page.getByRole('link', { name: 'Administration' }).click();
+  await page.getByRole('link', { name: 'Access', exact: true }).waitFor();
   assert.equal(await page.getByRole('link', { name: 'Audit' }).count(), 0);
   for (const path of PAGES) {
     await go(path);

@@ -40,7 +40,7 @@ function Repositories({ me }) {
     ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
     ['Manifests', row => number(row.manifests), 'number'],
   ];
-  return html`<h1>Images</h1>
+  return html`<h1>Repositories</h1>
     <form role="search" onSubmit=${event => event.preventDefault()}><label>Search by repository, tag, digest or CVE
       <input type="search" value=${typed} onInput=${event => setTyped(event.target.value)} placeholder="web:v1.4, sha256:4f2a or CVE-2021-44228" /></label></form>
     <${Answer} of=${found} what="repositories">${() => found.rows.length

@@ -6,8 +6,8 @@ import { Failure, Loading, withCode } from './ui.js';
 import { counted } from './words.js';
 
 const PAGES = {
-  regions: ['Regions', () => import('./regions.js')],
-  images: ['Images', () => import('./images.js')],
+  regions: ['Overview', () => import('./regions.js')],
+  images: ['Repositories', () => import('./images.js')],
   image: [null, () => import('./image.js')],
   risk: ['Risk', () => import('./risk.js'), 'admin'],
   drills: ['Drills', () => import('./drills.js')],
@@ -19,6 +19,11 @@ const PAGES = {
   webhooks: ['Webhooks', () => import('./webhooks.js'), 'admin'],
   access: ['Access', () => import('./access.js')],
   audit: ['Audit', () => import('./audit.js'), 'auditor'],
+};
+const GROUPS = {
+  Cluster: ['regions', 'risk', 'drills', 'storage'],
+  Images: ['images', 'usage', 'upstreams', 'replication'],
+  Administration: ['policies', 'access', 'webhooks', 'audit'],
 };
 const MOST_EVENTS = 200;
 
@@ -163,8 +168,8 @@ function Console({ me, reloadMe }) {
   const live = useLive('/status', 2000);
   const events = useEvents(live.data);
   const isAdmin = me.administers.includes('*');
-  const shown = Object.entries(PAGES).filter(([, page]) => page[0] && mayOpen(page, me));
   const current = route.name === 'image' ? 'images' : route.name;
+  const group = Object.values(GROUPS).find(names => names.includes(current));
   const logout = async () => {
     await call('DELETE', '/session').catch(() => {});
     reloadMe();
@@ -176,11 +181,13 @@ function Console({ me, reloadMe }) {
   return html`<a class="skip" href="#main" onClick=${toMain}>Skip to content</a>
     <header>
       <a class="brand" href="#/regions"><img src="/console/icon.svg" alt="" width="26" height="26" /> Roadstead</a>
-      <nav aria-label="Main">${shown.map(([name, [title]]) => html`
-        <a href="#/${name}" aria-current=${name === current ? 'page' : undefined}>${title}</a>`)}</nav>
+      <nav aria-label="Main">${Object.entries(GROUPS).map(([title, names]) => html`
+        <a href="#/${names[0]}" aria-current=${names === group ? 'true' : undefined}>${title}</a>`)}</nav>
       <div class="me">${me.kind ? html`<span>${me.name}</span> <button onClick=${logout}>Log out</button>`
         : html`<span class="quiet">Authentication disabled</span>`}</div>
     </header>
+    <nav class="tabs" aria-label="Section">${group.filter(name => mayOpen(PAGES[name], me)).map(name => html`
+      <a href="#/${name}" aria-current=${name === current ? 'page' : undefined}>${PAGES[name][0]}</a>`)}</nav>
     <${Warnings} />
     ${live.problem && html`<${Failure} problem=${{ message: live.problem.message,
       next: `${live.problem.next ?? ''} Last updated at ${new Date(live.at ?? Date.now()).toLocaleTimeString()}.` }} />`}
