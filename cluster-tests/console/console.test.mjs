@@ -128,6 +128,14 @@ for (const [way, options] of Object.entries(WAYS)) {
   });
 }
 
+test('the overview needs no scrolling', async () => {
+  await page.setViewportSize({ width: 1280, height: 800 });
+  for (const part of [page.getByText('No Kubernetes cluster'), page.getByText('% used'), ...REGIONS.map(name => row('Regions', name))]) {
+    const { y, height } = await part.boundingBox();
+    assert.ok(y + height <= 800, `${part} ends at ${y + height}`);
+  }
+});
+
 test('a wrong password says what to do, and the right one lasts until the logout', async () => {
   await button('Log out').click();
   await page.getByLabel('Username').fill('admin');

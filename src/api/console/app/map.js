@@ -43,9 +43,9 @@ export const displayState = region => hasStalledDisk(region) ? 'stalled' : regio
 export const relaysBetween = (status, from, to) => status.broken_links?.find(link => link.from === from && link.to === to)?.relays ?? [];
 
 /// Places for texts beside what is drawn already; null where there is none.
-function fitter(unit) {
+function fitter(unit, [left, top, width, height]) {
   const taken = [];
-  const overlaps = ([x, y, w, h]) => x < 0 || y < 0 || x + w > size[0] || y + h > size[1] ||
+  const overlaps = ([x, y, w, h]) => x < left || y < top || x + w > left + width || y + h > top + height ||
     taken.some(([a, b, c, d]) => x < a + c && a < x + w && y < b + d && b < y + h);
   const take = box => taken.push(box);
   const fit = (boxes, must) => {
@@ -56,18 +56,30 @@ function fitter(unit) {
   return { take, fit, width: text => text.length * 6.6 * unit };
 }
 
+const HEIGHT_PX = 220, MARGIN_PX = 55;
+/** The coastlines are too coarse for a closer view. */
+const MIN_UNIT = 0.25;
+
+/** Returns the map units per pixel, and the view box that shows all `points`, or else the world. */
+function crop(points, width) {
+  const ranges = [0, 1].map(axis => points.length ? points.map(point => point[axis]) : [0, size[axis]]).map(all => [Math.min(...all), Math.max(...all)]);
+  const pixels = [width, HEIGHT_PX], margins = points.length ? 2 * MARGIN_PX : 0;
+  const unit = Math.max(MIN_UNIT, ...ranges.map(([min, max], axis) => (max - min) / Math.max(pixels[axis] - margins, 1)));
+  return [unit, [...ranges.map(([min, max], axis) => (min + max - pixels[axis] * unit) / 2), ...pixels.map(count => count * unit)]];
+}
+
 export function WorldMap({ status, rates }) {
   const figure = useRef();
-  const [unit, setUnit] = useState(1);
+  const [width, setWidth] = useState(size[0]);
   useEffect(() => {
     // Texts keep their size however small the map is.
-    const watch = new ResizeObserver(([{ contentRect }]) => setUnit(size[0] / Math.max(contentRect.width, 1)));
+    const watch = new ResizeObserver(([{ contentRect }]) => setWidth(contentRect.width));
     watch.observe(figure.current);
     return () => watch.disconnect();
   }, []);
   const placed = status.regions.filter(region => region.place);
   const at = Object.fromEntries(placed.map(region => [region.name, project(region.place)]));
-  const text = fitter(unit);
+  const [unit, view] = crop(Object.values(at), width), text = fitter(unit, view);
   for (const [x, y] of Object.values(at)) text.take([x - 8 * unit, y - 8 * unit, 16 * unit, 16 * unit]);
   const labels = placed.map(region => {
     const [x, y] = at[region.name], second = said(region, status.leader);
@@ -92,7 +104,7 @@ export function WorldMap({ status, rates }) {
       flows: moving[0] > 0 ? 'flows' : moving[1] > 0 ? 'flows back' : '' };
   });
   return html`<figure ref=${figure} class="map">
-    <svg viewBox="0 0 ${size[0]} ${size[1]}" role="group" aria-label="Region map. The table below contains the same data.">
+    <svg viewBox=${view.join(' ')} height=${HEIGHT_PX} role="group" aria-label="Region map. The table below contains the same data.">
       <path class="land" d=${land} />
       ${edges.map(edge => html`<path key=${edge.key} class="edge ${edge.isRelayed ? 'relayed' : edge.isCut ? 'cut' : ''}" d=${edge.d} />
         ${edge.flows && html`<path class="edge ${edge.flows}" d=${edge.d} />`}

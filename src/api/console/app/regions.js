@@ -4,6 +4,7 @@ import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { useAttention } from './attention.js';
 import { WorldMap, displayState, hasFailingBucket, hasStalledDisk, relaysBetween, said } from './map.js';
+import { Outlook } from './outlook.js';
 import { Action, Bar, Command, Failure, Loading, State, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number } from './words.js';
 
@@ -81,7 +82,7 @@ function Regions({ status, events, isAdmin, again }) {
     ['Version', region => region.version],
   ];
   return html`<${Health} status=${status} isAdmin=${isAdmin} />
-    <${WorldMap} status=${status} rates=${rates} />
+    <div class="overview"><${WorldMap} status=${status} rates=${rates} /><${Outlook} status=${status} isAdmin=${isAdmin} /></div>
     <div class="title"><h2>Regions</h2>${isAdmin && html`<${AddRegion} done=${again} />`}</div>
     <${Table} of="Regions" columns=${columns} rows=${status.regions} id=${region => region.name} />
     <${Command} text="roadstead status">CLI equivalent:<//>

@@ -1,0 +1,35 @@
+// Summarizes for the overview what is about to expire or fill up, and the coverage of each Kubernetes cluster.
+
+import { html } from './vendor/preact-htm.js';
+import { useLive } from './api.js';
+import { Answer } from './ui.js';
+import { bytes, counted } from './words.js';
+
+/**
+ * @import { Report } from './in-use.js'
+ * @typedef {{ name: string, disk_free: number, disk_total: ?number }} Region
+ */
+
+const COVERAGE_INTERVAL_MS = 60_000;
+
+/** @param {{ reports: Report[] }} response */
+const coverageLines = ({ reports }) => reports.length ? reports.map(({ name, coverage }) => html`
+  <div><a href="#/risk">${name}</a>: ${coverage ? `${coverage.covered} of ${coverage.total} running images survive` : 'unknown'}</div>`)
+  : 'No Kubernetes cluster reports its images';
+
+/** @param {Region[]} regions */
+function fullest(regions) {
+  const known = regions.flatMap(({ name, disk_free: free, disk_total: total }) => total ? [{ name, free, used: 1 - free / total }] : []);
+  const [first] = known.sort((a, b) => b.used - a.used);
+  return first ? `${first.name}: ${Math.round(100 * first.used)}% used, ${bytes(first.free)} free` : 'Unknown';
+}
+
+/** @param {{ status: { regions: Region[], expiries?: unknown[] }, isAdmin: boolean }} props */
+export function Outlook({ status: { regions, expiries }, isAdmin }) {
+  const reports = useLive(isAdmin && '/in-use', COVERAGE_INTERVAL_MS);
+  return html`<dl class="facts outlook">
+    <div><dt>About to expire</dt><dd>${!expiries ? 'Unknown' : expiries.length ? `${counted(expiries.length, 'item')}; see the warnings`
+      : isAdmin ? 'Nothing' : 'No certificate'}</dd></div>
+    <div><dt>Fullest disk</dt><dd>${fullest(regions)}</dd></div>
+    ${isAdmin && html`<div><dt>Coverage if a registry fails</dt><dd><${Answer} of=${reports} what="coverage">${coverageLines}<//></dd></div>`}</dl>`;
+}
