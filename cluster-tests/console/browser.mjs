@@ -62,3 +62,10 @@ export async function accessible(page) {
   const told = violations.map(({ id, help, nodes }) => `${id}: ${help}\n${nodes.map(node => `  ${node.html}\n  ${node.failureSummary}`).join('\n')}`);
   assert.equal(told.join('\n'), '');
 }
+
+/** Opens the first actions menu in `within`, once the previous dialog has closed. */
+export async function openMenu(page, within = page) {
+  await dialogClosed(page);
+  await within.getByRole('button', { name: /^Actions for/ }).first().click();
+  await within.getByRole('button', { name: /^Actions for/, expanded: true }).waitFor();
+}

@@ -6,7 +6,7 @@ import { mkdir } from 'node:fs/promises';
 import { after, afterEach, before, beforeEach, test } from 'node:test';
 import { promisify } from 'node:util';
 import { adminTests } from './admin.mjs';
-import { accessible, dialogClosed, login, open, visitor } from './browser.mjs';
+import { accessible, dialogClosed, login, open, openMenu, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
 import { imageTests } from './images.mjs';
 import { Provider } from './provider.mjs';
@@ -115,6 +115,7 @@ for (const [way, options] of Object.entries(WAYS)) {
     // Other tests check these dialogs at the default size.
     for (const [name, [path, label, prepare]] of PICTURES || way === 'phone' ? Object.entries(DIALOGS) : []) {
       await seen.page.goto(`${cluster.url()}/#/${path}`);
+      if (path.startsWith('image')) await openMenu(seen.page, seen.page.locator(`main[data-page="${path}"]`));
       await button(label, seen.page.locator(`main[data-page="${path}"]`)).first().click();
       const dialog = seen.page.getByRole('dialog');
       await dialog.waitFor();
@@ -344,6 +345,7 @@ test('what dies with a region is found, and brought to another', async () => {
   await accessible(page);
   await image.click();
   await page.getByText('In use in prod').waitFor();
+  await openMenu(page);
   await button('Delete tag …').click();
   await page.getByRole('dialog').getByText('This is in use in prod').waitFor();
   await page.keyboard.press('Escape');
@@ -526,7 +528,7 @@ test('a drain that stops pushes shows its warning until the region is resumed', 
   await cluster.api('POST', '/regions/us-east/drain', {});
   await go('regions/ap-south');
   await act('Drain …');
-  const warning = page.getByRole('alert').filter({ hasText: 'pushes require 2 data regions' });
+  const warning = page.getByRole('alert').filter({ hasText: /pushes to \*.* would stop/ });
   await warning.waitFor();
   await act('Resume');
   await warning.waitFor({ state: 'detached' });

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { generateKeyPairSync, sign } from 'node:crypto';
 import { test } from 'node:test';
-import { accessible, login } from './browser.mjs';
+import { accessible, login, openMenu } from './browser.mjs';
 import { until } from './cluster.mjs';
 
 const MANIFEST = 'application/vnd.oci.image.manifest.v1+json';
@@ -102,7 +102,7 @@ export function imageTests({ current, go, row, button, act }) {
       const [v1, dev] = ['v1', 'dev'].map(tag => tagRow('gallery/guarded', tag));
       await showsBadges(v1, ['signed', 'immutable', 'held']);
       await showsBadges(dev, ['blocked', 'unsigned']);
-      assert.deepEqual([await button('Delete …', v1).count(), await button('Delete …', dev).count()], [0, 1]);
+      assert.deepEqual([await v1.getByText('Delete …').count(), await dev.getByText('Delete …').count()], [0, 1]);
       await accessible(page);
       await open('image/gallery/guarded:v1');
       await showsBadges(page.locator('.badges'), ['signed', 'immutable', 'held']);
@@ -133,6 +133,7 @@ export function imageTests({ current, go, row, button, act }) {
       await editResponses(page, '**/api/v1/copy', copied => copied.warnings.push('a <b>warning</b>'));
       const pending = { status: 503, json: { error: { code: 'STILL_FETCHING', message: 'the copy is not finished' } } };
       await page.route('**/api/v1/copy', route => route.fulfill(pending), { times: 2 });
+      await openMenu(page);
       const dialog = await act('Promote …', { 'Destination repository': promoted, 'Destination tag': 'stable' });
       await dialog.getByRole('link', { name: `${promoted}:stable` }).waitFor();
       await button('Close').click();
@@ -141,9 +142,11 @@ export function imageTests({ current, go, row, button, act }) {
       assert.equal((await cluster.api('GET', `/contents/${promoted}:stable`)).digest, image.digest);
 
       // Deleting the only tag empties the repository, whose recycle bin must stay reachable.
+      await openMenu(page);
       await button('Delete …').click();
       await dialog.getByText('This deletes 1 tag and 1 manifest').waitFor();
       await button('Cancel').click();
+      await openMenu(page);
       await act('Delete …');
       await page.getByText(`roadstead undelete ${name}:v1`).waitFor();
       await page.reload();
@@ -152,6 +155,7 @@ export function imageTests({ current, go, row, button, act }) {
 
       // A tag that is pushed after the preview must not be deleted unseen.
       await open(`image/${name}:v1`);
+      await openMenu(page);
       await button('Delete image …').click();
       await dialog.getByText('This deletes 1 tag and 1 manifest').waitFor();
       const manifest = await (await cluster.ask('GET', `/v2/${name}/manifests/v1`, undefined, { accept: MANIFEST })).json();
@@ -159,6 +163,7 @@ export function imageTests({ current, go, row, button, act }) {
       await dialog.locator('button.main').click();
       await dialog.getByRole('alert').getByText('changed after the preview').waitFor();
       await button('Cancel').click();
+      await openMenu(page);
       await act('Delete image …');
       await assert.rejects(cluster.api('GET', `/contents/${name}:v2`), /404/);
       await act('Undo …');
@@ -174,11 +179,14 @@ export function imageTests({ current, go, row, button, act }) {
     await page.setViewportSize({ width: 390, height: 800 });
     await open('images/gallery/cosign');
     const v1 = tagRow('gallery/cosign', 'v1');
+    await openMenu(page);
     for (const element of [v1.locator('time').first(), button('Promote …'), button('Delete …')]) {
       const { x, width } = await element.boundingBox();
       assert.ok(x + width <= 390);
     }
     await v1.getByRole('link', { name: 'signature' }).click();
+    await button('Actions for this signature').waitFor();
+    await openMenu(page);
     await button('Delete signature …').waitFor();
     assert.equal(await button('Promote …').count(), 0);
     await open('image/gallery/cosign:v1');
@@ -219,15 +227,38 @@ export function imageTests({ current, go, row, button, act }) {
     await table.getByText('<b>zlib</b>').waitFor();
   });
 
+  testAs('admin', 'the actions menu works with the keyboard', async page => {
+    const reaches = async (key, label) => {
+      await page.keyboard.press(key);
+      await page.locator(':focus').getByText(label, { exact: true }).waitFor();
+    };
+    await open('image/gallery/guarded:dev');
+    for (const opensDialog of [false, true]) {
+      await button('Actions for').press('Enter');
+      await reaches('ArrowDown', 'Promote …');
+      await reaches('Tab', 'Delete tag …');
+      await accessible(page);
+      if (opensDialog) {
+        await page.keyboard.press('Enter');
+        await page.getByRole('dialog').waitFor();
+      }
+      await reaches('Escape', 'Actions');
+      await button('Promote …').waitFor({ state: 'hidden' });
+    }
+  });
+
   testAs('admin', 'a legal hold is placed and released', async (page, cluster) => {
     await cluster.image('gallery/evidence', { tag: 'v1', size: 100 });
     const year = new Date().getUTCFullYear() + 1;
     await open('image/gallery/evidence:v1');
+    await openMenu(page);
     await act('Place hold …', { 'Last day': `${year}-12-31` });
+    await openMenu(page);
     await page.getByText(`Held through ${year}-12-31 (UTC) by admin.`).waitFor();
     const { holds } = await cluster.api('GET', '/holds');
     assert.equal(holds.find(hold => hold.repository === 'gallery/evidence').until_ms, Date.UTC(year + 1, 0));
     await act('Release hold …', { 'Type release': 'release' });
+    await openMenu(page);
     await button('Delete image …').waitFor();
   });
 
@@ -235,7 +266,7 @@ export function imageTests({ current, go, row, button, act }) {
     for (const [path, heading] of [['images/gallery/guarded', 'Last pull'], ['image/gallery/guarded:dev', 'Event']]) {
       await open(path);
       await page.getByRole('columnheader', { name: heading }).waitFor();
-      assert.equal(await button(/…$/).count(), 0);
+      assert.equal(await button(/…$|^Actions/).count(), 0);
     }
     await go('usage');
     await page.getByRole('region', { name: 'Recycle bin' }).getByText('gallery/binned:v1').waitFor();
@@ -270,6 +301,7 @@ export function imageTests({ current, go, row, button, act }) {
     await page.getByText('1 pull in 30 days').waitFor();
     await open('image/incident/app:v1');
     await page.getByRole('region', { name: 'Pulls', exact: true }).getByText('admin').waitFor();
+    await openMenu(page);
     await button('Block image …').click();
     const dialog = page.getByRole('dialog');
     await dialog.getByText('incident/app:v1').waitFor();

@@ -35,7 +35,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "badges.js" "deletion.js" "helm.js" "pager.js" "promote.js" "tags.js"
     "attention.js" "password.js" "permissions.js" "retention.js"
     "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-value.js" "replication.js" "search.js"
-    "blocks.js" "outlook.js" "pulls.js"
+    "blocks.js" "menu.js" "outlook.js" "pulls.js"
     "vendor/preact-htm.js"
 };
 

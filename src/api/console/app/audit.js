@@ -3,10 +3,12 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { Answer, Command, Table } from './ui.js';
-import { counted } from './words.js';
+import { counted, shortened } from './words.js';
 
 const SINCE = { 'Last hour': 3600, 'Last 24 hours': 86400, 'Last 7 days': 604800, 'Last 30 days': 2592000 };
 const MOST = 500;
+
+const brief = text => text && html`<span title=${text}>${shortened(text)}</span>`;
 
 export default function AuditPage({ isAdmin }) {
   const [since, setSince] = useState(86400);
@@ -14,8 +16,8 @@ export default function AuditPage({ isAdmin }) {
   const live = useLive(`/audit?since_seconds=${since}`, 10000);
   const columns = [
     ['Time', event => html`<time datetime=${event.at}>${new Date(event.at).toLocaleString()}</time>`, 'narrow'],
-    ['User', event => event.subject ? `${event.who} (${event.subject})` : event.who], ['Source', event => event.from ?? '–'], ['Action', event => event.action], ['Target', event => event.target, 'wrap'],
-    ['Outcome', event => event.outcome === 'done' ? 'done' : html`<strong>${event.outcome}</strong>`], ['Details', event => event.detail, 'wrap'],
+    ['User', event => event.subject ? `${event.who} (${event.subject})` : event.who], ['Source', event => event.from ?? '–'], ['Action', event => event.action], ['Target', event => brief(event.target), 'wrap'],
+    ['Outcome', event => event.outcome === 'done' ? 'done' : html`<strong>${event.outcome}</strong>`], ['Details', event => brief(event.detail), 'wrap'],
   ];
   return html`<h1>Audit log</h1>
     <form class="row" onSubmit=${event => event.preventDefault()}>

@@ -5,7 +5,7 @@ import { call } from './api.js';
 import { clusterNames } from './in-use.js';
 import { Pager } from './pager.js';
 import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js';
-import { counted, duration, list, short } from './words.js';
+import { counted, duration, list, short, shortened } from './words.js';
 
 /**
  * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number,
@@ -19,9 +19,6 @@ import { counted, duration, list, short } from './words.js';
  */
 
 const MAX_LISTED_ITEMS = 10;
-
-/** @param {string} name */
-const shortName = name => name.replace(/(?<=@).*/, short);
 
 /** @param {{name: string, preview: Preview, setPreview: (preview: Preview) => void}} props */
 function Consequences({ name, preview: { report, problem }, setPreview }) {
@@ -58,7 +55,7 @@ export function Delete({ name, label, kind, done }) {
     done({ name, report: await call('POST', '/deletions', { name, plan: preview.report?.plan }) });
     return null;
   };
-  return html`<${Action} label=${label} title="Delete ${shortName(name)}" danger command="roadstead image delete ${name}"
+  return html`<${Action} label=${label} title="Delete ${shortened(name)}" danger command="roadstead image delete ${name}"
     typed=${preview.report?.permanent ? 'delete' : undefined} ready=${() => Boolean(preview.report)} run=${run}>
     ${kind && html`<p class="warning">This ${kind} is attached to an image. <strong>Deleting it may block pulls of that image</strong>, for
       ${' '}example if a policy or an admission controller requires it.</p>`}
@@ -89,7 +86,7 @@ export function Restore({ label, request, others = [], done }) {
     ]);
     return null;
   };
-  return html`<${Action} label=${label} title="Restore ${shortName(request.name)}" command=${command} run=${run}>
+  return html`<${Action} label=${label} title="Restore ${shortened(request.name)}" command=${command} run=${run}>
     <p>The image is restored in all regions, including its platforms and signatures.</p>
     ${others.length > 0 && html`<fieldset class="choice stacked"><legend>Also restore its other tags</legend>
       ${others.map(name => html`<label><input type="checkbox" name=${name} /> ${name}</label>`)}</fieldset>`}<//>`;
@@ -126,12 +123,12 @@ export function useDeletion(reload) {
     const { name, report } = last.deletion;
     // Without `since`, restoring a digest could also restore tags that were deleted earlier.
     const request = name.includes('@') ? { name, since: report.since } : { name };
-    notice = html`<${Notice} key="deleted ${name}"><p>Deleted <strong>${shortName(name)}</strong>${report.permanent && ' permanently'}.</p>
+    notice = html`<${Notice} key="deleted ${name}"><p>Deleted <strong>${shortened(name)}</strong>${report.permanent && ' permanently'}.</p>
       ${!report.permanent && html`
         ${last.canUndo && html`<${Restore} label="Undo …" request=${request} done=${onRestored.bind(null, name)} />`}
         <${Command} text=${undeleteCommand(request)}>${last.canUndo ? 'CLI equivalent:' : 'A user who may push and delete can undo this:'}<//>`}<//>`;
   } else if (last.restored) {
-    notice = html`<${Notice} key="restored ${last.restored}"><p>Restored <strong>${shortName(last.restored)}</strong>.</p>
+    notice = html`<${Notice} key="restored ${last.restored}"><p>Restored <strong>${shortened(last.restored)}</strong>.</p>
       ${last.warnings?.map(warning => html`<p class="warning">${warning}</p>`)}<//>`;
   }
   return { notice, isDeleted: Boolean(last.deletion), onDeleted, onRestored };

@@ -12,10 +12,12 @@ import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
 import { Hold } from './holds.js';
 import { clusterNames } from './in-use.js';
+import { Menu } from './menu.js';
 import { Promote, mayPromote } from './promote.js';
 import { Pulls } from './pulls.js';
+import { Visibility } from './tags.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
-import { bytes, counted, list, short } from './words.js';
+import { bytes, counted, list, short, shortened } from './words.js';
 
 const PULLS = {
   Docker: name => `docker pull ${name}`,
@@ -25,7 +27,7 @@ const PULLS = {
 
 function Pull({ name, me }) {
   const [tool, setTool] = useState('Docker');
-  return html`<section><h2>Pull command</h2>
+  return html`<section><h2 class="hidden">Pull command</h2>
     <fieldset class="choice"><legend class="hidden">Client</legend>${Object.keys(PULLS).map(one => html`
       <label><input type="radio" name="tool" checked=${one === tool} onChange=${() => setTool(one)} /> ${one}</label>`)}</fieldset>
     <${Command} text=${PULLS[tool](`${location.host}/${name}`)} />
@@ -116,12 +118,12 @@ function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   const { repository, digest, allowed, badges } = image;
   const canDelete = allowed?.delete && !badges?.immutable && !badges?.held;
   const done = deletion => onDeleted(deletion, allowed);
-  return html`<div class="buttons left">
+  return html`<${Menu} of="this ${attachment?.kind ?? 'image'}">
     ${mayPromote(me) && !attachment && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
     ${canDelete && tag && html`<${Delete} label="Delete tag …" name="${repository}:${tag}" kind=${attachment?.kind} done=${done} />`}
     ${canDelete && html`<${Delete} label="Delete ${attachment?.kind ?? 'image'} …" name="${repository}@${digest}" kind=${attachment?.kind} done=${done} />`}
     ${!attachment && me.administers.includes('*') && html`<${BlockImage} digest=${digest} done=${reload} />`}
-    ${!attachment && html`<${Hold} repository=${repository} digest=${digest} me=${me} done=${reload} />`}</div>`;
+    ${!attachment && html`<${Hold} repository=${repository} digest=${digest} me=${me} done=${reload} />`}<//>`;
 }
 
 export default function ImagePage({ rest: name, me }) {
@@ -131,16 +133,19 @@ export default function ImagePage({ rest: name, me }) {
   // Deleting an attachment leaves the image on the page, so it has its own notice.
   const attached = useDeletion(contents.again);
   const repository = name.split(/[:@]/)[0];
+  const access = useLive(`/repositories/${named(repository)}?limit=1`);
   const tag = name.includes('@') ? undefined : name.split(':')[1];
   const attachment = contents.data && attachmentOf(contents.data.manifest, tag);
-  return html`<p><a href="#/images/${repository}">← ${repository}</a></p><h1>${name}</h1>${notice}
+  return html`<p><a href="#/images/${repository}">← ${repository}</a></p>
+    <div class="title"><h1>${shortened(name)}</h1>${!isDeleted && contents.data && html`
+      <${Actions} image=${contents.data} tag=${tag} attachment=${attachment} me=${me} onDeleted=${onDeleted} reload=${contents.again} />`}</div>${notice}
     ${!isDeleted && html`<${Answer} of=${contents} what=${name}>${told => html`
+      ${access.data && html`<${Visibility} page=${access.data} />`}
+      ${isChart(told.manifest) ? html`<${HelmCommands} repository=${repository} digest=${told.digest} tag=${tag} />`
+        : !attachment && html`<${Pull} name=${name} me=${me} />`}
       <p class="quiet"><code class="step">${told.digest}</code></p>
       ${attachment ? html`<p><${AttachedTo} repository=${repository} attachment=${attachment} /></p>`
         : html`<${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />`}
-      <${Actions} image=${told} tag=${tag} attachment=${attachment} me=${me} onDeleted=${onDeleted} reload=${contents.again} />
-      ${isChart(told.manifest) ? html`<${HelmCommands} repository=${repository} digest=${told.digest} tag=${tag} />`
-        : !attachment && html`<${Pull} name=${name} me=${me} />`}
       <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
       <${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} isAttachment=${Boolean(attachment)} />

@@ -1,10 +1,11 @@
 // The page of one repository: its tags, with search and sorting, and its recycle bin.
 
-import { html, useEffect, useState } from './vendor/preact-htm.js';
+import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { named } from './api.js';
 import { AttachedTo, parseAttachedTag } from './attachments.js';
 import { Badges, LastPull } from './badges.js';
 import { Delete, RecycleBin, useDeletion } from './deletion.js';
+import { Menu } from './menu.js';
 import { Pager, usePage } from './pager.js';
 import { Promote, mayPromote } from './promote.js';
 import { usePullCounts } from './pulls.js';
@@ -66,22 +67,39 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   /** @param {import('./deletion.js').Deletion} deletion */
   const deleted = deletion => onDeleted(deletion, allowed);
   if (allowed?.delete || mayPromote(me)) {
-    columns.push(['Actions', row => html`<div>
-      ${mayPromote(me) && !row.attachment && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}${' '}
+    columns.push(['Actions', row => html`<${Menu} of=${row.tag}>
+      ${mayPromote(me) && !row.attachment && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}
       ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
-        <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}</div>`]);
+        <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}<//>`]);
   }
   return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />${pulls.note}`;
 }
 
-/** @param {{name: string, page: TagPage}} props */
-function PullAccess({ name, page }) {
-  const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag;
+/** @param {{page: TagPage}} props */
+export function Visibility({ page }) {
   const rule = page.is_public ? 'Anyone can pull without logging in.'
     : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
-  return html`${page.is_public !== undefined && html`<p><span class="badge">${page.is_public ? 'Public' : 'Private'}</span> ${rule}</p>`}
-    ${page.is_frozen && html`<p><span class="badge">Frozen</span> Pushes and deletions are refused.</p>`}
-    ${tag && html`<${Command} text="docker pull ${location.host}/${name}:${tag}" />`}`;
+  return html`${page.is_public !== undefined && html`<p>${visibilityBadge(page.is_public)} ${rule}</p>`}
+    ${page.is_frozen && html`<p><span class="badge">Frozen</span> Pushes and deletions are refused.</p>`}`;
+}
+
+/** @param {boolean} isPublic */
+export const visibilityBadge = isPublic => html`<span class=${isPublic ? 'badge ill' : 'badge'}>${isPublic ? 'Public' : 'Private'}</span>`;
+
+/**
+ * Keeps the last page while a search loads or matches nothing, so that the search box does not move.
+ * @param {{name: string, latest?: TagPage, isSearching: boolean}} props
+ */
+function Summary({ name, latest, isSearching }) {
+  const kept = useRef(latest);
+  if (latest && !isSearching) kept.current = latest;
+  const page = kept.current;
+  if (!page) return null;
+  const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag;
+  return html`${page.description && html`<p>${page.description}</p>`}<${Visibility} page=${page} />
+    ${tag && html`<${Command} text="docker pull ${location.host}/${name}:${tag}" />`}
+    <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
+      ${' '}The last pull of each image is accurate to a day.</p>`;
 }
 
 /** @param {{name: string, me: import('./promote.js').Me}} props */
@@ -104,6 +122,7 @@ export function Repository({ name, me }) {
   const empty = tags.previous || tags.next ? 'No tags on this page.'
     : search ? html`No tags match <strong>${search}</strong>.` : 'This repository has no tags.';
   return html`<p><a href="#/images">← All repositories</a></p><h1>${name}</h1>${notice}
+    ${!isMissing && html`<${Summary} name=${name} latest=${tags.data} isSearching=${Boolean(search)} />`}
     <form class="row" role="search" onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>
       <label>Search tags<input type="search" value=${typed}
         onInput=${(/** @type {FieldEvent} */ event) => setTyped(event.currentTarget.value)} /></label>
@@ -111,10 +130,6 @@ export function Repository({ name, me }) {
         ${Object.entries(ORDERS).map(([value, label]) => html`<option value=${value}>${label}</option>`)}</select></label></form>
     ${isEmptied ? html`<p>This repository has no images.</p>` : html`
       <${Answer} of=${isMissing ? { problem: tags.problem } : tags} what=${name}>${(/** @type {TagPage} */ page) => html`
-        ${page.description && html`<p>${page.description}</p>`}
-        <${PullAccess} name=${name} page=${page} />
-        <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
-          ${' '}The last pull of each image is accurate to a day.</p>
         ${page.tags.length ? html`<${Tags} name=${name} page=${page} me=${me} reload=${tags.again} onDeleted=${onDeleted} />`
           : html`<p>${empty}</p>`}`}<//>
       <${Pager} page=${tags} of="tags" />`}

@@ -9,3 +9,4 @@ export function list(names: string[]): string;
 export function shellWord(text: string): string;
 export function short(digest: string): string;
 export function commandOf(kind: string): string;
+export function shortened(text: string): string;

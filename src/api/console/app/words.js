@@ -32,6 +32,8 @@ export const list = names => new Intl.ListFormat('en').format(names);
 /** Quotes `text` so that a shell reads it as one word. */
 export const shellWord = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 export const short = digest => digest.slice(0, digest.indexOf(':') + 13);
+/** Shortens every digest in `text`. */
+export const shortened = text => text.replace(/sha\d+:[0-9a-f]{64,}/g, short);
 
 /** Returns the CLI command that manages a kind of account. */
 export const commandOf = kind => ({ token: 'robot', key: 'access-key' })[kind] ?? kind;
