@@ -112,7 +112,7 @@ export function imageTests({ current, go, row, button, act }) {
       await page.getByText('Pulls are denied:').waitFor();
 
       // The cluster tests cover scans and the reporting of pulls, which take long.
-      await editResponses(page, '**/api/v1/repositories/gallery/chart?limit=*', ({ tags: [tag] }) => {
+      await editResponses(page, '**/api/v1/repositories/gallery/chart?limit=50*', ({ tags: [tag] }) => {
         tag.badges.severity = 'high';
         tag.pulled_at_ms = Date.now() - 3 * 86_400_000;
       });
@@ -291,6 +291,10 @@ export function imageTests({ current, go, row, button, act }) {
     }
     await cluster.api('PUT', '/policies/gallery/closed', { visibility: 'public' });
     await page.getByText('Public', { exact: true }).waitFor({ timeout: 30_000 });
+    await cluster.image('gallery/open/nested', { tag: 'v1', size: 100 });
+    await go('images');
+    assert.match(await row('Repositories', 'gallery/closed').innerText(), /Public[^]*\s1\s+[\d.]+ (Ki)?B$/);
+    assert.match(await row('Repositories', 'gallery/open').innerText(), /\s1\s+–$/);
   });
 
   testAs('admin', 'a pulled image is blocked and unblocked', async (page, cluster) => {

@@ -12,7 +12,7 @@ use crate::api::admin::call::{
 use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
 use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
-use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, TagOrder};
+use crate::api::types::{RepositoryRow, RepositoryShown, TagOrder};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
@@ -54,6 +54,60 @@ const MAX_TAGS_PER_PAGE: usize = 100;
 /// The maximum number of names that one request searches. The next page continues from there.
 const MAX_NAMES_SEARCHED: usize = 100_000;
 
+/// The most tags that a row counts one by one.
+const MAX_TAGS_COUNTED: usize = 1000;
+
+/// A page of repositories.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+struct Repositories {
+    repositories: Vec<Listed>,
+    last: Option<String>,
+    staleness_ms: Option<u64>,
+}
+
+#[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "RepositoryRow")]
+struct Listed {
+    #[serde(flatten)]
+    row: RepositoryRow,
+    /// Whether anyone may pull without logging in.
+    is_public: bool,
+    /// Null if there are over 1,000 and `bytes` is null.
+    tag_count: Option<u64>,
+    /// The size of its distinct blobs. Null if other repositories are nested under its name, or it is not counted yet.
+    bytes: Option<u64>,
+}
+
+impl Listed {
+    fn read(
+        view: &View,
+        name: &RepositoryName,
+        record: pb::RepositoryRecord,
+        has_accounts: bool,
+    ) -> std::io::Result<Listed> {
+        // Usage is counted by prefix, and the caller may not be allowed to see the nested repositories.
+        let (nested, usage) = (format!("{name}/"), view.usage(name.as_str())?);
+        let is_exact = usage.blobs + usage.tags > 0
+            && !view.is_backfilling_usage()?
+            && !view
+                .usages(Some(&nested), 1)?
+                .iter()
+                .any(|(next, _)| next.starts_with(&nested));
+        let tag_count = if is_exact {
+            Some(usage.tags)
+        } else {
+            let count = view.tags(name, None, MAX_TAGS_COUNTED + 1)?.len();
+            (count <= MAX_TAGS_COUNTED).then_some(count as u64)
+        };
+        Ok(Listed {
+            row: row(name, record),
+            is_public: !has_accounts || view.policy(&name.into())?.public.value,
+            tag_count,
+            bytes: is_exact.then_some(usage.bytes),
+        })
+    }
+}
+
 async fn list(
     State(api): State<Api>,
     caller: Caller,
@@ -64,6 +118,7 @@ async fn list(
     let read = api.metadata.read(|_| Ok(())).await?;
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let search = page.search.unwrap_or_default().to_lowercase();
+    let has_accounts = api.login.has_accounts();
     let walked = api.walk(move |view| {
         let (mut repositories, mut after, mut remaining) =
             (Vec::new(), page.last, MAX_NAMES_SEARCHED);
@@ -80,7 +135,7 @@ async fn list(
                     && let Ok(parsed) = name.parse::<RepositoryName>()
                     && let Some(record) = view.repository(&parsed)?
                 {
-                    repositories.push(row(&parsed, record));
+                    repositories.push(Listed::read(view, &parsed, record, has_accounts)?);
                 }
                 after = Some(name);
             }

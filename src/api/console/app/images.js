@@ -4,9 +4,9 @@ import { html, useEffect, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { LastPull } from './badges.js';
 import { ImageSearch } from './search.js';
-import { Repository, useDebounced } from './tags.js';
+import { Repository, useDebounced, visibilityBadge } from './tags.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { number } from './words.js';
+import { bytes, number } from './words.js';
 
 const PAGE = 50;
 
@@ -36,9 +36,11 @@ function Repositories({ me }) {
   const columns = [
     ['Repository', row => html`<a href="#/images/${row.name}">${row.name}</a>
       ${row.description && html`<div class="quiet">${row.description}</div>`}`],
+    ['Visibility', row => row.is_public !== undefined && visibilityBadge(row.is_public)],
     ['Last push', row => row.pushed_at_ms ? html`<${Time} at=${row.pushed_at_ms} />` : 'unknown'],
     ['Last pull', row => html`<${LastPull} at=${row.pulled_at_ms} />`],
-    ['Manifests', row => number(row.manifests), 'number'],
+    ['Tags', row => row.tag_count == null ? '–' : number(row.tag_count), 'number'],
+    ['Size', row => bytes(row.bytes), 'number'],
   ];
   return html`<h1>Repositories</h1>
     <form role="search" onSubmit=${event => event.preventDefault()}><label>Search by repository, tag, digest or CVE
