@@ -48,7 +48,7 @@ pub(crate) struct Transfer {
     pub(super) flow: Option<Flow>,
     /// Set while the transfer waits for others to the same receiver to finish.
     pub(super) is_queued: bool,
-    /// Whether the choice of a receiver waits for data, so that the client must not wait for the choice.
+    /// Set if the receiver is chosen from the blob's first bytes. The upload must then continue until they have arrived.
     pub(super) needs_head: bool,
     /// Set if the data is sent as a delta.
     pub(super) is_encoded: bool,

@@ -386,7 +386,7 @@ impl Caller {
             .collect()
     }
 
-    /// Commits a command, unless a guard refuses it that the cluster version may not have yet.
+    /// Commits a command. Checks the access guards first, because the state machine lacks them at older cluster versions.
     async fn write(&self, command: Command) -> Result<u64, WriteError> {
         let (metadata, budget) = (&self.api.metadata, Budget::default());
         if changes_access(&command) || sets_networks(&command) {
