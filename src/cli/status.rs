@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::types::{
-    CANNOT_FOLLOW_LEADER, MetadataLog, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair,
-    State, Status, StatusReport, TAG_READS_FAIL, Traffic, WITHOUT_REPLICA,
+    CANNOT_FOLLOW_LEADER, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair, State, Status,
+    StatusReport, TAG_READS_FAIL, Traffic, WITHOUT_REPLICA,
 };
 use crate::cli::connection::{Client, Connection};
 use crate::cli::output;
@@ -22,8 +22,6 @@ use crate::net::server::admin_socket::socket_path;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of region pairs whose traffic is shown without `--traffic`. Three regions have six.
-const MAX_TRAFFIC_ROWS: usize = 6;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -69,7 +67,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             return output::print(&render_round_trips(status));
         }
         if let (true, Format::Table) = (args.traffic, format) {
-            let text = render_traffic(&status.traffic, usize::MAX);
+            let text = render_traffic(&status.traffic);
             return output::print(text.as_deref().unwrap_or("no blob traffic is reported\n"));
         }
         format.show(&report, render_report)?;
@@ -179,7 +177,6 @@ fn render_report(
         status,
         tolerance_caveats,
         pulls,
-        metadata_logs,
         remote_regions,
         ..
     }: &StatusReport,
@@ -216,24 +213,17 @@ fn render_report(
         text.push('\n');
     }
     text.push_str(&render_last_backups(status));
-    text.extend(render_logs(metadata_logs));
-    if let Some(traffic) = render_traffic(&status.traffic, MAX_TRAFFIC_ROWS) {
-        text.push_str(&format!("\n{traffic}"));
-    }
     text
 }
 
-/// Formats the traffic of the `max_rows` pairs of regions that sent the most. Returns `None` if
-/// there was no traffic.
-fn render_traffic(traffic: &[Traffic], max_rows: usize) -> Option<String> {
+/// Formats the traffic between regions, busiest first. Returns `None` if there was none.
+fn render_traffic(traffic: &[Traffic]) -> Option<String> {
     let is_used = |pair: &&Traffic| pair.bytes > 0 || pair.saved_bytes > Some(0);
     let mut pairs: Vec<&Traffic> = traffic.iter().filter(is_used).collect();
     if pairs.is_empty() {
         return None;
     }
     pairs.sort_by_key(|pair| Reverse(pair.bytes));
-    let omitted = pairs.len().saturating_sub(max_rows);
-    pairs.truncate(max_rows);
     let table = output::Columns::of(&pairs)
         .column("FROM", |pair| &pair.from)
         .column("TO", |pair| &pair.to)
@@ -245,34 +235,7 @@ fn render_traffic(traffic: &[Traffic], max_rows: usize) -> Option<String> {
             pair.saved_bytes.map(output::bytes)
         })
         .render();
-    let mut text = format!("blob traffic since each node started:\n{table}");
-    if omitted > 0 {
-        text.push_str(&format!(
-            "and {omitted} more; see `roadstead status --traffic`\n"
-        ));
-    }
-    Some(text)
-}
-
-/// Formats the largest Raft log and the oldest snapshot of all nodes.
-fn render_logs(logs: &[MetadataLog]) -> Option<String> {
-    let largest = logs.iter().max_by_key(|log| log.bytes)?;
-    let ages = logs
-        .iter()
-        .filter_map(|log| Some((log.snapshot_age_seconds?, &log.region)));
-    let oldest = ages
-        .max()
-        .map_or("no snapshot yet".to_owned(), |(seconds, region)| {
-            format!(
-                "oldest snapshot {} old ({region})",
-                output::approximate_duration(seconds)
-            )
-        });
-    Some(format!(
-        "metadata: largest log {} ({}), {oldest}\n",
-        output::bytes(largest.bytes),
-        largest.region
-    ))
+    Some(format!("blob traffic since each node started:\n{table}"))
 }
 
 /// Formats the time of the last backup, and of the last metadata-only backup if that is newer.
@@ -424,33 +387,6 @@ mod tests {
         })
     }
 
-    #[test]
-    fn names_largest_log_and_oldest_snapshot() {
-        let log = |region: &str, bytes, snapshot_age_seconds| MetadataLog {
-            region: region.to_owned(),
-            node: String::new(),
-            bytes,
-            bytes_since_snapshot: 0,
-            snapshot_age_seconds,
-        };
-        let logs = [
-            log("r1", 900, Some(5)),
-            log("r2", 10, Some(50)),
-            log("r3", 20, None),
-        ];
-        let line = render_logs(&logs).unwrap();
-        assert!(
-            line.starts_with("metadata: largest log 900 B (r1), oldest snapshot 50")
-                && line.ends_with("(r2)\n"),
-            "{line}"
-        );
-        assert!(
-            render_logs(&logs[2..])
-                .unwrap()
-                .ends_with("no snapshot yet\n")
-        );
-    }
-
     fn region(name: &str, state: State) -> Region {
         Region {
             name: name.to_owned(),
@@ -594,14 +530,14 @@ mod tests {
         };
         let mut status = status(true);
         status.traffic = vec![pair("r2", 0, Some(0))];
-        assert!(!render(&status).contains("traffic"));
+        assert_eq!(render_traffic(&status.traffic), None);
         status.traffic.extend([
             pair("r3", 1, Some(0)),
             pair("r4", 1 << 10, None),
             pair("r5", 1 << 20, Some(9 << 20)),
         ]);
-        assert!(render(&status).ends_with("0 B\n"));
-        let text = render_traffic(&status.traffic, 2).unwrap();
+        assert!(!render(&status).contains("traffic"));
+        let text = render_traffic(&status.traffic).unwrap();
         assert_eq!(
             text.lines().collect::<Vec<_>>(),
             [
@@ -609,7 +545,7 @@ mod tests {
                 "FROM  TO  SENT              SAVED BY DELTAS",
                 "r1    r5  1.0 MiB           9.0 MiB",
                 "r1    r4  at least 1.0 KiB  -",
-                "and 1 more; see `roadstead status --traffic`",
+                "r1    r3  1 B               0 B",
             ]
         );
     }

@@ -308,8 +308,8 @@ fn render_status(status: &Where) -> String {
     }
     if !missing.is_empty() {
         text += &format!(
-            "\nto replicate the image to the remaining regions: roadstead image pin {image} --regions {}\n",
-            missing.join(",")
+            "\nnot yet in {}: the policy's replicas are created in the background, and a pull fetches what is missing\n",
+            missing.join(", ")
         );
     }
     text + &output::staleness_warning(status.staleness_ms)
@@ -514,7 +514,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.ends_with("roadstead image pin team/app:v1 --regions r3\n"),
+            text.contains("not yet in r3:") && !text.contains("image pin"),
             "{text}"
         );
         assert_eq!(short_digest(&sample_status().digest), "sha256:0123456789ab");
@@ -533,7 +533,7 @@ mod tests {
         let mut status = sample_status();
         status.regions[1].excluded = true;
         let text = render_status(&status);
-        assert!(!text.contains("image pin"), "{text}");
+        assert!(!text.contains("not yet"), "{text}");
     }
 
     #[test]
