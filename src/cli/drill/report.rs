@@ -52,13 +52,11 @@ fn result(check: &DrillCheck) -> &'static str {
 }
 
 fn checks_table(checks: &[DrillCheck], detail_title: &'static str) -> String {
-    let table = output::Columns::of(checks)
+    output::Columns::of(checks)
         .column("", result)
-        .column("CHECK", |check| &check.what);
-    if checks.iter().all(|check| check.detail.is_empty()) {
-        return table.render();
-    }
-    table.column(detail_title, |check| &check.detail).render()
+        .column("CHECK", |check| &check.what)
+        .unless_empty(detail_title, |check| &check.detail)
+        .render()
 }
 
 fn rows(report: &DrillReport) -> Vec<Vec<String>> {

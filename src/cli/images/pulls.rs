@@ -40,9 +40,7 @@ fn render(found: &Pulls) -> String {
             )
         })
         .column("ACCOUNT", |row| &row.puller.account)
-        .optional("SUBJECT", |row| {
-            Some(&row.puller.subject).filter(|it| !it.is_empty())
-        })
+        .unless_empty("SUBJECT", |row| &row.puller.subject)
         .column("REGION", |row| &row.region)
         .column("PULLS", |row| row.tally.count)
         .column("CHECKS", |row| row.tally.checks)

@@ -33,6 +33,15 @@ impl<'a, T> Columns<'a, T> {
         self.column(title, |item| or_dash(cell(item)))
     }
 
+    /// Appends a column, unless all of its cells are empty.
+    pub(crate) fn unless_empty(self, title: &'a str, cell: impl Fn(&'a T) -> &'a str) -> Self {
+        if self.items.iter().all(|item| cell(item).is_empty()) {
+            self
+        } else {
+            self.column(title, cell)
+        }
+    }
+
     pub fn render(self) -> String {
         table(&self.header, self.rows)
     }

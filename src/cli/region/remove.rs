@@ -366,7 +366,7 @@ fn show_result(
         if removed {
             format!(
                 "\n{region} was removed. Its node shuts down automatically and cannot be restarted. \
-                 To reuse the name: `roadstead region add {region}`\n"
+                 To reuse the name: `roadstead region add {region} --role ROLE`\n"
             )
         } else {
             "\nnothing was changed\n".to_owned()

@@ -287,8 +287,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let removed: UpstreamRemoved = client.call(Method::DELETE, &path(&name)?).await?;
             format.show(&removed, |removed| {
                 format!(
-                    "Removed upstream {}. Its cached images stay under {}/, but incomplete ones can no longer be completed.\n",
-                    removed.name, removed.prefix
+                    "Removed upstream {}. Its cached images stay, but incomplete ones can no longer be completed.\n", removed.name
                 )
             })
         }

@@ -122,7 +122,7 @@ impl Registry {
         }
         let low = low_percent(total, free + cached.0).filter(|_| is_low);
         node.peers.set_notice("space", low.map(|percent| {
-            format!("only {percent} % of the blob volume of region {region} is left for pushes; {ADVICE}")
+            format!("only {percent} % of the blob volume of region {region} is left for pushes; expand it, or see what uses it with `roadstead gc plan`")
         }));
 
         let is_crowded = self.inner.uploads.sessions.count() > MAX_SESSIONS / 5 * 4;

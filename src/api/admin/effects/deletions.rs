@@ -233,7 +233,7 @@ pub(super) fn evictions(old: &Upstream, new: Option<&Upstream>) -> Vec<String> {
         )
     }));
     if pins.is_none() {
-        warnings.push(format!("this upstream no longer serves {}, or completes the images that are partly cached there", old.prefix));
+        warnings.push(format!("this upstream no longer serves {}, or completes the images that are partly cached there", if old.prefix.is_empty() { "its repositories" } else { &old.prefix }));
     }
     let Some((old, new)) = new.map(|new| (&old.settings, &new.settings)) else {
         return warnings;

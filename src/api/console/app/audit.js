@@ -29,7 +29,7 @@ export default function AuditPage({ isAdmin }) {
       return html`<p class="quiet">${counted(found.length, 'event')} in ${region}, newest first. Each region has its own log.
         ${!isAdmin && ' Only events for your delegated prefixes are shown.'}
         ${found.length > MOST && ` Showing the first ${MOST}.`}</p>
-        ${found.length ? html`<${Table} of="Audit log" columns=${columns} rows=${found.slice(0, MOST)} />` : html`<p>No events found.</p>`}`;
+        ${found.length ? html`<${Table} stacked of="Audit log" columns=${columns} rows=${found.slice(0, MOST)} />` : html`<p>No events found.</p>`}`;
     }}<//>
     <${Command} text="roadstead audit --since ${since / 3600}h">CLI equivalent:<//>`;
 }
