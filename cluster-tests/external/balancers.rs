@@ -67,7 +67,8 @@ impl Balancer {
     async fn nginx(cluster: &Cluster) -> Balancer {
         let ((dir, root), address) = (certified_dir(), free_port(Ipv4Addr::LOCALHOST));
         let config = documented("nginx", cluster)
-            .replace("listen 443", &format!("listen {address}"))
+            // The guide leaves HTTP/2 off for its small window, but it must work too.
+            .replace("listen 443", &format!("listen {address} http2"))
             .replace("/etc/nginx/registry.crt", &format!("{root}/cert"))
             .replace("/etc/nginx/registry.key", &format!("{root}/key"));
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];

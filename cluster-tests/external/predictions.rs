@@ -111,7 +111,7 @@ async fn report_consumers(
             cluster,
             nodes[0],
             &format!(
-                "in-use report k{name} -f {} --server {}",
+                "in-use report k{name} --node-failover true -f {} --server {}",
                 file.display(),
                 urls.join(",")
             ),
