@@ -120,9 +120,14 @@ fn service_requires_a_disk_a_majority_and_ack_regions() {
             &[FrozenDisks(1), BrokenLink(0, 2)],
             &[Pushes, Liveness, Pushes],
         ),
+        // The fifth region is a witness, which completes a majority but stores no replica.
+        (
+            &[Killed(0), Isolated(1)],
+            &[Nothing, Liveness, Pushes, Pushes, Liveness],
+        ),
         (
             &[Killed(0), Isolated(1), FrozenBlobs(2)],
-            &[Nothing, Liveness, CurrentPulls, Pushes, Pushes],
+            &[Nothing, Liveness, Liveness, Liveness, Liveness],
         ),
         (
             &[Killed(0), Isolated(1), FrozenDisks(2)],
