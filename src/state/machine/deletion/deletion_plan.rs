@@ -95,6 +95,10 @@ impl Apply<'_> {
         repository: &RepositoryName,
         scope: &Scope,
     ) -> Guarded<DeletionPlan> {
+        // The guard exempts scan reports for the scanning job, which deletes them without a plan.
+        if let Some(freeze) = self.check_freeze(repository)? {
+            return Ok(Err(freeze));
+        }
         self.is_manual_deletion = !matches!(scope, Scope::Eviction(_));
         let mut planner = Planner {
             state: self,

@@ -89,10 +89,10 @@ impl Apply<'_> {
             return Ok(None);
         };
         // Scans continue during a freeze, and replace their earlier reports.
-        if let Some(refusal) = self.freeze_refusal(repository.as_str())?
+        if let Some(freeze) = self.check_freeze(repository)?
             && !self.is_internal(repository.as_str(), digest)?
         {
-            return Ok(Some(Protection::new("frozen", refusal)));
+            return Ok(Some(freeze));
         }
         let checks: [&dyn Fn() -> Check; 5] = [
             // First, because it is cheap and protects the most images.
@@ -120,6 +120,11 @@ impl Apply<'_> {
             .iter()
             .find_map(|check| check().transpose())
             .transpose()
+    }
+
+    pub(super) fn check_freeze(&self, repository: &RepositoryName) -> Check {
+        let refusal = self.freeze_refusal(repository.as_str())?;
+        Ok(refusal.map(|refusal| Protection::new("frozen", refusal)))
     }
 
     /// Applies the rules of cluster versions below 13. Refusals are part of the replicated state,

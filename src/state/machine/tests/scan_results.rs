@@ -12,6 +12,7 @@ use proptest::sample::select;
 use crate::model::exposure::summarize;
 use crate::model::policy::Severity;
 use crate::state::machine::deletion::deletion_plan::Scope;
+use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::tests::webhooks::webhook;
 
@@ -251,6 +252,25 @@ fn only_the_registrys_own_reports_are_deleted_silently() {
             "{pushes:?}"
         );
     }
+}
+
+#[test]
+fn only_a_scan_deletes_a_report_during_a_freeze() {
+    let mut replica = with_scanners(16);
+    replica.propose(1, report(101, "local", true));
+    let plan = |replica: &Replica| {
+        replica
+            .view()
+            .plan_delete(&name("a"), &Scope::Manifest(digest(101)))
+            .unwrap()
+    };
+    let deletion = plan(&replica).unwrap().commands(16, "local", 0).remove(0);
+    replica.propose_ok(Body::from(Extension::SetFrozen {
+        prefix: "a".into(),
+        is_frozen: true,
+    }));
+    assert_eq!(plan(&replica).unwrap_err().label(), "frozen");
+    replica.propose_ok(deletion);
 }
 
 #[test]
