@@ -72,6 +72,13 @@ alerts:
     annotations:
       summary: A signer's trusted root lacks the authority of a new signature
       description: Newly signed images count as unsigned. Run `roadstead status` as an administrator to see the signer.
+  - alert: RoadsteadBlockIneffective
+    expr: roadstead_serving_problem{cause="ineffective_block"} > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: An image is served although its ID is blocked
+      description: The image was stored after the block. Run `roadstead image blocks` to see which block to repeat.
   - alert: RoadsteadUpstreamFailing
     expr: increase(roadstead_upstream_failures_total[3m]) > 0
     for: 4m

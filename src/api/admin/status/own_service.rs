@@ -6,6 +6,7 @@ use crate::api::admin::call::Api;
 use crate::api::admin::status::outage::abridged;
 use crate::model::service::Availability::{Degraded, No, Yes};
 use crate::model::service::ServiceReport;
+use crate::util::disk_io::may_block;
 
 pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
     let (mut report, region) = (ServiceReport::default(), api.peers.identity().region());
@@ -63,6 +64,13 @@ pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
             signers[0].name
         );
         warn("trusted_root", warning);
+    }
+    let blocks = may_block(|| api.metadata.view().ineffective_blocks())?;
+    if let Some(ids) = abridged(&Vec::from_iter(blocks.iter().map(String::as_str))) {
+        let warning = format!(
+            "images that were stored after their ID was blocked are still served; repeat `roadstead image block` with its `--reason` for {ids}"
+        );
+        warn("ineffective_block", warning);
     }
     let accounts = api.login.rejected_accounts();
     if let Some(names) = abridged(&Vec::from_iter(accounts.iter().map(String::as_str))) {
