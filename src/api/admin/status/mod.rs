@@ -18,6 +18,7 @@ mod object_storage;
 mod outage;
 mod own_region;
 mod own_service;
+mod regions;
 mod replicas;
 mod rivals;
 mod round_trips;

@@ -1,146 +1,15 @@
-//! Tests of the cluster status on a three-region fixture, which other modules' tests also use.
-
-use std::collections::BTreeMap;
+//! The verdict, failure tolerance and warnings of the status.
 
 use serde_json::json;
 
-use crate::api::admin::call::NodeStatuses;
 use crate::api::admin::status::inputs::StatusInputs;
-use crate::api::admin::status::object_storage;
-use crate::api::admin::status::round_trips::RoundTrips;
+use crate::api::admin::status::tests::fixtures::*;
 use crate::api::admin::status::tolerance::failure_tolerance;
-use crate::api::types::{PendingJoin, State, StateHash, Status};
-use crate::consensus::{Profile, RaftStatus};
-use crate::model::policy::{CopyRules, Regions, ReplicaRequirements};
-use crate::model::proto::peer::v1::{
-    CertificateStatus, Health, NodeStatusResponse, PeerRoute, Rival, RoundTrip, StorageHealth,
-    StoreOperationStatus, StoreStatus,
-};
+use crate::api::types::{PendingJoin, State};
+use crate::model::proto::peer::v1::{CertificateStatus, Health, PeerRoute, Rival, StorageHealth};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
-use crate::state::query::{AckPolicy, NodeInfo, Placement};
-
-fn info(id: u64, region: &str) -> NodeInfo {
-    let peer = format!("127.0.0.1:501{id}");
-    NodeInfo {
-        boot: 1,
-        // The node has checked its blob files against the metadata since it started.
-        listed: true,
-        version: "0.1.0".to_owned(),
-        ..NodeInfo::new(NodeId(id), region.parse().unwrap(), &peer, Role::Voter)
-    }
-}
-
-/// Returns `count` voters with IDs from 1, in the regions r1, r2 and so on.
-pub fn voters(count: u64) -> Vec<NodeInfo> {
-    (1..=count).map(|id| info(id, &format!("r{id}"))).collect()
-}
-
-pub fn policy(prefix: &str, regions: &str) -> AckPolicy {
-    AckPolicy {
-        prefix: prefix.parse().unwrap(),
-        ack: 2,
-        required: 2,
-        regions: regions.parse().unwrap(),
-        sets_regions: regions != "*",
-    }
-}
-
-pub fn placement(holders: &[u64], blobs: u64, bytes: u64) -> Placement {
-    Placement {
-        holders: holders.iter().copied().map(NodeId).collect(),
-        wanted: ReplicaRequirements::default(),
-        blobs,
-        bytes,
-    }
-}
-
-/// Returns r2's view of three regions that r1 leads, where only the `reachable` nodes respond.
-pub fn three_regions(reachable: &[u64]) -> StatusInputs {
-    let response = |id: &u64| {
-        let to_r1 = RoundTrip {
-            node: 1,
-            microseconds: 1240,
-        };
-        let response = NodeStatusResponse {
-            applied: 40 + id,
-            round_trips: if *id == 2 { vec![to_r1] } else { Vec::new() },
-            ..NodeStatusResponse::default()
-        };
-        (NodeId(*id), response)
-    };
-    let statuses: NodeStatuses = reachable.iter().map(response).collect();
-    StatusInputs {
-        local_id: NodeId(2),
-        cluster: None,
-        state_hash: StateHash {
-            index: 0,
-            hash: String::new(),
-        },
-        raft: RaftStatus {
-            leader: Some(NodeId(1)),
-            term: 3,
-            applied: 42,
-            last_log: 43,
-            voters: vec![NodeId(1), NodeId(2), NodeId(3)],
-            members: Vec::new(),
-            writable: true,
-            progress: vec![(NodeId(3), 39, None)],
-        },
-        nodes: voters(3),
-        round_trips: RoundTrips::from_statuses(&statuses),
-        statuses,
-        stores: BTreeMap::new(),
-        placements: vec![placement(&[1, 2, 3], 9, 900)],
-        under_replicated: 0,
-        lost_blobs: 0,
-        awaited: Vec::new(),
-        placement_rules: CopyRules {
-            copies: 3,
-            regions: Regions::Any,
-            data_regions: voters(3).into_iter().map(|node| node.region).collect(),
-        },
-        under_replicated_pushes: 0,
-        policies: vec![policy("*", "*")],
-        is_recounting: false,
-        rejecting_addresses: Vec::new(),
-        has_upstreams: false,
-        pending_joins: Vec::new(),
-        failing_rules: 0,
-        overdue_reports: 0,
-        denied_reports: 0,
-        weak_signers: Vec::new(),
-        frozen: Vec::new(),
-        unfetched_images: 0,
-        warm_regions: Default::default(),
-        notices: Default::default(),
-        rollouts: Vec::new(),
-        reports: BTreeMap::new(),
-        expiries: Vec::new(),
-        consumers: Vec::new(),
-        linearizable_prefixes: Default::default(),
-        is_stale: false,
-        now_ms: 0,
-        profile: Profile::Local,
-        preferred_leader: None,
-        gc_pause: None,
-        last_backups: Default::default(),
-        maintenance: None,
-        encryption: None,
-        lost_credentials: Vec::new(),
-        clock_offsets_ms: BTreeMap::new(),
-        peer_address: "127.0.0.1:5012".to_owned(),
-        is_for_admin: true,
-    }
-}
-
-pub fn sample() -> Status {
-    three_regions(&[1, 2, 3]).evaluate()
-}
-
-pub fn sample_without_the_leader() -> Status {
-    three_regions(&[2, 3]).evaluate()
-}
+use crate::state::query::AckPolicy;
 
 #[test]
 fn failure_tolerance_requires_quorum_and_data_region() {
@@ -240,20 +109,6 @@ fn explains_why_pushes_are_blocked() {
     let status = inputs.evaluate();
     assert!(!status.healthy);
     assert!(status.reasons[0].contains("the disk of region r3 is full"));
-}
-
-#[test]
-fn warns_about_low_metadata_space() {
-    let warnings = |total: u64, free: u64| {
-        let mut inputs = three_regions(&[1, 2, 3]);
-        let response = inputs.statuses.get_mut(&NodeId(3)).unwrap();
-        (response.meta_total, response.meta_free) = (total << 30, free << 30);
-        inputs.evaluate().warnings.len()
-    };
-    assert_eq!(
-        (warnings(20, 3), warnings(20, 5), warnings(250, 40)),
-        (1, 0, 0)
-    );
 }
 
 #[test]
@@ -358,109 +213,6 @@ fn unhealthy_before_inventory_or_with_only_standby() {
     assert!(!status.healthy);
 }
 
-/// Returns a bucket whose reads, writes and deletes fail as given.
-fn bucket(failing: [bool; 3]) -> StoreStatus {
-    let [read, write, delete] = failing.map(|failing| {
-        Some(StoreOperationStatus {
-            checked: true,
-            failing,
-            failures: 1,
-            last_error: "AccessDenied: role/registry is not authorized".to_owned(),
-            last_error_code: "AccessDenied".to_owned(),
-            last_error_ms: 1,
-        })
-    });
-    StoreStatus {
-        read,
-        write,
-        delete,
-        ownership_conflict: String::new(),
-    }
-}
-
-fn with_bucket(node: u64, bucket: StoreStatus) -> StatusInputs {
-    let mut inputs = three_regions(&[1, 2, 3]);
-    let response = inputs.statuses.get_mut(&NodeId(node)).unwrap();
-    response.object_storage = Some(bucket);
-    inputs
-}
-
-#[test]
-fn failing_bucket_blocks_pushes_only_in_its_region() {
-    let own = with_bucket(2, bucket([false, true, false])).evaluate();
-    assert!(!own.healthy && !own.writable);
-    assert!(own.reasons[0].contains("region r2 is failing (writes)"));
-    assert!(own.reasons[0].ends_with("role/registry is not authorized"));
-    assert_eq!(own.regions[0].object_storage, None);
-
-    let mut other = with_bucket(3, bucket([true; 3]));
-    other.statuses.values_mut().for_each(object_storage::redact);
-    let other = other.evaluate();
-    assert!(!other.healthy && other.writable);
-    assert!(other.reasons[0].ends_with(": AccessDenied"));
-}
-
-#[test]
-fn failing_deletes_warn_and_ownership_conflict_is_unhealthy() {
-    let mut store = bucket([false, false, true]);
-    let status = with_bucket(2, store.clone()).evaluate();
-    assert!(status.healthy && status.writable);
-    assert!(status.warnings[0].contains("failing deletes"));
-    store.ownership_conflict = "the marker changed".to_owned();
-    let status = with_bucket(2, store).evaluate();
-    assert!(!status.healthy && status.writable);
-    assert!(status.reasons[0].ends_with("the marker changed"));
-}
-
-#[test]
-// Node 4 is a standby: a spare node in r2 that uses the same bucket as the active node.
-fn standby_reports_state_of_its_region() {
-    let mut inputs = with_bucket(2, bucket([false, true, false]));
-    let standby = NodeStatusResponse {
-        object_storage: Some(bucket([true, false, false])),
-        ..NodeStatusResponse::default()
-    };
-    inputs.local_id = NodeId(4);
-    inputs.statuses.insert(NodeId(4), standby);
-    inputs.nodes.push(NodeInfo {
-        role: Role::Standby,
-        ..info(4, "r2")
-    });
-    assert!(!inputs.evaluate().writable);
-
-    inputs.statuses.get_mut(&NodeId(2)).unwrap().object_storage = Some(bucket([false; 3]));
-    let status = inputs.evaluate();
-    assert!(status.healthy && status.writable);
-    assert!(status.warnings[0].contains("cannot use the bucket (reads)"));
-
-    inputs.nodes[1].draining = true;
-    assert_eq!(inputs.evaluate().regions[1].state, State::Draining);
-}
-
-fn health_of(inputs: &mut StatusInputs, node: u64) -> &mut Health {
-    let status = inputs.statuses.entry(NodeId(node)).or_default();
-    status.health.get_or_insert_default()
-}
-
-fn with_stalled_blobs(node: u64) -> StatusInputs {
-    let mut inputs = three_regions(&[1, 2, 3]);
-    health_of(&mut inputs, node).storage = Some(StorageHealth {
-        stalled_blob_volume: "/data/blobs".to_owned(),
-        ..StorageHealth::default()
-    });
-    inputs
-}
-
-#[test]
-fn full_metadata_volume_is_named_and_stops_pushes() {
-    let mut inputs = three_regions(&[1, 2, 3]);
-    let own = inputs.statuses.get_mut(&NodeId(2)).unwrap();
-    (own.meta_total, own.meta_free) = (10 << 30, 1 << 20);
-    let status = inputs.evaluate();
-    assert!(!status.healthy && !status.writable);
-    assert!(status.reasons[0].starts_with("the metadata volume of region r2 is full"));
-}
-
 #[test]
 fn stopping_node_fails_the_status_unless_it_is_another_learner() {
     let stopping = |id: u64, role: Role| {
@@ -487,97 +239,6 @@ fn replicas_of_a_stopping_node_do_not_count() {
     let (shared, lost) = ([placement(&[1, 3], 1, 50)], [NodeId(1)].into());
     assert_eq!(inputs.serving().cost(&shared, &lost), (1, 50));
     assert_eq!(inputs.storing_regions(&inputs.evaluate().regions).len(), 2);
-}
-
-#[test]
-fn stalled_disk_is_named_and_fails_its_region() {
-    let status = with_stalled_blobs(3).evaluate();
-    assert!(!status.healthy && status.writable);
-    assert_eq!(status.failure_tolerance, 0);
-    assert!(status.regions[2].has_stalled_disk() && !status.regions[1].has_stalled_disk());
-    let expected =
-        "the blob volume of region r3 is stalled (node 0000000000000003, directory /data/blobs)";
-    assert!(status.reasons[0].starts_with(expected), "{status:?}");
-    assert_eq!(
-        serde_json::to_value(&status).unwrap()["regions"][2]["nodes"][0]["stalled_volumes"],
-        json!([{"kind": "blobs", "directory": "/data/blobs"}])
-    );
-    assert!(!with_stalled_blobs(2).evaluate().writable);
-}
-
-#[test]
-fn stall_during_a_drill_is_reported_as_simulated() {
-    let mut inputs = with_stalled_blobs(3);
-    assert!(inputs.evaluate().reasons[0].ends_with("replace the node"));
-    inputs.maintenance = Some(MaintenanceRecord {
-        region: "r3".to_owned(),
-        what: "stalled-disk".to_owned(),
-        ..MaintenanceRecord::default()
-    });
-    assert!(inputs.evaluate().reasons[0].ends_with("a drill simulates the stall"));
-}
-
-#[test]
-fn pushes_are_blocked_if_too_few_regions_can_acknowledge() {
-    let mut inputs = with_stalled_blobs(1);
-    inputs.statuses.remove(&NodeId(3));
-    let status = inputs.evaluate();
-    assert!(!status.writable && status.leader.is_some());
-    let reason = status.reasons.last().unwrap();
-    assert!(
-        reason.contains("requires 2 regions, but only 1 can"),
-        "{reason}"
-    );
-    inputs.policies[0].required = 1;
-    assert!(inputs.evaluate().writable);
-}
-
-#[test]
-fn stalled_node_does_not_claim_that_there_is_no_leader() {
-    let mut inputs = three_regions(&[1, 2, 3]);
-    inputs.raft.leader = None;
-    assert!(inputs.evaluate().reasons[0].starts_with("no leader"));
-    health_of(&mut inputs, 2).storage = Some(StorageHealth {
-        stalled_metadata_volume: "/data/meta".to_owned(),
-        ..StorageHealth::default()
-    });
-    let reason = &inputs.evaluate().reasons[0];
-    assert!(reason.contains("cannot follow the leader"), "{reason}");
-}
-
-#[test]
-fn redacted_status_names_no_directory() {
-    let mut inputs = with_stalled_blobs(3);
-    inputs.is_for_admin = false;
-    let status = inputs.evaluate();
-    assert!(status.reasons[0].contains("r3 is stalled (node 0000000000000003)"));
-    assert!(!serde_json::to_string(&status).unwrap().contains("/data"));
-}
-
-#[test]
-fn stalled_witness_counts_as_failed() {
-    let mut inputs = three_regions(&[1, 2, 3]);
-    inputs.nodes[2].role = Role::Witness;
-    assert_eq!(inputs.evaluate().failure_tolerance, 1);
-    health_of(&mut inputs, 3).storage = Some(StorageHealth {
-        stalled_metadata_volume: "/data/meta".to_owned(),
-        ..StorageHealth::default()
-    });
-    let status = inputs.evaluate();
-    assert_eq!(status.failure_tolerance, 0);
-    assert!(status.reasons[0].starts_with("the metadata volume of region r3 is stalled"));
-}
-
-#[test]
-fn stalled_standby_only_warns() {
-    let mut inputs = with_stalled_blobs(4);
-    inputs.nodes.push(NodeInfo {
-        role: Role::Standby,
-        ..info(4, "r3")
-    });
-    let status = inputs.evaluate();
-    assert!(status.healthy && status.failure_tolerance == 1);
-    assert!(status.warnings[0].contains("is stalled (node 0000000000000004"));
 }
 
 #[test]
@@ -656,14 +317,6 @@ fn only_serving_replicas_reduce_the_cost_of_a_loss() {
     }
 }
 
-#[track_caller]
-fn assert_line(lines: &[String], text: &str) {
-    assert!(
-        lines.iter().any(|line| line.contains(text)),
-        "{text:?} in {lines:?}"
-    );
-}
-
 #[test]
 fn missing_replica_is_a_failure_only_without_progress() {
     for (holders, is_stalled, is_healthy) in [
@@ -688,20 +341,6 @@ fn missing_replica_is_a_failure_only_without_progress() {
             "1 blob is under-replicated",
         );
     }
-}
-
-/// Returns three voters and the learner r4, which responds if it is in `reachable`.
-pub fn with_learner(reachable: &[u64]) -> StatusInputs {
-    let mut inputs = three_regions(reachable);
-    inputs.nodes.push(NodeInfo {
-        role: Role::Learner,
-        ..info(4, "r4")
-    });
-    inputs
-        .placement_rules
-        .data_regions
-        .insert("r4".parse().unwrap());
-    inputs
 }
 
 #[test]

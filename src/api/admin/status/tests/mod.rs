@@ -1,0 +1,7 @@
+//! Tests of the cluster status.
+
+mod fixtures;
+mod health;
+mod storage;
+
+pub use fixtures::*;
