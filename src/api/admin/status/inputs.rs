@@ -5,6 +5,7 @@
 //! region is about to leave the cluster and accepts no new replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use crate::api::admin::call::{NodeStatuses, serving};
 use crate::api::admin::status::round_trips::RoundTrips;
@@ -435,6 +436,9 @@ impl StatusInputs {
         let name = |id: NodeId| self.name_of(id);
         let voters = &self.raft.voters;
         let latency = self.round_trips.warning(self.profile, voters, name);
+        // On one machine, a long round trip means busy cores, which no profile remedies.
+        let address = self.peer_address.parse::<SocketAddr>();
+        let latency = latency.filter(|_| !address.is_ok_and(|it| it.ip().is_loopback()));
         let pause = self.gc_pause.as_ref().map(replicas::pause_warning);
         let lost = regions.iter().filter_map(replicas::lost_warning);
         let full = regions.iter().filter_map(replicas::metadata_volume_warning);

@@ -85,6 +85,16 @@ mod tests {
     }
 
     #[test]
+    fn regions_on_one_machine_get_no_advice() {
+        let mut inputs = crate::api::admin::status::tests::three_regions(&[1, 2, 3]);
+        inputs.round_trips = measured(&[(1, &[(2, 300)])]);
+        for (address, warnings) in [("127.0.0.1:7000", 0), ("192.0.2.1:7000", 1)] {
+            inputs.peer_address = address.to_owned();
+            assert_eq!(inputs.evaluate().warnings.len(), warnings);
+        }
+    }
+
+    #[test]
     fn warns_if_voters_are_too_distant_for_profile() {
         let round_trips = measured(&[
             (1, &[(2, 20), (3, 90)]),
