@@ -224,7 +224,7 @@ fn build_http_client(http: reqwest::ClientBuilder) -> Result<reqwest::Client, Fa
 }
 
 /// Returns whether an address without a scheme, `host[:port][/path]`, is a loopback address.
-fn is_loopback(address: &str) -> bool {
+pub(crate) fn is_loopback(address: &str) -> bool {
     let parsed = reqwest::Url::parse(&format!("http://{address}")).ok();
     let host = parsed.as_ref().and_then(reqwest::Url::host_str);
     host.is_some_and(|host| {

@@ -23,7 +23,7 @@ use crate::api::types::{
     DrillCheck, DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillRequest, DrillStarted,
     Drills, GoOn, RegionList, Scenario, State, Status,
 };
-use crate::cli::connection::{Client, Connection};
+use crate::cli::connection::{Client, Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::failures::failures;
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
@@ -123,7 +123,10 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let plan = plan(&client, &request, args.scope.force).await?;
     if format == Format::Table {
         output::print(&format!("{}\n", report::plan(&plan)))?;
-        if stops_pushes && shared_names.is_empty() {
+        let is_local = servers
+            .iter()
+            .all(|it| it.url.strip_prefix("http://").is_some_and(is_loopback));
+        if stops_pushes && shared_names.is_empty() && !is_local {
             output::print(shared_name::NONE_RECOGNIZED)?;
         }
     }
