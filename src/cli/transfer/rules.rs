@@ -284,7 +284,7 @@ fn render_list(list: &ReplicationRules) -> String {
         .column("NAME", |rule| &rule.name)
         .column("TRANSFER", describe)
         .column("SCHEDULE", schedule)
-        .optional("REGION", |rule| rule.region.clone())
+        .unless_empty("REGION", |rule| rule.region.as_deref().unwrap_or_default())
         .optional("LAST SUCCESS", |rule| {
             rule.status.last_success_ms.map(output::time)
         })
