@@ -74,7 +74,7 @@ function Regions({ status, events, isAdmin, again }) {
     ['Role', region => region.role],
     ['Lag (entries)', region => number(region.lag), 'number'],
     ['Round-trip time', region => trips(region).map(trip => html`<div>${trip}</div>`)],
-    ['Outbound', region => moving(region).map(rate => html`<div>${rate}</div>`)],
+    ['Outbound', region => moving(region).length ? moving(region).map(rate => html`<div>${rate}</div>`) : 'idle'],
     ['Free space', region => region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–', 'number'],
     ['Blobs', region => `${number(region.blobs_held)} (${bytes(region.bytes_held)})`, 'number'],
     ['Missing', region => number(region.blobs_missing), 'number'],
