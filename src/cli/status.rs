@@ -178,6 +178,7 @@ fn render_report(
         tolerance_caveats,
         pulls,
         remote_regions,
+        serving,
         ..
     }: &StatusReport,
 ) -> String {
@@ -200,6 +201,20 @@ fn render_report(
     let warnings = status.warnings.iter().map(|warning| ("warning", warning));
     for (label, line) in reasons.chain(warnings) {
         text.push_str(&format!("\n{label}: {line}"));
+    }
+    let accepting = serving
+        .iter()
+        .filter(|(_, it)| it.pushes == Availability::Yes);
+    let accepting = Vec::from_iter(accepting.map(|(region, _)| region.as_str()));
+    // A stale node cannot vouch for the others.
+    let is_stale = serving
+        .values()
+        .any(|it| it.causes.iter().any(|cause| cause == "stale"));
+    if !status.writable && !is_stale && !accepting.is_empty() {
+        text.push_str(&format!(
+            "\nregions that accept pushes: {}",
+            accepting.join(", ")
+        ));
     }
     if let Some(repair) = &status.repair {
         text.push_str(&format!("\n{}", render_repair(repair)));
@@ -375,7 +390,11 @@ mod tests {
     use crate::model::topology::Role;
 
     fn render(status: &Status) -> String {
-        render_report(&StatusReport {
+        render_report(&report(status))
+    }
+
+    fn report(status: &Status) -> StatusReport {
+        StatusReport {
             status: status.clone(),
             tolerance_caveats: Vec::new(),
             metadata_logs: Vec::new(),
@@ -384,7 +403,7 @@ mod tests {
             pulls: None,
             serving: BTreeMap::new(),
             expiries: Vec::new(),
-        })
+        }
     }
 
     fn region(name: &str, state: State) -> Region {
@@ -419,6 +438,23 @@ mod tests {
             regions: vec![region("r1", State::Up), region("r2", State::Up)],
             preferred_leader: None,
             ..sample_status()
+        }
+    }
+
+    #[test]
+    fn names_the_regions_that_still_accept_pushes() {
+        for (cause, is_named) in [("full_disk", true), ("stale", false)] {
+            let mut report = report(&status(false));
+            report
+                .serving
+                .entry("r1".into())
+                .or_default()
+                .add(cause, (Availability::Yes, Availability::No));
+            report.serving.entry("r2".into()).or_default();
+            assert_eq!(
+                render_report(&report).contains("accept pushes: r2"),
+                is_named
+            );
         }
     }
 
