@@ -6,6 +6,7 @@ pub mod delete;
 pub mod find;
 pub mod image;
 mod pulls;
+mod replicas;
 pub mod repo;
 pub mod risk;
 mod scan_results;
