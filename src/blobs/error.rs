@@ -22,7 +22,7 @@ pub enum OpenError {
     Bucket { name: String, why: String },
     #[error("a standby must use its region's bucket, but no node has used {0} yet")]
     Unused(String),
-    #[error("{name} belongs to {owner}; {}", if owner == ANOTHER_CLUSTER { "no new cluster was created" } else { "give this cluster its own prefix for each region" })]
+    #[error("{name} belongs to {owner}, so this node has left it unchanged")]
     PrefixInUse { name: String, owner: String },
     #[error(
         "cannot adopt {name} because its owner, {owner}, {reason}; give this cluster its own \

@@ -125,7 +125,7 @@ impl NodeError {
                 "if this node has lost its metadata, keep those blobs and run `roadstead backup restore`, as described in docs/operate/backup-and-restore.md; for a new cluster, use an empty directory or an unused prefix"
             }
             NodeError::Blobs(blobs::OpenError::PrefixInUse { .. }) => {
-                "set blobs.store to an unused prefix; only if this node replaces the prefix's owner, \
+                "give this cluster its own prefix for each region in blobs.store; only if this node replaces the prefix's owner, \
                  and that owner is permanently stopped, start once with `adopt_blobs = true` under [node] (`--adopt-blobs`)"
             }
             NodeError::Blobs(blobs::OpenError::OwnerIsLive { .. }) => {

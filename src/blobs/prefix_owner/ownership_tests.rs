@@ -280,7 +280,7 @@ async fn adoption_requires_flag_and_stopped_owner() {
     let error_message = |started: Result<Node, OpenError>| started.err().unwrap().to_string();
     let mut state = region(2);
     let text = error_message(Node::start(&objects, &state, false).await);
-    assert!(text.contains("give this cluster its own prefix"), "{text}");
+    assert!(text.contains("this node has left it unchanged"), "{text}");
 
     let renew = async {
         tokio::time::sleep(LEASE / 2).await;
