@@ -87,11 +87,20 @@ impl UpstreamRisk {
     }
 
     pub fn render(&self) -> String {
+        let no_reports =
+            "the risk is unknown, because no cluster reports its images; install the agent chart\n";
         let mut text = match (self.reports, self.images.len()) {
-(0, _) => "the risk is unknown, because no cluster reports its images; install the agent chart\n".to_owned(),
-(_, 0) => format!("no reported image is known to depend on {}\n", self.upstream),
-_ => output::Columns::of(&self.images).column("AT RISK", |it| &it.image).column("USED IN", |it| &it.cluster).column("REASON", |it| &it.reason).render(),
-};
+            (0, _) => no_reports.to_owned(),
+            (_, 0) => format!(
+                "no reported image is known to depend on {}\n",
+                self.upstream
+            ),
+            _ => output::Columns::of(&self.images)
+                .column("AT RISK", |it| &it.image)
+                .column("USED IN", |it| &it.cluster)
+                .column("REASON", |it| &it.reason)
+                .render(),
+        };
         for name in &self.unknown {
             text += &format!("warning: {name} has no current report of its running containers\n");
         }

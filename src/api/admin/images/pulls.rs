@@ -94,10 +94,12 @@ async fn list(
         None => view.manifest_record(digest).map(|it| it.is_some()),
     };
     if pulls.pulls.is_empty() {
-        pulls.note = Some(match manifests.first().map(is_stored).transpose()? {
-Some(false) => "no stored image has this digest or ID, and no pull of it is recorded; for a layer, use `roadstead image find --layer`",
-_ => "no successful pull is recorded in this period; `--since` reaches back 90 days",
-}.to_owned());
+        let note = if manifests.first().map(is_stored).transpose()? == Some(false) {
+            "no stored image has this digest or ID, and no pull of it is recorded; for a layer, use `roadstead image find --layer`"
+        } else {
+            "no successful pull is recorded in this period; `--since` reaches back 90 days"
+        };
+        pulls.note = Some(note.to_owned());
     }
     for image in manifests {
         let scope = repository.clone();

@@ -151,7 +151,12 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             it.namespace, it.problem
         )
     });
-    let unlisted = consumer.nodes.iter().flat_map(|it| &it.unlisted).map(|url| format!("images that name {url} do not fail over; add that name to `hosts` in the agent chart"));
+    let unlisted = consumer.nodes.iter().flat_map(|it| &it.unlisted);
+    let unlisted = unlisted.map(|url| {
+        format!(
+            "images that name {url} do not fail over; add that name to `hosts` in the agent chart"
+        )
+    });
     ConsumerPaths {
         warnings: cause
             .map(str::to_owned)

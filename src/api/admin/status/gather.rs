@@ -67,11 +67,13 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
     let mut inputs = Box::pin(observe(api, (shared, local), Some(LEADER_TIMEOUT))).await?;
     if is_for_admin {
         let nearly_full = api.metadata.view().nearly_full()?;
-        inputs.notices.extend(nearly_full.iter().max_by_key(|(_, percent)| *percent).map(|(prefix, percent)| {
-            format!("the quota of {prefix} is at {percent} % (nearly full quotas: {}); see `roadstead usage`", nearly_full.len())
-        }));
-    }
-    if !is_for_admin {
+        if let Some((prefix, percent)) = nearly_full.iter().max_by_key(|(_, percent)| *percent) {
+            let count = nearly_full.len();
+            inputs.notices.insert(format!(
+                "the quota of {prefix} is at {percent} % (nearly full quotas: {count}); see `roadstead usage`"
+            ));
+        }
+    } else {
         redact(&mut inputs);
     }
     Ok(inputs)

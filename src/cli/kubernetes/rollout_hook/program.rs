@@ -63,15 +63,15 @@ impl Hook {
                 "no write is possible, and this region is next in the fixed order",
             ));
         }
-        let (cluster, client) = self
-            .cluster(&nodes)
-            .await
-            .context(
-if workload.as_ref().is_some_and(|live| live.down_seconds.is_some()) {
-"this region is down, and needs a turn until it has been down for ten minutes"
-} else {
-"failed to read the cluster's status with the token in cluster.adminTokenSecret or jobs.tokenSecret"
-})?;
+        let is_down = workload
+            .as_ref()
+            .is_some_and(|live| live.down_seconds.is_some());
+        let failure = if is_down {
+            "this region is down, and needs a turn until it has been down for ten minutes"
+        } else {
+            "failed to read the cluster's status with the token in cluster.adminTokenSecret or jobs.tokenSecret"
+        };
+        let (cluster, client) = self.cluster(&nodes).await.context(failure)?;
         if matches!(&cluster.regions[..], [only] if only.name == *region) {
             return Ok(Outcome::Proceed("there is no other region"));
         }
