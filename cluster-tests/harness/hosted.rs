@@ -148,7 +148,9 @@ async fn refresh_token(form: String) -> Response {
         [&form["grant_type"], &form["refresh_token"]],
         ["refresh_token", "identity"]
     );
-    Json(json!({"access_token": format!("for/{}", form["scope"])})).into_response()
+    // The scope is optional, and a login check has none.
+    let scope = form.get("scope").map_or("", |scope| scope);
+    Json(json!({"access_token": format!("for/{scope}")})).into_response()
 }
 
 /// Returns the tags of `acme/{name}`. A repository with a numeric name has that many tags, and is
