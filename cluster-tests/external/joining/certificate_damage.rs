@@ -51,7 +51,9 @@ async fn damaged_certificate_files_are_replaced() {
         let args: Vec<&str> = command.iter().map(String::as_str).collect();
         let refused = machines.run(victim, &args);
         let advice = String::from_utf8_lossy(&refused.stderr).into_owned();
-        let line = advice.split('`').find(|part| part.contains("mv key.pem"));
+        let line = advice
+            .split('`')
+            .find_map(|part| part.strip_prefix("sudo "));
         let moved = machines.shell(victim, line.expect(&advice)).status();
         assert!(moved.unwrap().success());
         machines.start(victim, &command);
