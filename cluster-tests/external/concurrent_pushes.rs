@@ -46,7 +46,7 @@ fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Waits until each region's `blobs/` holds only the node marker, plus one data file and one
-/// checksum file per blob. Duplicates and leftover staging files fail the check.
+/// checksum file per blob of several blocks. Duplicates and leftover staging files fail the check.
 async fn assert_stored_once(cluster: &Cluster, images: &[&Layout]) {
     let blobs: HashSet<&str> = images
         .iter()
@@ -69,7 +69,9 @@ async fn assert_stored_once(cluster: &Cluster, images: &[&Layout]) {
                 name != "node" && (!blobs.contains(blob) || **path != expected_path)
             });
             // Every blob was pushed to or pulled from this region, so all must be present.
-            (unexpected.is_none() && found.len() == 2 * blobs.len() + 1).then_some(())
+            let has_blocks = |path: &&PathBuf| path.metadata().is_ok_and(|it| it.len() > 64 << 10);
+            let checksums = found.iter().filter(has_blocks).count();
+            (unexpected.is_none() && found.len() == blobs.len() + checksums + 1).then_some(())
         })
         .await;
     }
