@@ -18,6 +18,9 @@ use crate::state::query::view::View;
 /// How often a backup checks for its snapshot and triggers it again. A build that was already
 /// running may cover too few entries.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the space for a snapshot may be missing. Just after a build, the previous snapshot and
+/// its log still occupy it.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open snapshot file, which stays readable even if a newer snapshot replaces it.
 #[derive(Debug)]
@@ -59,6 +62,7 @@ pub(crate) async fn wait_for_snapshot(
     min_index: u64,
     deadline: Instant,
 ) -> Result<OpenSnapshot, Error> {
+    let mut had_space_at = Instant::now();
     loop {
         if let Some((file, index)) = open_snapshot(node, min_index).await? {
             return Ok(OpenSnapshot {
@@ -72,7 +76,11 @@ pub(crate) async fn wait_for_snapshot(
             let reason = "timed out waiting for a metadata snapshot".to_owned();
             return Err(Error::Unavailable(reason));
         }
-        free_space::check_free_space(node.state.store())?;
+        match free_space::check_free_space(node.state.store()) {
+            Ok(()) => had_space_at = Instant::now(),
+            Err(Error::NoRoom { .. }) if had_space_at.elapsed() < SPACE_TIMEOUT => {}
+            Err(error) => return Err(error),
+        }
         if *node.applied().borrow() >= min_index {
             let _ = node.raft.trigger().snapshot().await;
         }
