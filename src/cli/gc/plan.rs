@@ -205,7 +205,8 @@ fn render(plan: &GarbagePlan, list_blobs: bool) -> String {
     match &plan.paused {
         Some(_) => text + "\ngarbage collection is paused; to resume: roadstead gc resume\n",
         None => {
-            text + "\ngarbage collection runs automatically; to run it now: roadstead gc run\nto skip the grace period: roadstead gc run --now\n"
+            text + "\ngarbage collection runs automatically; to run it now: roadstead gc run\nto skip the grace period: roadstead gc run --now\n\
+                deleted images keep their blobs while they are in the recycle bin: roadstead recycle-bin list\n"
         }
     }
 }
