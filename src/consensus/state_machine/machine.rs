@@ -122,10 +122,13 @@ impl StateMachine {
         for entry in entries {
             let applied = match guard::apply(&pending, entry, &self.tuning)? {
                 Ok(applied) => applied,
-                Err(failure) if self.kv.corruption().is_some() || self.kv.directory().is_none() => {
+                Err(failure) if self.kv.directory().is_none() => {
                     return Err(io::Error::other(failure).into());
                 }
                 Err(failure) => {
+                    if let Some(corruption) = self.kv.corruption() {
+                        return Err(io::Error::other(corruption).into());
+                    }
                     halt = Some(failure);
                     break;
                 }
