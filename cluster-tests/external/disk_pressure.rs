@@ -131,6 +131,28 @@ async fn failed_docker_pushes_leave_room_for_another_team() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn region_without_room_for_large_layers_is_not_healthy() {
+    let site = Site::start(&[]).await;
+    let (cluster, client) = (&site.cluster, site.cluster.client(0));
+    let dir = cluster.data_dir(0).join("blobs");
+    let stat = rustix::fs::statvfs(&dir).unwrap();
+    let usable = (stat.f_bavail - stat.f_blocks / 10) * stat.f_frsize;
+    std::fs::write(dir.join("filler"), vec![0; usable as usize - (2 << 20)]).unwrap();
+    eventually("status names the region", TIMEOUT, || async {
+        let status = output_text(&roadstead(cluster, &["status"]));
+        status
+            .contains("not healthy: the disk of region r1 is nearly full")
+            .then_some(())
+    })
+    .await;
+    let small = Image::new("small", vec![random_bytes(1, 1000)]);
+    assert_eq!(client.push("app", "v1", &small).await.unwrap(), 201);
+
+    std::fs::remove_file(dir.join("filler")).unwrap();
+    cluster.wait_healthy(TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn following_the_advice_restores_pushes() {
     let site = Site::start(&SHORT_RECEIPTS).await;
     let (cluster, client) = (&site.cluster, site.cluster.client(0));

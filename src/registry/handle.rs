@@ -62,6 +62,8 @@ pub(super) struct Inner {
     pub gc: Arc<GarbageCollector>,
     /// Whether this node is full while another region has room.
     pub diverts_pushes: AtomicBool,
+    /// Whether the blob volume has room only for small layers, even without its cached copies.
+    pub is_nearly_full: AtomicBool,
     pub scrubber: Arc<Scrubber>,
     pub repairer: Arc<Repairer>,
     pub drain: Arc<Drain>,

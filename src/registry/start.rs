@@ -188,6 +188,7 @@ impl Registry {
             audit: parts.audit,
             has_accounts: parts.has_accounts,
             diverts_pushes: Default::default(),
+            is_nearly_full: Default::default(),
             urls: OnceLock::new(),
             tls: OnceLock::new(),
             closes_at: OnceLock::new(),

@@ -24,6 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const WARNING_PERCENT: u64 = 20;
 /// With this much space, a volume is low only at half of `WARNING_PERCENT`.
 const AMPLE_BYTES: u64 = 10 << 30;
+const LARGE_LAYER_BYTES: u64 = 1 << 30;
 /// Counting the cached copies reads every holder record, so it pauses this many times as long as it took.
 const COUNT_BACKOFF_FACTOR: u32 = 200;
 
@@ -42,7 +43,18 @@ fn low_percent(total: u64, free: u64) -> Option<u64> {
     (usable < share.min(AMPLE_BYTES).max(share / 2)).then(|| usable / (total / 100))
 }
 
+/// Returns whether a volume lacks room for a large layer, or for 5% of its size if that is less.
+///
+/// Pushes alone leave a volume in this state instead of full, because rejected uploads are reclaimed.
+fn is_nearly_full(total: u64, free: u64) -> bool {
+    free.saturating_sub(blob_reserve(total)) < LARGE_LAYER_BYTES.min(total / 20)
+}
+
 impl Registry {
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.inner.is_nearly_full.load(Ordering::Relaxed)
+    }
+
     pub(crate) async fn volume_use(&self) -> io::Result<VolumeUse> {
         let _lock = self.inner.local_blobs.scan_lock.lock().await;
         let [blobs, incoming, quarantine] = self.node().blobs.allocated_bytes().await?;
@@ -120,6 +132,10 @@ impl Registry {
                 started_at + started_at.elapsed() * COUNT_BACKOFF_FACTOR,
             );
         }
+        self.inner.is_nearly_full.store(
+            is_low && is_nearly_full(total, free + cached.0),
+            Ordering::Relaxed,
+        );
         let low = low_percent(total, free + cached.0).filter(|_| is_low);
         node.peers.set_notice("space", low.map(|percent| {
             format!("only {percent} % of the blob volume of region {region} is left for pushes; expand it, or see what uses it with `roadstead gc plan`")

@@ -6,6 +6,7 @@ use crate::api::admin::call::Api;
 use crate::api::admin::status::outage::abridged;
 use crate::model::service::Availability::{Degraded, No, Yes};
 use crate::model::service::ServiceReport;
+use crate::model::space::ADVICE;
 use crate::util::disk_io::may_block;
 
 pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
@@ -20,6 +21,12 @@ pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
         report.failures.push(format!(
             "region {region} refuses private pulls, because it has had no contact with a leader for longer than registry.auth_max_stale; \
              restore the quorum, or restart its nodes without that setting"
+        ));
+    }
+    if api.registry.as_ref().is_some_and(|it| it.is_nearly_full()) {
+        report.service.add("full_disk", (Yes, Degraded));
+        report.failures.push(format!(
+            "the disk of region {region} is nearly full, so large layers do not fit; {ADVICE}"
         ));
     }
     let mut warn = |cause: &str, warning: String| {
