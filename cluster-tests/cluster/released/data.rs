@@ -125,14 +125,20 @@ async fn start_and_verify(cluster: &mut Cluster, tags: &BTreeMap<String, String>
     }
 }
 
-/// Asserts that the block and the signer in the data of 0.5.0 remain.
+/// Asserts that the records that only the extension mechanism can write remain.
 async fn assert_keeps_extensions(cluster: &Cluster, release: &Path) {
-    if release.ends_with("89958fe") {
-        let client = cluster.client(0);
+    let client = cluster.client(0);
+    if release.ends_with("89958fe") || release.ends_with("fd0527b") {
         let blocked = client.manifest(REPOSITORY, "blocked").await.unwrap();
         assert_eq!(blocked.status(), 403);
         let list = client.json("/api/v1/signers").await.unwrap();
         assert_eq!(list["signers"].as_object().unwrap().len(), 1);
+    }
+    if release.ends_with("fd0527b") {
+        let frozen = client.request(Method::POST, "/v2/frozen/app/blobs/uploads/");
+        assert_eq!(frozen.send().await.unwrap().status(), 403);
+        let upstreams = run_json(cluster, 0, &["upstream", "list"]).to_string();
+        assert!(upstreams.contains(r#""cache_running":true"#), "{upstreams}");
     }
 }
 
@@ -173,6 +179,7 @@ async fn opens_data_directory_of_each_release() {
 async fn opens_data_directory_with_encrypted_secrets() {
     check_encrypted_data("36254e4", "http://127.0.0.1:20709").await;
     check_encrypted_data("89958fe", "http://127.0.0.1:15509").await;
+    check_encrypted_data("fd0527b", "http://127.0.0.1:19509").await;
 }
 
 async fn check_encrypted_data(release: &str, webhook: &str) {

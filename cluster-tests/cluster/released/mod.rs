@@ -245,15 +245,16 @@ async fn released_routes_fields_and_metrics_still_exist() {
     other.pull("released/app", "v1", &image).await.unwrap();
     let measured = || async {
         let metrics = metrics(&cluster).await;
-        let last = "roadstead_round_trip_seconds{to}";
-        metrics.contains(last).then_some(metrics)
+        // The series that appear last, each after the first pass of its loop.
+        let last = [
+            "roadstead_round_trip_seconds{to}",
+            "roadstead_expiry_timestamp_seconds{kind}",
+        ];
+        last.iter()
+            .all(|it| metrics.contains(*it))
+            .then_some(metrics)
     };
-    let current = eventually(
-        "round trips are measured",
-        Duration::from_secs(30),
-        measured,
-    )
-    .await;
+    let current = eventually("every gauge is sampled", Duration::from_secs(30), measured).await;
     check_releases("metrics.txt", &joined(&current), |released| {
         let still_exists = |released: &str| {
             current
