@@ -18,6 +18,7 @@ use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, output_text, roadstead, run_async};
 use crate::harness::images::run_checked;
 use crate::harness::ports::FIXTURE_PORTS;
+use crate::harness::recovery;
 use crate::lifecycle::policies::set;
 use crate::operations::queries::run_json;
 use crate::released::{fixtures_dir, recording_dir, releases};
@@ -171,6 +172,37 @@ async fn opens_data_directory_of_each_release() {
         let mut cluster = empty_cluster().await;
         unpack(&release.join("data.tar.gz"), cluster.dir());
         start_and_verify(&mut cluster, &digests(&release)).await;
+        assert_keeps_extensions(&cluster, &release).await;
+    }
+}
+
+/// A cluster can lose its quorum before `upgrade finalize`, and must still be able to roll back.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn recovery_works_at_a_released_cluster_version_and_keeps_it() {
+    LazyLock::force(&SILENT_PEERS);
+    for (name, version) in [("5f1de2c", 7), ("89958fe", 15), ("fd0527b", 16)] {
+        let (release, mut cluster) = (fixtures_dir().join(name), empty_cluster().await);
+        unpack(&release.join("data.tar.gz"), cluster.dir());
+        cluster.run(0);
+        cluster.wait_ready(READY_TIMEOUT).await;
+        let lost = cluster.add_region("r2", "voter").await;
+        cluster.wait_members(&[0, lost], READY_TIMEOUT).await;
+        cluster.kill(lost);
+        cluster.kill(0);
+
+        let collected = recovery::collect(&cluster, 0, "collected").await;
+        let (plan, planned) = recovery::plan(&cluster, &[&collected], "r2", "plan").await;
+        expect_success(&planned);
+        expect_success(&recovery::apply(&cluster, &plan, 0).await);
+        cluster.run(0);
+        recovery::wait_until_writable(&cluster, 0).await;
+        let shown = run_json(&cluster, 0, &["upgrade", "show"]);
+        assert_eq!(shown["cluster_version"], version, "{name}: {shown}");
+        let client = cluster.client(0);
+        assert_serves(&client, &digests(&release)).await;
+        let pushed = client.push(REPOSITORY, "new", &Image::small("new")).await;
+        assert_eq!(pushed.unwrap(), 201, "{name}");
         assert_keeps_extensions(&cluster, &release).await;
     }
 }
