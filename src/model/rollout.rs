@@ -132,6 +132,21 @@ pub struct Baseline {
     pub regions: BTreeMap<String, Endpoint>,
 }
 
+/// A region's turn, as the replicated state records it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Turn {
+    pub revision: String,
+    /// The expiry in log time. It tells a repeated turn for the same revision from the previous one.
+    pub until_ms: u64,
+}
+
+/// The consecutive turns for a revision that has not reached this node.
+struct UnusedTurns {
+    revision: String,
+    count: u32,
+    last_started_at: u64,
+}
+
 /// Follows the revisions and the health of one node.
 #[derive(Default)]
 pub struct Verifier {
@@ -139,11 +154,9 @@ pub struct Verifier {
     regressions: Problems,
     failing_since: BTreeMap<Check, u64>,
     passing_since: Option<u64>,
-    /// The revision and the expiry of the region's current turn.
-    turn: Option<(String, u64)>,
+    turn: Option<Turn>,
     has_changed_in_turn: bool,
-    /// A revision that has not arrived, the number of its turns, and the time of the last one.
-    unused: (String, u32, u64),
+    unused: Option<UnusedTurns>,
 }
 
 impl Verifier {
@@ -161,7 +174,7 @@ impl Verifier {
     }
 
     /// Records the revision and the expiry of the region's turn, if it has one.
-    pub fn see_turn(&mut self, turn: Option<(String, u64)>, now: u64) {
+    pub(crate) fn see_turn(&mut self, turn: Option<Turn>, now: u64) {
         if turn == self.turn {
             return;
         }
@@ -169,13 +182,13 @@ impl Verifier {
         if self.has_turn() && !self.has_changed_in_turn && self.is_accepted() {
             self.begin(NETWORK_SETTLE_SECONDS, now);
         }
-        if let Some((revision, _)) = &turn {
-            let earlier = if *revision == self.unused.0 {
-                self.unused.1
-            } else {
-                0
-            };
-            self.unused = (revision.clone(), earlier + 1, now);
+        if let Some(Turn { revision, .. }) = &turn {
+            let earlier = self.unused.take().filter(|it| it.revision == *revision);
+            self.unused = Some(UnusedTurns {
+                revision: revision.clone(),
+                count: earlier.map_or(0, |it| it.count) + 1,
+                last_started_at: now,
+            });
         }
         (self.turn, self.has_changed_in_turn) = (turn, false);
     }
@@ -200,9 +213,7 @@ impl Verifier {
                 .retain(|check| !self.regressions.contains_key(check));
         }
         self.baseline.is_skipped = is_skipped;
-        if self.unused.0 == revision {
-            self.unused = Default::default();
-        }
+        self.unused.take_if(|it| it.revision == revision);
     }
 
     /// Records the results of the checks, of which `passed` are known to pass.
@@ -252,7 +263,7 @@ impl Verifier {
     fn has_turn(&self) -> bool {
         self.turn
             .as_ref()
-            .is_some_and(|(revision, _)| *revision == self.baseline.revision)
+            .is_some_and(|turn| turn.revision == self.baseline.revision)
     }
 
     /// Returns whether the current turn has delivered its revision to this node, with success.
@@ -261,7 +272,9 @@ impl Verifier {
     }
 
     pub fn report(&self, region: &str, seconds_without_writes: u64, now: u64) -> NodeReport {
-        let (unused, turns, last_turn_at) = &self.unused;
+        let rejected = self.unused.as_ref().filter(|it| {
+            it.count >= MAX_UNUSED_TURNS && now < it.last_started_at + REJECTION_SECONDS
+        });
         NodeReport {
             rollout: Rollout {
                 region: region.to_owned(),
@@ -281,8 +294,7 @@ impl Verifier {
                 .keys()
                 .any(|check| !matches!(check, Check::Quorum | Check::Links)),
             seconds_without_writes,
-            rejected: (*turns >= MAX_UNUSED_TURNS && now < last_turn_at + REJECTION_SECONDS)
-                .then(|| unused.clone()),
+            rejected: rejected.map(|it| it.revision.clone()),
             regions: self.baseline.regions.clone(),
             lacks_url: !self.baseline.passing.contains(&Check::Url),
             has_tls: false,
@@ -294,6 +306,13 @@ impl Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn turn(revision: &str, until_ms: u64) -> Turn {
+        Turn {
+            revision: revision.to_owned(),
+            until_ms,
+        }
+    }
 
     /// Runs `revision` for 200 seconds from `start`, and returns its phase.
     fn run(
@@ -323,7 +342,7 @@ mod tests {
         assert_eq!(run(node, "a-a", false, false, 200), Phase::Accepted);
         assert_eq!(run(node, "a-b", false, false, 400), Phase::Accepted);
         run(node, "a-b", true, false, 600);
-        node.see_turn(Some(("a-c".into(), 1)), 800);
+        node.see_turn(Some(turn("a-c", 1)), 800);
         run(node, "a-b", false, false, 800);
         assert_eq!(run(node, "a-c", false, false, 1000), Phase::Failed);
         assert!(!node.has_finished_turn());
@@ -337,7 +356,7 @@ mod tests {
     fn routes_that_arrive_after_their_revision_are_verified() {
         let node = &mut Verifier::default();
         run(node, "a-b", true, false, 0);
-        node.see_turn(Some(("a-b".into(), 1)), 200);
+        node.see_turn(Some(turn("a-b", 1)), 200);
         run(node, "a-b", false, false, 200);
         assert!(!node.has_finished_turn());
         node.see_turn(None, 400);
@@ -359,7 +378,7 @@ mod tests {
         let node = &mut Verifier::default();
         for until in 0..3 {
             assert_eq!(node.report("r1", 0, 0).rejected, None);
-            node.see_turn(Some(("b-b".into(), until)), 0);
+            node.see_turn(Some(turn("b-b", until)), 0);
         }
         assert_eq!(node.report("r1", 0, 599).rejected.as_deref(), Some("b-b"));
         assert_eq!(node.report("r1", 0, 600).rejected, None);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::api::admin::{Api, StatusInputs, gather};
 use crate::db::decode::decode_json;
 use crate::model::proto::state::v1 as pb;
-use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Verifier};
+use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Turn, Verifier};
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::disk_io::may_block;
@@ -44,8 +44,9 @@ struct Monitor {
     verifier: Verifier,
     saved: Baseline,
     checked_at: Option<Instant>,
-    /// The log time, which stands still while no write is possible, and when it last changed.
-    log_time: (u64, Instant),
+    /// The log time, which stands still while no write is possible.
+    log_time_ms: u64,
+    log_time_changed_at: Instant,
 }
 
 /// Starts the monitor, if the chart runs this node.
@@ -69,7 +70,8 @@ pub(super) fn start(api: &Api, metrics: &Metrics) -> std::io::Result<()> {
         verifier: Verifier::new(saved.clone()),
         saved,
         checked_at: None,
-        log_time: (0, Instant::now()),
+        log_time_ms: 0,
+        log_time_changed_at: Instant::now(),
     };
     api.tasks.spawn_until_stop(async move {
         let mut last_error = None;
@@ -100,19 +102,20 @@ impl Monitor {
             json => decode_json(&json?)?,
         };
         let view = self.api.metadata.view();
-        let log_time = view.log_time_ms()?;
-        if log_time != self.log_time.0 {
-            self.log_time = (log_time, Instant::now());
+        let log_time_ms = view.log_time_ms()?;
+        if log_time_ms != self.log_time_ms {
+            self.log_time_ms = log_time_ms;
+            self.log_time_changed_at = Instant::now();
         }
         let maintenance = view
             .maintenance()?
             .map(|(record, _)| record)
             .filter(|it| it.region == self.region);
         let turn = maintenance.as_ref().and_then(|it| {
-            Some((
-                rollout::turn_revision(&it.id, &self.region)?.to_owned(),
-                it.until_ms,
-            ))
+            Some(Turn {
+                revision: rollout::turn_revision(&it.id, &self.region)?.to_owned(),
+                until_ms: it.until_ms,
+            })
         });
         let is_idle = turn.is_none()
             && self
@@ -210,16 +213,25 @@ impl Monitor {
     fn report(&self) -> NodeReport {
         // Unlike the log time's age, the staleness includes the time before a restart.
         let staleness = self.api.metadata.staleness().unwrap_or_default();
-        let without_writes = staleness.max(self.log_time.1.elapsed());
+        let without_writes = staleness.max(self.log_time_changed_at.elapsed());
         NodeReport {
             has_tls: self.api.has_registry_tls,
-            is_halted: self.api.metadata.check_not_halted().is_err()
-                && (self.api.metadata.halt().is_none()
-                    || self.api.metadata.check_not_displaced().is_ok()),
+            is_halted: self.is_cluster_halted(),
             ..self
                 .verifier
                 .report(&self.region, without_writes.as_secs(), now())
         }
+    }
+
+    /// Returns whether a log entry has stopped the writes of the whole cluster. The hook then
+    /// changes the region without a turn, so a halt of this node alone must not count.
+    fn is_cluster_halted(&self) -> bool {
+        let metadata = &self.api.metadata;
+        let has_lost_writes = metadata.check_not_halted().is_err();
+        // A node that has not halted itself loses its writes only if halted peers leave no quorum.
+        // A halted node must first learn that no quorum continues without it. Until then, and if
+        // one does continue, `check_not_displaced` fails.
+        has_lost_writes && (metadata.halt().is_none() || metadata.check_not_displaced().is_ok())
     }
 
     fn publish(&self, report: Option<NodeReport>) {

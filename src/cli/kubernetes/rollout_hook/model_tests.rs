@@ -4,7 +4,7 @@
 use crate::api::admin::sample_status;
 use crate::api::types::{Maintenance, ObjectStorage, Region, State, StoreOperation, StoreState};
 use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, Workload};
-use crate::model::rollout::{self, Check, Endpoint, NodeReport, Verifier};
+use crate::model::rollout::{self, Check, Endpoint, NodeReport, Turn, Verifier};
 
 const NAMES: [&str; 3] = ["r1", "r2", "r3"];
 const STEP: u64 = 5;
@@ -155,7 +155,7 @@ impl World {
             .turn
             .clone()
             .filter(|turn| turn.0 == i)
-            .map(|(_, revision, until)| (revision, until));
+            .map(|(_, revision, until_ms)| Turn { revision, until_ms });
         site.node.see_turn(turn.clone(), now);
         site.node.see_revision(
             &format!("{}-{}", site.applied.pods, site.mounted.0),
