@@ -60,6 +60,7 @@ struct TurnQuery {
     id: Option<String>,
 }
 
+const MAX_REVISION_BYTES: usize = 64;
 const QUERY_HINT: &str =
     "`turn` is a revision of at most 64 bytes, and `drain` is `true` or `false`";
 
@@ -82,7 +83,10 @@ async fn start(
         return Err(ApiError::invalid(message, hint));
     }
     let TurnQuery { turn, drain, .. } = parse_query(query, QUERY_HINT)?;
-    if turn.as_ref().is_some_and(|revision| revision.len() > 64) {
+    if turn
+        .as_ref()
+        .is_some_and(|revision| revision.len() > MAX_REVISION_BYTES)
+    {
         return Err(ApiError::invalid("the revision is too long", QUERY_HINT));
     }
     let inputs = gather(&api, true).await?;

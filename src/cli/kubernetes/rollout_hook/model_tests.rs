@@ -3,7 +3,7 @@
 
 use crate::api::admin::sample_status;
 use crate::api::types::{Maintenance, ObjectStorage, Region, State, StoreOperation, StoreState};
-use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, Workload};
+use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, TurnSeconds, Workload};
 use crate::model::rollout::{self, Check, Endpoint, NodeReport, Turn, Verifier};
 
 const NAMES: [&str; 3] = ["r1", "r2", "r3"];
@@ -236,7 +236,8 @@ impl World {
             return Some(false);
         }
         if rule::obstacle(NAMES[i], &cluster).is_none() && self.has_quorum(i) {
-            let (wait, length) = rule::turn_seconds(commit.pods != site.applied.pods, &nodes);
+            let TurnSeconds { wait, length } =
+                rule::turn_seconds(commit.pods != site.applied.pods, &nodes);
             self.turn = Some((i, release.revision(), self.log_time + length));
             self.sites[i].hook = Some((commit, started_at, Some(now + wait)));
         }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::api::types::{Maintenance, MaintenanceRequest};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::kubernetes::rollout_hook::facts::{self, MAINTENANCE, reason};
-use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release};
+use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, TurnSeconds};
 use crate::cli::output::{self, Failure};
 use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
 use crate::util::clock::wall_ms;
@@ -129,7 +129,7 @@ impl Hook {
         restarts: bool,
     ) -> anyhow::Result<()> {
         let region = &self.release.region;
-        let (wait, length) = rule::turn_seconds(restarts, nodes);
+        let TurnSeconds { wait, length } = rule::turn_seconds(restarts, nodes);
         let held: Option<Maintenance> = match cluster.maintenance {
             // An operator's maintenance keeps the other regions waiting too, and is left as it is.
             Some(own) if turn_revision(&own.id, region).is_none() => {

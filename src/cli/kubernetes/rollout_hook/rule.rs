@@ -17,6 +17,16 @@ const SLOT_SECONDS: u64 = 240;
 /// The part of a slot in which a change may start. It outlasts the pause between a GitOps tool's
 /// attempts. The rest of the slot lets the change take effect.
 const SLOT_START_SECONDS: u64 = 150;
+/// The wait before a restart, in which load balancers and DNS caches move the clients.
+const DRAIN_SECONDS: u64 = 60;
+/// The wait before a change that needs no drain. Another region may have just started a repair
+/// without a turn, and that repair needs time to show in the status.
+const UNDRAINED_WAIT_SECONDS: u64 = 15;
+/// The time that a turn allows for the change and its verification.
+const CHANGE_SECONDS: u64 = 180;
+/// Replaces `CHANGE_SECONDS` if no node sends a report, as with an earlier release. Such a node
+/// cannot end its turn, so the turn lasts only long enough for the node to stop.
+const UNVERIFIED_CHANGE_SECONDS: u64 = 45;
 
 /// The release that is about to be applied. The chart and the image of 0.5.0 use this format too.
 #[derive(Default, Deserialize)]
@@ -226,11 +236,28 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
         })
 }
 
-/// Returns how long the hook waits after it takes the turn, and how long the turn lasts in all.
-pub fn turn_seconds(restarts: bool, nodes: &[NodeReport]) -> (u64, u64) {
-    // Load balancers and DNS caches need a minute to move the clients. Even without a drain, a
-    // repair that another region has started without a turn needs time to show.
-    let wait = if restarts { 60 } else { 15 };
-    // A node of an earlier release cannot end its turn, which need only last until the node stops.
-    (wait, wait + if nodes.is_empty() { 45 } else { 180 })
+/// The timing of a turn, counted from its start.
+pub(super) struct TurnSeconds {
+    /// How long the hook waits before it lets the change start.
+    pub wait: u64,
+    /// How long the turn lasts, unless the region's nodes end it earlier.
+    pub length: u64,
+}
+
+/// Returns the timing of a turn. `restarts` is whether the change replaces the Pods.
+pub(super) fn turn_seconds(restarts: bool, nodes: &[NodeReport]) -> TurnSeconds {
+    let wait = if restarts {
+        DRAIN_SECONDS
+    } else {
+        UNDRAINED_WAIT_SECONDS
+    };
+    let change = if nodes.is_empty() {
+        UNVERIFIED_CHANGE_SECONDS
+    } else {
+        CHANGE_SECONDS
+    };
+    TurnSeconds {
+        wait,
+        length: wait + change,
+    }
 }
