@@ -40,7 +40,7 @@ pub(crate) use disk::files::{has_blobs, has_damaged_owner, owner, set_owner};
 pub(crate) use disk::locks::DigestLocks;
 pub use disk::pins::Pins;
 pub use disk::quarantine::Quarantined;
-pub(crate) use disk::space::{HEADROOM_BYTES, SpaceRequest};
+pub(crate) use disk::space::{HEADROOM_BYTES, SpaceNeed, SpaceRequest};
 pub use disk::verify::{Verification, VerificationResult};
 pub(crate) use disk_cache::failure::Failure;
 pub(crate) use error::ANOTHER_CLUSTER;

@@ -19,8 +19,34 @@ pub(crate) const HEADROOM_BYTES: u64 = 4 << 20;
 /// How long a write waits for the registry to reclaim space.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The bytes that a write needs, and a sender that is dropped after the attempt to free them.
-pub(crate) type SpaceRequest = (u64, oneshot::Sender<()>);
+/// The reason why a write asks the registry to reclaim space.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpaceNeed {
+    /// The volume lacks space for this many bytes.
+    Bytes(u64),
+    /// The unfinished pushes under a prefix exceed the limit that follows from its quota.
+    PrefixOverLimit,
+}
+
+/// A write that waits for the registry to reclaim space. Dropping the request ends the wait.
+pub(crate) struct SpaceRequest {
+    need: SpaceNeed,
+    _done: oneshot::Sender<()>,
+}
+
+impl SpaceRequest {
+    /// Returns the free space that the write needs on the volume.
+    pub fn volume_bytes(&self) -> u64 {
+        match self.need {
+            SpaceNeed::Bytes(bytes) => bytes,
+            SpaceNeed::PrefixOverLimit => 0,
+        }
+    }
+
+    pub fn is_for_prefix(&self) -> bool {
+        self.need == SpaceNeed::PrefixOverLimit
+    }
+}
 
 /// Tries to free space for the given number of bytes.
 type Evict = Box<dyn Fn(u64) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -66,7 +92,7 @@ impl SpaceManager {
             .await
             .is_err_and(|error| durability::is_full(&error))
         {
-            self.reclaim(wanted).await;
+            self.reclaim(SpaceNeed::Bytes(wanted)).await;
         }
         self.check(path, bytes).await
     }
@@ -75,13 +101,14 @@ impl SpaceManager {
         self.requests.get_or_init(|| requests);
     }
 
-    /// Waits for one attempt of the registry to make room for `bytes`.
-    pub async fn reclaim(&self, bytes: u64) {
+    /// Waits for one attempt of the registry to meet `need`. The caller must check the result.
+    pub async fn reclaim(&self, need: SpaceNeed) {
         let (done, attempt) = oneshot::channel();
+        let request = SpaceRequest { need, _done: done };
         if self
             .requests
             .get()
-            .is_some_and(|it| it.try_send((bytes, done)).is_ok())
+            .is_some_and(|it| it.try_send(request).is_ok())
         {
             let _ = tokio::time::timeout(RECLAIM_TIMEOUT, attempt).await;
         }

@@ -62,10 +62,9 @@ impl Reclaimer {
             )
             .await;
             self.parts.node.blobs.volume().wait_until_writable().await;
-            let wanted = waiting.iter().map(|(bytes, _)| *bytes).max();
+            let wanted = waiting.iter().map(SpaceRequest::volume_bytes).max();
             let mut result = self.relieve_volume(wanted).await;
-            // A request without a size comes from a prefix that is at its limit.
-            if waiting.iter().any(|(bytes, _)| *bytes == 0) || Instant::now() >= next_check {
+            if waiting.iter().any(SpaceRequest::is_for_prefix) || Instant::now() >= next_check {
                 result = result.and(self.limit_prefixes().await);
                 next_check = Instant::now() + interval;
             }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::blobs::SpaceNeed;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::ancestors;
 use crate::model::space::{UploadOwner, UploadUse};
@@ -77,7 +78,12 @@ impl Uploads {
         self.check_size(name, length)?;
         for (prefix, quota) in self.node.view().byte_quotas(name)? {
             if self.excess(prefix, quota) > 0 {
-                self.node.blobs.staging().space().reclaim(0).await;
+                self.node
+                    .blobs
+                    .staging()
+                    .space()
+                    .reclaim(SpaceNeed::PrefixOverLimit)
+                    .await;
                 if self.excess(prefix, quota) > 0 {
                     // Concurrent uploads can use this space at once.
                     session.length.store(0, Ordering::Relaxed);
