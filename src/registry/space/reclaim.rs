@@ -35,6 +35,16 @@ const BACKOFF_FACTOR: u32 = 20;
 const IDLE_TRANSFER: Duration = Duration::from_secs(3);
 /// The files of dropped transfers are deleted in the background.
 const CLEANUP_DELAY: Duration = Duration::from_millis(200);
+/// The prefix that contains every repository.
+const ROOT_PREFIX: &str = "*";
+
+/// The repositories with recent push activity whose unfinished blobs are kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spare {
+    AllActive,
+    /// Only those outside the prefix, so that one prefix's excess cannot fail another's push.
+    ActiveOutsidePrefix,
+}
 
 pub(in crate::registry) struct Reclaimer {
     pub parts: Shared<Inner>,
@@ -110,7 +120,7 @@ impl Reclaimer {
         }
         self.parts
             .uploads
-            .end_idle("*", self.shortage(wanted).await?, request.is_some())
+            .end_idle(ROOT_PREFIX, self.shortage(wanted).await?, request.is_some())
             .await?;
         if self.shortage(wanted).await? > 0
             && self.parts.replicator.incoming.drop_idle(IDLE_TRANSFER) > 0
@@ -119,7 +129,7 @@ impl Reclaimer {
         }
         if scans
             && self
-                .delete_unfinished("*", self.shortage(wanted).await?, true)
+                .delete_unfinished(ROOT_PREFIX, self.shortage(wanted).await?, Spare::AllActive)
                 .await?
                 > 0
         {
@@ -154,21 +164,27 @@ impl Reclaimer {
                     .await?;
                 // A pipeline that keeps failing also keeps its repository active.
                 let left = self
-                    .delete_unfinished(&prefix, uploads.excess(&prefix, quota), true)
+                    .delete_unfinished(&prefix, uploads.excess(&prefix, quota), Spare::AllActive)
                     .await?;
-                self.delete_unfinished(&prefix, left, false).await?;
+                self.delete_unfinished(&prefix, left, Spare::ActiveOutsidePrefix)
+                    .await?;
             }
         }
         Ok(())
     }
 
-    /// Deletes the oldest never-referenced blobs under `prefix`, and returns how many of `bytes` remain to
-    /// be freed. An active repository keeps its blobs if it is outside the prefix, or with `spares_active`.
+    /// Deletes never-referenced blobs that were pushed under `prefix`, oldest first, until `bytes`
+    /// are freed. Returns how many of `bytes` remain to be freed.
+    ///
+    /// A blob is kept if it has a local link to a repository that `spare` selects. For the other
+    /// blobs, the garbage collector waives only the grace and link periods. It still keeps a blob
+    /// that has a valid receipt or is in use, so no acknowledged push loses a blob (G4). A push
+    /// whose blob is deleted fails, and its retry uploads the blob again (I12).
     async fn delete_unfinished(
         &self,
         prefix: &str,
         mut bytes: u64,
-        spares_active: bool,
+        spare: Spare,
     ) -> Result<u64, Error> {
         let (gc, links) = (&self.parts.gc, &self.parts.links);
         if bytes == 0 || links.unfinished.bytes_under(prefix) == 0 || gc.obstacle()?.is_some() {
@@ -178,7 +194,7 @@ impl Reclaimer {
         let Some(mut spared) = self.active_repositories().await else {
             return Ok(bytes);
         };
-        spared.retain(|name| spares_active || !is_under(name));
+        spared.retain(|name| spare == Spare::AllActive || !is_under(name));
         for (digest, blob) in links.unfinished.oldest_first() {
             if bytes > 0
                 && is_under(blob.repository.as_str())
