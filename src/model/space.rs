@@ -50,8 +50,33 @@ pub struct UploadOwner {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct EarlyPlan {
     pub obstacle: String,
-    /// The reason to keep them, or an empty one, and the number and size of the blobs.
-    pub counts: Vec<(String, u64, u64)>,
+    pub(crate) counts: Vec<EarlyCount>,
+}
+
+/// The unreferenced blobs that share one decision. Peers exchange it as a JSON array.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(from = "(String, u64, u64)", into = "(String, u64, u64)")]
+pub(crate) struct EarlyCount {
+    /// The reason to keep the blobs. Empty if they would be deleted.
+    pub stays: String,
+    pub blobs: u64,
+    pub bytes: u64,
+}
+
+impl From<(String, u64, u64)> for EarlyCount {
+    fn from((stays, blobs, bytes): (String, u64, u64)) -> EarlyCount {
+        EarlyCount {
+            stays,
+            blobs,
+            bytes,
+        }
+    }
+}
+
+impl From<EarlyCount> for (String, u64, u64) {
+    fn from(count: EarlyCount) -> Self {
+        (count.stays, count.blobs, count.bytes)
+    }
 }
 
 /// The untagged images under a prefix.
@@ -60,4 +85,12 @@ pub struct UntaggedUse {
     pub images: u64,
     /// The size of the blobs that no other image under the prefix uses.
     pub bytes: u64,
+}
+
+#[test]
+fn an_early_plan_keeps_its_wire_format() {
+    let json = r#"{"obstacle":"","counts":[["pinned",2,30]]}"#;
+    let plan: EarlyPlan = serde_json::from_str(json).unwrap();
+    assert_eq!((plan.counts[0].blobs, plan.counts[0].bytes), (2, 30));
+    assert_eq!(serde_json::to_string(&plan).unwrap(), json);
 }

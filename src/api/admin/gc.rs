@@ -25,6 +25,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::space::EarlyCount;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::extension::{PlanEarlyCollection, StartEarlyCollection, VolumeQuery};
 use crate::state::query::NodeInfo;
@@ -159,10 +160,10 @@ async fn plan_now(State(api): State<Api>) -> ApiResult<GarbagePlan> {
                 .await
                 .map_err(|error| error.to_string()),
         };
-        let count = |(stays, blobs, bytes)| peer::GarbageCount {
-            stays,
-            blobs,
-            bytes,
+        let count = |it: EarlyCount| peer::GarbageCount {
+            stays: it.stays,
+            blobs: it.blobs,
+            bytes: it.bytes,
         };
         let plan = plan.map(|plan| peer::PlanCollectionResponse {
             obstacle: plan.obstacle,

@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::blobs::{BlobStore, SHARD_COUNT};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
-use crate::model::space::EarlyPlan;
+use crate::model::space::{EarlyCount, EarlyPlan};
 use crate::registry::error::Error;
 use crate::registry::gc::decision::{FileFacts, Periods, Reason, reason_to_keep};
 use crate::registry::gc::passes::Passes;
@@ -340,10 +340,11 @@ impl GarbageCollector {
 
     pub async fn plan_early(&self) -> Result<EarlyPlan, Error> {
         let plan = self.plan_with(None, 0, Periods::Never).await?;
-        let counts = plan
-            .counts
-            .into_iter()
-            .map(|it| (it.stays, it.blobs, it.bytes));
+        let counts = plan.counts.into_iter().map(|it| EarlyCount {
+            stays: it.stays,
+            blobs: it.blobs,
+            bytes: it.bytes,
+        });
         Ok(EarlyPlan {
             obstacle: plan.obstacle,
             counts: counts.collect(),

@@ -22,11 +22,18 @@ use crate::util::tasks::blocking;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const WARNING_PERCENT: u64 = 20;
+const WARNING_SESSIONS: usize = MAX_SESSIONS / 5 * 4;
 /// With this much space, a volume is low only at half of `WARNING_PERCENT`.
 const AMPLE_BYTES: u64 = 10 << 30;
 const LARGE_LAYER_BYTES: u64 = 1 << 30;
 /// Counting the cached copies reads every holder record, so it pauses this many times as long as it took.
 const COUNT_BACKOFF_FACTOR: u32 = 200;
+
+/// The last count of the cached copies. They are evicted for pushes, so they count as free space.
+struct CachedCopies {
+    bytes: u64,
+    next_count_at: Instant,
+}
 
 /// Returns whether a node rejects pushes because one of its volumes is full.
 pub(crate) fn is_full(status: &NodeStatusResponse) -> bool {
@@ -78,7 +85,10 @@ impl Registry {
 
     /// Keeps the warnings about space and the push health check current.
     pub(in crate::registry) async fn watch_space(self, evictor: Arc<Evictor>) {
-        let mut cached = (0, Instant::now());
+        let mut cached = CachedCopies {
+            bytes: 0,
+            next_count_at: Instant::now(),
+        };
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let diverts = self.should_divert_pushes().await.unwrap_or(false);
@@ -115,33 +125,31 @@ impl Registry {
         Ok(false)
     }
 
-    /// `cached` is the size of the cached copies, which give way to pushes, and when to count them again.
+    /// Sets or clears the warnings about low space, open uploads and inodes.
     async fn update_warnings(
         &self,
         evictor: &Evictor,
-        cached: &mut (u64, Instant),
+        cached: &mut CachedCopies,
     ) -> Result<(), Error> {
         let (node, region, (total, free)) = (self.node(), self.region(), self.disk());
         let is_low = low_percent(total, free).is_some()
             && !is_too_full_for_blobs(total, free)
             && !node.blobs.location().is_in_bucket();
         let started_at = Instant::now();
-        if is_low && started_at >= cached.1 {
-            *cached = (
-                evictor.cached_bytes().await?,
-                started_at + started_at.elapsed() * COUNT_BACKOFF_FACTOR,
-            );
+        if is_low && started_at >= cached.next_count_at {
+            cached.bytes = evictor.cached_bytes().await?;
+            cached.next_count_at = started_at + started_at.elapsed() * COUNT_BACKOFF_FACTOR;
         }
         self.inner.is_nearly_full.store(
-            is_low && is_nearly_full(total, free + cached.0),
+            is_low && is_nearly_full(total, free + cached.bytes),
             Ordering::Relaxed,
         );
-        let low = low_percent(total, free + cached.0).filter(|_| is_low);
+        let low = low_percent(total, free + cached.bytes).filter(|_| is_low);
         node.peers.set_notice("space", low.map(|percent| {
             format!("only {percent} % of the blob volume of region {region} is left for pushes; expand it, or see what uses it with `roadstead gc plan`")
         }));
 
-        let is_crowded = self.inner.uploads.sessions.count() > MAX_SESSIONS / 5 * 4;
+        let is_crowded = self.inner.uploads.sessions.count() > WARNING_SESSIONS;
         node.peers.set_notice("uploads", is_crowded.then(|| {
             format!("region {region} is close to its limit of {MAX_SESSIONS} open uploads; find their accounts with `roadstead gc plan`")
         }));
