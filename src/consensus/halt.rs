@@ -33,6 +33,14 @@ const SHUTDOWN_DELAY: Duration = Duration::from_millis(500);
 /// A peer that holds read leases for this long has a leader with a quorum.
 const QUORUM_PROOF: Duration = Duration::from_secs(10);
 
+/// The status of another member.
+struct PeerState {
+    id: u64,
+    /// The index of the last log entry that the peer has applied.
+    applied: u64,
+    report: ServiceReport,
+}
+
 /// Runs until a quorum continues without this node.
 pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     let mut halts = node.state.halt();
@@ -73,8 +81,8 @@ fn record(node: &RaftNode, halt: Option<&Halt>) {
     }
 }
 
-/// Returns the ID, applied index and report of each other member that responds.
-async fn survey(node: &RaftNode) -> Vec<(u64, u64, ServiceReport)> {
+/// Returns the state of each other member that responds.
+async fn survey(node: &RaftNode) -> Vec<PeerState> {
     let others = node.members().into_iter().filter(|id| *id != node.id());
     let requests = others.map(|id| async move {
         let (status, extras) = node
@@ -82,17 +90,21 @@ async fn survey(node: &RaftNode) -> Vec<(u64, u64, ServiceReport)> {
             .status_and_extras(id, STATUS_TIMEOUT)
             .await
             .ok()?;
-        Some((id.0, status.applied, extras.service))
+        Some(PeerState {
+            id: id.0,
+            applied: status.applied,
+            report: extras.service,
+        })
     });
     join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Returns whether the `peers` that have applied `index` and still run form a quorum, with this node unless it is halted.
-fn has_quorum(node: &RaftNode, peers: &[(u64, u64, ServiceReport)], index: u64) -> bool {
+fn has_quorum(node: &RaftNode, peers: &[PeerState], index: u64) -> bool {
     let running = peers
         .iter()
-        .filter(|(_, applied, report)| *applied >= index && report.halt.is_none());
-    let mut ids = BTreeSet::from_iter(running.map(|(id, ..)| *id));
+        .filter(|peer| peer.applied >= index && peer.report.halt.is_none());
+    let mut ids = BTreeSet::from_iter(running.map(|peer| peer.id));
     ids.extend((!node.state.is_halted()).then_some(node.id().0));
     is_quorum(node.raft_metrics().membership_config.membership(), &ids)
 }
@@ -107,8 +119,9 @@ async fn watch_peers(node: &RaftNode, reads: &ReadPath) {
             let peers = survey(node).await;
             if !has_quorum(node, &peers, 0) && !reads.is_current() {
                 let own = *node.applied().borrow();
-                let halted = peers.into_iter().filter_map(|(_, applied, report)| {
-                    Some((report.serves_pulls && applied > own, report.halt?))
+                let halted = peers.into_iter().filter_map(|peer| {
+                    let is_ahead = peer.report.serves_pulls && peer.applied > own;
+                    Some((is_ahead, peer.report.halt?))
                 });
                 state = match halted.max_by_key(|(is_ahead, _)| *is_ahead) {
                     Some((true, halt)) => LogState::Lagging(halt),
@@ -134,7 +147,7 @@ async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
         let peers = survey(node).await;
         let is_replaced = peers
             .iter()
-            .any(|(.., report)| report.has_lease && report.serves_pulls);
+            .any(|peer| peer.report.has_lease && peer.report.serves_pulls);
         if !is_replaced {
             stuck_at = Instant::now();
         }
@@ -147,7 +160,12 @@ async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
             return;
         }
         node.log_state.send_replace(LogState::Stuck(halt.clone()));
-        for (id, applied, report) in peers {
+        for PeerState {
+            id,
+            applied,
+            report,
+        } in peers
+        {
             if report.is_stuck
                 && report.halt.is_none()
                 && let Some(append) = may_block(|| missed_entries(node, id, applied, halt))
