@@ -18,18 +18,25 @@ pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-/// Returns the repository of a reference as containerd writes it, and the tag or digest.
-fn normalize(text: &Value) -> Option<(String, Reference)> {
+/// A reference in the form that containerd writes, so that two spellings compare as equal.
+#[derive(PartialEq)]
+struct Normalized {
+    /// The host and the full repository name.
+    repository: String,
+    reference: Reference,
+}
+
+fn normalize(text: &Value) -> Option<Normalized> {
     let (host, image) = parse_runtime_reference(text.as_str()?.rsplit("://").next()?)?;
     let library = if host == DEFAULT_HOST && !image.repository.as_str().contains('/') {
         "library/"
     } else {
         ""
     };
-    Some((
-        format!("{host}/{library}{}", image.repository),
-        image.reference,
-    ))
+    Some(Normalized {
+        repository: format!("{host}/{library}{}", image.repository),
+        reference: image.reference,
+    })
 }
 
 /// Describes the image of a container that has started.
@@ -40,12 +47,14 @@ fn started_image(pod: &Value, spec: &Value, status: &Value) -> Option<RunningIma
     let is_named = status["state"]["waiting"].is_null()
         && normalize(&status["image"]).as_ref() == Some(&named);
     let has_run = pod["metadata"]["generation"] == 1 || is_named || id.as_ref() == Some(&named);
-    let digest = match (&named.1, id) {
-        (Reference::Tag(_), Some((repository, Reference::Digest(digest))))
-            if has_run || repository == named.0 =>
-        {
-            digest.to_string()
-        }
+    let digest = match (&named.reference, id) {
+        (
+            Reference::Tag(_),
+            Some(Normalized {
+                repository,
+                reference: Reference::Digest(digest),
+            }),
+        ) if has_run || repository == named.repository => digest.to_string(),
         _ => String::new(),
     };
     Some(RunningImage {
