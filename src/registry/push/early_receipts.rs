@@ -24,8 +24,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_BLOBS: usize = 4096;
 const MAX_REQUESTS: usize = 64;
 
-/// When each blob's receipts were requested, and those that have arrived.
-type Table = HashMap<Digest, (Instant, Vec<Receipt>)>;
+/// The receipts that have arrived for one blob.
+struct Requested {
+    at: Instant,
+    receipts: Vec<Receipt>,
+}
+
+type Table = HashMap<Digest, Requested>;
 
 pub(crate) struct EarlyReceipts {
     node: Arc<LocalNode>,
@@ -80,7 +85,7 @@ impl EarlyReceipts {
                 .ack_needed(repository)?
                 .saturating_sub(has_own.into()),
         );
-        let is_live = |(at, _): &(Instant, Vec<Receipt>)| at.elapsed() < TTL;
+        let is_live = |it: &Requested| it.at.elapsed() < TTL;
         let mut table = self.table();
         if issuers.is_empty()
             || table.get(digest).is_some_and(is_live)
@@ -88,7 +93,13 @@ impl EarlyReceipts {
         {
             return Ok(());
         }
-        table.insert(digest.clone(), (Instant::now(), Vec::new()));
+        table.insert(
+            digest.clone(),
+            Requested {
+                at: Instant::now(),
+                receipts: Vec::new(),
+            },
+        );
         for issuer in issuers {
             let Ok(permit) = self.requests.clone().try_acquire_owned() else {
                 break;
@@ -103,7 +114,7 @@ impl EarlyReceipts {
                     .peers
                     .receipts(issuer, request, REQUEST_TIMEOUT)
                     .await
-                    && let Some((_, receipts)) = this.table().get_mut(&digest)
+                    && let Some(Requested { receipts, .. }) = this.table().get_mut(&digest)
                 {
                     receipts.extend(response.receipts);
                 }
@@ -115,7 +126,7 @@ impl EarlyReceipts {
 
     /// Returns each usable receipt once, so that one that the state machine rejects is requested again.
     pub fn take(&self, digest: &Digest) -> io::Result<Vec<Receipt>> {
-        let Some((at, mut receipts)) = self.table().remove(digest) else {
+        let Some(Requested { at, mut receipts }) = self.table().remove(digest) else {
             return Ok(Vec::new());
         };
         let issuers = self.issuers(digest)?;
