@@ -17,6 +17,9 @@ use crate::util::tasks::blocking;
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_BUFFERED_ROWS: usize = 10_000;
 const NODES_KEY: &[u8] = b"pull-nodes";
+/// The positions of the served and the refused requests in `TABLES`, and in each array like it.
+const SERVED: usize = 0;
+const REFUSED: usize = 1;
 
 pub(crate) struct PullRecords {
     node: Arc<LocalNode>,
@@ -47,7 +50,7 @@ impl PullRecords {
 
     /// Adds to the row of a repository, digest, account and subject.
     pub fn record(&self, row: [&str; 4], tally: Tally, is_refused: bool) {
-        let table = usize::from(is_refused);
+        let table = if is_refused { REFUSED } else { SERVED };
         let key = key(TABLES[table], tally.last_at_ms, &row);
         let buffer = &mut self.buffer()[table];
         if buffer.rows.len() < MAX_BUFFERED_ROWS || buffer.rows.contains_key(&key) {
@@ -136,11 +139,11 @@ impl PullRecords {
                 table[i].query(&query, records.node.metadata.wall_ms(), dropped_ms)
             };
             let (mut found, mut refused) = (
-                read(0)?,
+                read(SERVED)?,
                 if query.totals {
                     NodePulls::default()
                 } else {
-                    read(1)?
+                    read(REFUSED)?
                 },
             );
             refused.gaps.retain(|gap| !found.gaps.contains(gap));
