@@ -24,6 +24,8 @@ const IN_USE_DAYS: u64 = 35;
 const EXPIRED_DAYS: u64 = 7;
 /// A node's own expiries travel in a header.
 const MAX_LOCAL: usize = 5;
+/// The stored `expires_at_ms` of an account or grant that does not expire.
+const NEVER: u64 = 0;
 
 pub(super) struct Expiries<'a> {
     api: &'a Api,
@@ -155,7 +157,7 @@ impl Expiries<'_> {
             self.add_grants(
                 &format!("group {}", group.name),
                 &group.record.grants,
-                0,
+                NEVER,
                 is_in_use,
             );
         }
@@ -178,7 +180,7 @@ impl Expiries<'_> {
                     .extend(self.due(ExpiryKind::Secret, subject, Some(overlap), remedy));
             }
         }
-        if record.expires_at_ms == 0 {
+        if record.expires_at_ms == NEVER {
             return;
         }
         let remedy = match account.kind() {
@@ -213,7 +215,7 @@ impl Expiries<'_> {
         holder_end_ms: u64,
         is_in_use: bool,
     ) {
-        for record in grants.iter().filter(|it| it.expires_at_ms != 0) {
+        for record in grants.iter().filter(|it| it.expires_at_ms != NEVER) {
             let later = GrantRecord {
                 expires_at_ms: record.expires_at_ms.saturating_add(1),
                 ..record.clone()
