@@ -1,6 +1,7 @@
 //! Resolves the image of a block or of a search for pulls, in every form that a Pod or `docker images` shows.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use axum::extract::Path;
 
@@ -10,6 +11,9 @@ use crate::model::oci::{Digest, RepositoryName};
 use crate::model::upstream::owner;
 use crate::state::View;
 use crate::transfer::reference::{DEFAULT_HOST, ImagePath, split_host};
+
+/// From the short image ID that `docker images` prints to a complete SHA-256 hash.
+const IMAGE_ID_DIGITS: RangeInclusive<usize> = 12..=64;
 
 pub(super) struct Argument {
     /// `None` stands for all repositories.
@@ -62,7 +66,7 @@ pub(super) async fn resolve(
         text.rsplit("://").next().unwrap_or_default(),
     );
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
-    let is_id = (12..=64).contains(&hex.len())
+    let is_id = IMAGE_ID_DIGITS.contains(&hex.len())
         && hex.bytes().all(|it| it.is_ascii_hexdigit())
         && !text
             .parse()
