@@ -1,27 +1,39 @@
-//! Decides whether a rollout of the Helm chart has left a region worse than before. Performs no I/O.
+//! Decides whether a rollout of the Helm chart has left a region worse than before. Performs no
+//! I/O.
 //!
-//! A *revision* identifies a region's Pod template and network resources. A *turn* is a short maintenance
-//! that lets one region change to a revision. Times are seconds since the Unix epoch.
+//! A *revision* identifies a region's Pod template and network resources. A *turn* is a short
+//! maintenance that lets one region change to a revision. Times are seconds since the Unix epoch.
+//!
+//! Each node remembers the checks that it passes, its *baseline*. After a change of revision, a
+//! failing check from the baseline is a *regression*. The node accepts the revision once it has run
+//! for a settling time without regressions. Checks that failed before the change are ignored, so
+//! that an existing problem cannot block its own repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How long new Pods must pass their checks.
+/// How long the checks must pass after a change that affects only the Pods.
 const POD_SETTLE_SECONDS: u64 = 10;
-/// Gateways and load balancers apply a change with a delay.
+/// How long the checks must pass after a network change, which gateways and load balancers apply
+/// with a delay.
 const NETWORK_SETTLE_SECONDS: u64 = 30;
-/// A revision that has a regression after this time has failed, until it is accepted.
+/// A revision that has a regression this long after it appeared is reported as failed. It is still
+/// accepted if the checks pass later.
 const VERIFY_SECONDS: u64 = 45;
-/// So has one that is not accepted after this time, because its node keeps restarting.
+/// A revision that is not accepted within this time is reported as failed even without a current
+/// regression. That covers a node that keeps restarting before its checks have settled.
 const MAX_VERIFY_SECONDS: u64 = 180;
-/// A check that has failed for this long before a rollout does not count against it.
+/// A check that fails for this long between rollouts is removed from the baseline.
 const EXCUSE_SECONDS: u64 = 30;
-/// Longer than the kubelet needs to deliver the revision of a route that has changed without a turn.
+/// Replaces `EXCUSE_SECONDS` for the checks of the URL. A route that changes without a turn breaks
+/// before the kubelet delivers its revision, and the check must stay in the baseline until then.
 const URL_EXCUSE_SECONDS: u64 = 150;
-/// After this many turns without an update, Kubernetes is taken to reject the revision.
+/// After this many turns in which a revision did not arrive, Kubernetes is assumed to reject it.
 pub const MAX_UNUSED_TURNS: u32 = 3;
+/// How long a rejected revision gets no further turn, so that its retries do not keep draining the
+/// region.
 pub const REJECTION_SECONDS: u64 = 600;
 
 /// Joins the hashes of the Pod template and of the network resources, as the chart does.
@@ -74,6 +86,7 @@ pub struct Rollout {
 }
 
 impl Rollout {
+    /// Describes the failure, if the rollout has failed with a known regression.
     pub fn failure(&self) -> Option<String> {
         let Rollout {
             region, revision, ..
@@ -92,6 +105,7 @@ pub struct NodeReport {
     pub rollout: Rollout,
     /// Whether a regression affects more than the connections between regions.
     pub harms_clients: bool,
+    /// How long the node has seen no sign that the cluster can commit a write.
     pub seconds_without_writes: u64,
     /// Whether a log entry has stopped all writes.
     pub is_halted: bool,
@@ -100,11 +114,14 @@ pub struct NodeReport {
     pub regions: BTreeMap<String, Endpoint>,
     /// Whether the region's own URL does not respond to the node, so that routes cannot be checked.
     pub lacks_url: bool,
+    /// Whether the registry listener uses TLS, which keeps the hook from calling it by plain HTTP.
     pub has_tls: bool,
 }
 
 impl NodeReport {
-    /// Returns whether the next region may change in a cluster without writes.
+    /// Returns whether the next region may change in a cluster without writes. A failure that
+    /// affects only the connections between regions does not stop the others, because those
+    /// connections may recover only when all regions have changed.
     pub fn lets_others_proceed(&self) -> bool {
         !self.harms_clients && self.rollout.phase != Phase::Verifying
     }
@@ -125,10 +142,13 @@ pub struct Baseline {
     revision: String,
     /// When the revision appeared, until it is accepted.
     changed_at: Option<u64>,
+    /// How long the checks must pass before the current revision is accepted.
     settle_seconds: u64,
     /// The checks that the next revision must pass too.
     passing: BTreeSet<Check>,
+    /// Whether `restarts.skipTurn` named the running revision at the last poll.
     is_skipped: bool,
+    /// The last known endpoint of each region, for a rollout in a cluster without writes.
     pub regions: BTreeMap<String, Endpoint>,
 }
 
@@ -152,9 +172,12 @@ struct UnusedTurns {
 pub struct Verifier {
     pub baseline: Baseline,
     regressions: Problems,
+    /// When each check began to fail between rollouts.
     failing_since: BTreeMap<Check, u64>,
+    /// Since when the revision under verification has had no regression.
     passing_since: Option<u64>,
     turn: Option<Turn>,
+    /// Whether the revision has changed since the current turn began.
     has_changed_in_turn: bool,
     unused: Option<UnusedTurns>,
 }
@@ -167,18 +190,21 @@ impl Verifier {
         }
     }
 
+    /// Starts verifying the running revision.
     fn begin(&mut self, settle_seconds: u64, now: u64) {
         self.baseline.changed_at = Some(now);
         self.baseline.settle_seconds = settle_seconds;
         self.passing_since = None;
     }
 
-    /// Records the revision and the expiry of the region's turn, if it has one.
+    /// Records the region's current turn, or that it has none.
     pub(crate) fn see_turn(&mut self, turn: Option<Turn>, now: u64) {
         if turn == self.turn {
             return;
         }
-        // An interrupted update can deliver its revision long before its routes.
+        // The previous turn was for the revision that this node already ran. An interrupted update
+        // can deliver its revision long before its routes, so that turn may have changed the
+        // routes, and the revision is verified again.
         if self.has_turn() && !self.has_changed_in_turn && self.is_accepted() {
             self.begin(NETWORK_SETTLE_SECONDS, now);
         }
@@ -208,6 +234,8 @@ impl Verifier {
             );
             self.has_changed_in_turn = true;
         } else if is_skipped && !self.baseline.is_skipped {
+            // Only a skip that is set after the revision arrived accepts its regressions. A skip
+            // that arrives with the revision waives the turn, but not the verification.
             self.baseline
                 .passing
                 .retain(|check| !self.regressions.contains_key(check));
@@ -216,7 +244,8 @@ impl Verifier {
         self.unused.take_if(|it| it.revision == revision);
     }
 
-    /// Records the results of the checks, of which `passed` are known to pass.
+    /// Records the results of the checks. A check that is in neither `passed` nor `problems` has no
+    /// result, and keeps its place in the baseline.
     pub fn see_health(
         &mut self,
         passed: &[Check],
@@ -227,6 +256,7 @@ impl Verifier {
         self.failing_since
             .retain(|check, _| problems.contains_key(check));
         if !self.is_accepted() {
+            // Only regressions count, and each one restarts the settling time.
             problems.retain(|check, _| self.baseline.passing.contains(check));
             self.passing_since = self
                 .passing_since
@@ -241,7 +271,9 @@ impl Verifier {
             }
             self.baseline.changed_at = None;
         } else if !is_in_maintenance {
-            // During a turn, a route can break before the node learns of the new revision.
+            // A lasting failure between rollouts leaves the baseline. That is suspended in
+            // maintenance, because a turn can break a route before the node learns of the new
+            // revision.
             for check in problems.into_keys() {
                 let delay = if matches!(check, Check::Url | Check::Certificate) {
                     URL_EXCUSE_SECONDS
@@ -260,6 +292,7 @@ impl Verifier {
         self.baseline.changed_at.is_none()
     }
 
+    /// Returns whether the region has a turn for the revision that this node runs.
     fn has_turn(&self) -> bool {
         self.turn
             .as_ref()
@@ -271,6 +304,7 @@ impl Verifier {
         self.has_turn() && self.has_changed_in_turn && self.is_accepted()
     }
 
+    /// Builds the node's report. The caller must set `has_tls` and `is_halted`.
     pub fn report(&self, region: &str, seconds_without_writes: u64, now: u64) -> NodeReport {
         let rejected = self.unused.as_ref().filter(|it| {
             it.count >= MAX_UNUSED_TURNS && now < it.last_started_at + REJECTION_SECONDS

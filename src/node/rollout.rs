@@ -30,11 +30,13 @@ const URL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of a release that changes without a restart. The file exists only if the release takes turns.
 #[derive(Deserialize)]
 struct RolloutFile {
+    /// The hash of the network resources.
     network: String,
     /// The value of `restarts.skipTurn`.
     skip: String,
 }
 
+/// Feeds the verifier with this node's revision, turn and health, and publishes the result.
 struct Monitor {
     api: Api,
     metrics: Metrics,
@@ -42,6 +44,7 @@ struct Monitor {
     pod_revision: String,
     file: PathBuf,
     verifier: Verifier,
+    /// The baseline as last stored, to avoid a synced write at every poll.
     saved: Baseline,
     checked_at: Option<Instant>,
     /// The log time, which stands still while no write is possible.
@@ -92,9 +95,11 @@ fn now() -> u64 {
 }
 
 impl Monitor {
+    /// Runs one round: reads the revision, checks the health if due, and ends a finished turn.
     async fn poll(&mut self) -> anyhow::Result<()> {
         let file: RolloutFile = match may_block(|| std::fs::read(&self.file)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                // The release takes no turns, which also turns off verification.
                 self.verifier = Verifier::default();
                 self.publish(None);
                 return self.save().await;
@@ -135,6 +140,8 @@ impl Monitor {
             .registry
             .as_ref()
             .is_some_and(|it| it.is_stopping());
+        // A stopping node, or one that has no cluster state yet, would fail checks for reasons
+        // unrelated to the revision.
         if is_stopping || is_idle && self.verifier.is_accepted() || view.cluster()?.is_none() {
             return Ok(());
         }
@@ -144,6 +151,7 @@ impl Monitor {
         self.publish(Some(self.report()));
         self.save().await?;
 
+        // The turn ends only when every node of the region has accepted the revision.
         let nodes = inputs.outage_of(&self.region).nodes.len();
         let finished = inputs.rollouts.iter().filter(|it| {
             it.region == self.region && it.revision == revision && it.phase == Phase::Accepted
@@ -160,6 +168,7 @@ impl Monitor {
         Ok(())
     }
 
+    /// Runs the health checks, and records their results and the regions' endpoints.
     async fn check(
         &mut self,
         inputs: &StatusInputs,
@@ -191,7 +200,8 @@ impl Monitor {
         self.verifier
             .see_health(&passed, problems.collect(), is_in_maintenance, now());
 
-        // The URLs are needed when the other regions can no longer report them.
+        // A rollout without writes checks the other regions at their URLs. Those regions may be
+        // unreachable for this node by then, so the baseline stores the URLs.
         let known = &mut self.verifier.baseline.regions;
         known.retain(|name, _| status.regions.iter().any(|it| it.name == *name));
         for node in &inputs.nodes {
@@ -211,7 +221,8 @@ impl Monitor {
     }
 
     fn report(&self) -> NodeReport {
-        // Unlike the log time's age, the staleness includes the time before a restart.
+        // `log_time_changed_at` starts again when the node restarts. The staleness also includes
+        // the time before the restart.
         let staleness = self.api.metadata.staleness().unwrap_or_default();
         let without_writes = staleness.max(self.log_time_changed_at.elapsed());
         NodeReport {
@@ -259,8 +270,8 @@ fn regional_url<'a>(urls: &'a [String], region: &str) -> Option<&'a str> {
     named.or(urls.last()).map(|url| url.trim_end_matches('/'))
 }
 
-/// Checks that Roadstead responds at `url`. The certificate is a separate check, because the node may
-/// not know the CA that clients trust.
+/// Checks that Roadstead responds at `url`, and returns each check with its problem, if any. The
+/// certificate is a separate check, because the node may not know the CA that clients trust.
 async fn check_url(url: &str) -> Vec<(Check, Option<String>)> {
     let Err(strict) = probe(url, true).await else {
         return vec![(Check::Url, None), (Check::Certificate, None)];
@@ -275,7 +286,8 @@ async fn check_url(url: &str) -> Vec<(Check, Option<String>)> {
     }
 }
 
-/// Sends a request without credentials, on a new connection.
+/// Sends a request without credentials, on a new connection. Without credentials, it is safe to
+/// skip the verification of the certificate.
 async fn probe(url: &str, verifies: bool) -> Result<(), String> {
     let request = async {
         let builder = http_client::external("", SystemRoots::Kept)?;
@@ -287,6 +299,7 @@ async fn probe(url: &str, verifies: bool) -> Result<(), String> {
             .await
     };
     let response = request.await.map_err(http_client::describe_error)?;
+    // The header shows that Roadstead responded and not a gateway, so a 401 is a success.
     if response.headers().contains_key("roadstead-region") && !response.status().is_server_error() {
         return Ok(());
     }

@@ -21,7 +21,8 @@ pub const MAINTENANCE: &str = "/api/v1/maintenance";
 const REGISTRY_PORT: u16 = 5000;
 const OPS_PORT: u16 = 5020;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// No Pod becomes ready and then fails this soon after its StatefulSet is created.
+/// No Pod becomes ready and then fails this soon after its StatefulSet is created. A StatefulSet
+/// that has been down since then has therefore never been ready.
 const CREATION_SECONDS: u64 = 10;
 
 pub fn reason(failure: Failure) -> anyhow::Error {
@@ -40,12 +41,14 @@ fn seconds(time: &Value) -> Option<u64> {
         .ok()
 }
 
+/// Extracts the facts that the rules need from the JSON of a StatefulSet.
 fn parse_workload(set: &Value, now: u64) -> Workload {
     let (metadata, template, status) = (&set["metadata"], &set["spec"]["template"], &set["status"]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     // Unlike a Pod's conditions, the time of the last status change also covers a missing Pod.
     let writers = items(&metadata["managedFields"]).filter(|it| it["subresource"] == "status");
     let changed_at = writers.filter_map(|it| seconds(&it["time"])).max();
+    // Kubernetes omits `readyReplicas` if it is 0, and `None` also compares as less.
     let down_since = changed_at.filter(|_| status["readyReplicas"].as_u64() < Some(1));
     let was_never_ready = down_since
         .zip(seconds(&metadata["creationTimestamp"]))
@@ -60,6 +63,7 @@ fn parse_workload(set: &Value, now: u64) -> Workload {
     }
 }
 
+/// Reads the region's StatefulSet. Returns `None` if it does not exist.
 pub async fn workload(release: &Release, now: u64) -> anyhow::Result<Option<Workload>> {
     let server = ApiServer::in_cluster()
         .map_err(anyhow::Error::msg)?
@@ -116,6 +120,8 @@ pub async fn cluster(
     let (Err(_), Some(node)) = (&result, nodes.first()) else {
         return result.map_err(reason);
     };
+    // Call the region's own nodes if they serve the registry by plain HTTP. Otherwise use the
+    // regions' URLs, but only with HTTPS, because the request carries the administrator token.
     let is_direct = !node.has_tls && node.regions.get(&release.region) != Some(&Endpoint::Witness);
     let mut servers =
         Vec::from_iter(is_direct.then(|| format!("http://{}:{REGISTRY_PORT}", members(release))));
@@ -152,6 +158,7 @@ pub async fn check_others_serve(
             .get(format!("{url}/healthz?for=rollout"))
             .timeout(REQUEST_TIMEOUT);
         let response = request.send().await.context(failure.clone())?;
+        // Any region can respond at a shared URL, which would prove nothing about this one.
         let is_own = response
             .headers()
             .get("roadstead-region")

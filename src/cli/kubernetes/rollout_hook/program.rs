@@ -16,10 +16,11 @@ use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
 use crate::util::clock::wall_ms;
 use crate::util::terminal::escape_line;
 
-/// Has the [`Release`] as JSON.
+/// The environment variable that contains the [`Release`] as JSON.
 pub const VARIABLE: &str = "RESTART_TURN";
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// With the drain, less than Helm's timeout, so that no turn starts after Helm has given up.
+/// How long the hook tries to get a turn. Together with the drain, this is less than Helm's default
+/// timeout of five minutes, so that no turn starts after Helm has given up.
 const MAX_WAIT: Duration = Duration::from_secs(215);
 
 enum Outcome {
@@ -35,7 +36,7 @@ struct Hook {
 }
 
 impl Hook {
-    /// Makes one attempt, and fails with the reason to wait.
+    /// Makes one attempt to get the turn. An error is a reason to wait and try again.
     async fn attempt(&mut self) -> anyhow::Result<Outcome> {
         let (release, region) = (&self.release, &self.release.region);
         let workload = facts::workload(release, wall_ms() / 1000).await?;
@@ -47,9 +48,11 @@ impl Hook {
             } else {
                 self.cluster(&nodes).await.ok()
             };
+            // An exempt region proceeds even if it cannot read the cluster's status.
             let Some((cluster, client)) = seen else {
                 return Ok(Outcome::Proceed(exemption));
             };
+            // Several failed regions lose their exemption, and take turns below.
             if !is_change || !cluster.is_one_of_several_failed(region) {
                 self.end_turn(&cluster, &client, |it| it != release.revision())
                     .await;
@@ -109,6 +112,7 @@ impl Hook {
         facts::cluster(&self.release, &self.connection, nodes).await
     }
 
+    /// Fails unless the other regions serve pulls and this region's time slot is open.
     async fn check_slot(&self, node: &NodeReport) -> anyhow::Result<()> {
         facts::check_others_serve(&self.release.region, &self.connection, node).await?;
         let minutes =
@@ -184,7 +188,7 @@ impl Hook {
         if let Some(Maintenance { id, .. }) = &cluster.maintenance
             && turn_revision(id, &self.release.region).is_some_and(is_obsolete)
         {
-            // After a failure, the turn lapses.
+            // A failure is ignored, because the turn then expires by itself.
             let _ = client
                 .call::<Value>(Method::DELETE, &format!("{MAINTENANCE}?id={id}"))
                 .await;
@@ -192,6 +196,7 @@ impl Hook {
     }
 }
 
+/// Runs the hook. Success tells Helm to apply `release` to this region.
 pub async fn run(release: String, connection: Connection) -> Result<(), Failure> {
     let release: Release = serde_json::from_str(&release)
         .map_err(|error| Failure::failed(&format!("parse {VARIABLE}"), &error))?;

@@ -1,6 +1,12 @@
 //! Decides whether a region may change its release now. Performs no I/O.
 //!
-//! Invariant: a working region changes only in its turn. No momentary state exempts it.
+//! Invariant: a working region changes only in its turn, so a harmful commit stops at the first
+//! region. A broken region needs no turn, so that its repair is never blocked. A brief outage, such
+//! as the eviction of a Pod, does not count as broken: otherwise, one eviction would let a harmful
+//! commit reach a second region.
+//!
+//! The hook applies the rules in this order: [`exemption`], [`has_lost_writes`], [`refusal`] and
+//! [`obstacle`].
 
 use serde::Deserialize;
 
@@ -10,7 +16,7 @@ use crate::model::rollout::{
     self, MAX_UNUSED_TURNS, NodeReport, Phase, REJECTION_SECONDS, Rollout,
 };
 
-/// After this time, a region that is down or a cluster without writes is not in a momentary state.
+/// How long a region must be down, or a cluster without writes, before a change needs no turn.
 pub const OUTAGE_SECONDS: u64 = 600;
 /// Without writes, the regions get time slots of this length in the order of their names.
 const SLOT_SECONDS: u64 = 240;
@@ -62,10 +68,12 @@ pub struct Workload {
     /// A lower bound of the time for which no Pod has been ready.
     pub down_seconds: Option<u64>,
     pub is_in_recovery: bool,
+    /// Whether the running Pods have not mounted the administrator token that the hook uses.
     pub lacks_installer: bool,
 }
 
 impl Workload {
+    /// Returns whether the StatefulSet already has the Pod template and the network of `release`.
     pub fn has(&self, release: &Release) -> bool {
         (&self.pods, &self.network) == (&release.pods, &release.network)
     }
@@ -86,8 +94,9 @@ impl Cluster {
             .any(|it| it.region == region && it.phase == Phase::Failed)
     }
 
-    /// Returns whether `region` is one of several failed regions, as after a skipped turn. They still
-    /// vote, so their repairs take turns.
+    /// Returns whether `region` has failed while another region has failed too or has a turn, as
+    /// can happen after a skipped turn. Failed regions still vote, so restarting them together
+    /// could lose the quorum. Their repairs therefore take turns.
     pub fn is_one_of_several_failed(&self, region: &str) -> bool {
         let is_in_turn = |name: &str| {
             self.maintenance
@@ -105,14 +114,15 @@ impl Cluster {
     }
 }
 
-/// Returns why the region needs no turn. `nodes` are the reports of its running nodes.
+/// Returns why the region needs no turn, or `None` if it needs one. `nodes` are the reports of its
+/// running nodes.
 pub fn exemption(
     release: &Release,
     workload: Option<&Workload>,
     nodes: &[NodeReport],
 ) -> Option<&'static str> {
     let Some(live) = workload else {
-        // Pods can outlive their StatefulSet.
+        // Pods can outlive their StatefulSet, so this is a first install only if no node responds.
         return nodes.is_empty().then_some("this is the first install");
     };
     let is_down =
@@ -132,6 +142,8 @@ pub fn exemption(
     }
 }
 
+/// Returns whether every node reports a lasting loss of writes. A turn is a write, so the regions
+/// then use time slots instead.
 pub fn has_lost_writes(nodes: &[NodeReport]) -> bool {
     !nodes.is_empty()
         && nodes
@@ -146,6 +158,7 @@ pub fn seconds_until_slot(region: &str, node: &NodeReport, now: u64) -> u64 {
         .keys()
         .take_while(|name| *name != region)
         .count() as u64;
+    // Each hook derives the same slots from the clock and the sorted names, without coordination.
     let cycle = SLOT_SECONDS * (node.regions.len() as u64).max(position + 1);
     let elapsed = (now + cycle - position * SLOT_SECONDS) % cycle;
     if elapsed < SLOT_START_SECONDS {
@@ -155,8 +168,10 @@ pub fn seconds_until_slot(region: &str, node: &NodeReport, now: u64) -> u64 {
     }
 }
 
-/// Returns a reason that waiting would not remove. A hook that waited for another region's repair
-/// would then apply the commit that broke it.
+/// Returns why the hook must fail immediately instead of waiting for a turn.
+///
+/// One reason is a failed rollout in another region. A hook cannot see newer commits, so if it
+/// waited for that region's repair, it would then apply the commit that broke that region.
 pub fn refusal(release: &Release, cluster: &Cluster, nodes: &[NodeReport]) -> Option<String> {
     if nodes
         .iter()
@@ -170,11 +185,13 @@ pub fn refusal(release: &Release, cluster: &Cluster, nodes: &[NodeReport]) -> Op
     cluster
         .rollouts
         .iter()
+        // A region that has failed itself may proceed, because this change may be its repair.
         .filter(|_| !cluster.has_failed(&release.region))
         .find_map(Rollout::failure)
 }
 
-/// Returns whether `turn` has ended without its change, which was then corrected or rejected.
+/// Returns whether the region of the finished `turn` runs another revision than the turn was for.
+/// That change was corrected or rejected, so a hook that waited for it may have an outdated commit.
 pub fn was_withdrawn(turn: &Maintenance, cluster: &Cluster) -> bool {
     let revision = rollout::turn_revision(&turn.id, &turn.region);
     let mut nodes = cluster
@@ -186,6 +203,7 @@ pub fn was_withdrawn(turn: &Maintenance, cluster: &Cluster) -> bool {
 
 /// Returns why `region` cannot have its turn now.
 pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
+    // Any drill or maintenance is an obstacle, except this region's own maintenance or turn.
     if let Some(it) = cluster
         .maintenance
         .as_ref()
@@ -199,6 +217,8 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
             ),
         });
     }
+    // Every node must have accepted its revision, and the nodes of a region must agree on it. A
+    // repair does not wait for failed nodes, or two failed regions would wait for each other.
     let is_repair = cluster.has_failed(region);
     for node in cluster
         .rollouts
@@ -213,7 +233,8 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
             ));
         }
     }
-    // Degraded regions go first, so that one repair can reach them all.
+    // A region with failing storage blocks the healthy regions, but not other degraded ones.
+    // Degraded regions thus go first, and one commit can repair them all.
     let is_degraded = |it: &Region| it.has_unproven_bucket() || it.has_stalled_disk();
     let is_repair = is_repair
         || cluster
