@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::ancestors;
 
-/// Limits the blobs, and separately the active repositories.
+/// The maximum number of blobs, and also of active repositories. Further ones are not recorded.
 const MAX_ENTRIES: usize = 200_000;
 
 #[derive(Clone)]
@@ -26,6 +26,7 @@ pub(crate) struct UnfinishedBlob {
 #[derive(Default)]
 struct Table {
     blobs: HashMap<Digest, UnfinishedBlob>,
+    /// The total size of `blobs` under each prefix, including `*`.
     bytes_by_prefix: HashMap<String, u64>,
     last_activity: HashMap<RepositoryName, Instant>,
 }
@@ -52,6 +53,7 @@ impl UnfinishedPushes {
         self.0.lock().expect("no panic while held")
     }
 
+    /// Lists a pushed blob. A blob that is pushed again counts only toward its latest repository.
     pub fn add(&self, repository: &RepositoryName, digest: &Digest, size: u64, stored_ms: u64) {
         let mut table = self.table();
         table.remove(digest);

@@ -1,7 +1,15 @@
-//! Reclaims space when a write would otherwise fail: cached copies, then idle uploads, then the blobs
-//! of abandoned pushes. The last two steps also keep each prefix within its limit for unfinished pushes.
+//! Reclaims disk space before a write is rejected.
 //!
-//! Blobs are deleted only by the evictor (A1) and the garbage collector (G4).
+//! When the blob volume is short of space, these are deleted in order until enough is free:
+//! 1. Cached copies, which other regions can send again.
+//! 2. Idle uploads, and idle replica transfers from other regions.
+//! 3. Blobs of abandoned pushes, which no manifest has referenced.
+//!
+//! Idle uploads and abandoned pushes are also deleted to keep each prefix with a quota within its
+//! limit for unfinished pushes.
+//!
+//! Invariant: this module only nominates blobs. The evictor (A1) and the garbage collector (G4)
+//! decide about each one, and delete it under the digest's lock.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,13 +35,13 @@ use crate::util::shared::Shared;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_WAITING_WRITES: usize = 4096;
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A scan frees a hundredth of the volume more than is needed, up to this size, so that it runs rarely.
+/// To make scans rare, each frees an extra 1% of the volume, but at most this many extra bytes.
 const MAX_EXTRA_BYTES: u64 = 1 << 30;
 /// After a scan that freed too little, the next one waits this many times as long as the scan took.
 const BACKOFF_FACTOR: u32 = 20;
-/// The sender of a dropped replica transfer starts it again.
+/// A replica transfer that is idle for this long may be dropped. Its sender starts it again.
 const IDLE_TRANSFER: Duration = Duration::from_secs(3);
-/// The files of dropped transfers are deleted in the background.
+/// The wait for the files of dropped transfers, which are deleted in the background.
 const CLEANUP_DELAY: Duration = Duration::from_millis(200);
 /// The prefix that contains every repository.
 const ROOT_PREFIX: &str = "*";
@@ -46,14 +54,17 @@ enum Spare {
     ActiveOutsidePrefix,
 }
 
+/// The task that reclaims space on this node.
 pub(in crate::registry) struct Reclaimer {
     pub parts: Shared<Inner>,
     pub evictor: Arc<Evictor>,
+    /// The earliest time for the next scan for cached copies and abandoned pushes.
     pub next_scan: Instant,
 }
 
 impl Reclaimer {
-    /// Serves the writes that wait for space. Also runs periodically, because a full region gets no pushes.
+    /// Serves the writes that wait for space, in batches. Also checks the space periodically,
+    /// because pushes are directed away from a full region, so no write would trigger its recovery.
     pub async fn run(mut self) {
         let (sender, mut requests) = mpsc::channel::<SpaceRequest>(MAX_WAITING_WRITES);
         self.parts
@@ -84,10 +95,10 @@ impl Reclaimer {
         }
     }
 
-    /// Returns how many bytes to free so that `wanted` more fit.
+    /// Returns how many bytes to free so that `wanted` more bytes fit, or 0 if they already fit.
     async fn shortage(&self, wanted: u64) -> Result<u64, Error> {
         let (total, free) = self.parts.node.blobs.measure_disk().await?;
-        // Nothing is sacrificed for a blob that can never fit.
+        // A blob that is larger than the volume can never fit, so nothing is deleted for its sake.
         let wanted = if wanted > total {
             HEADROOM_BYTES
         } else {
@@ -103,6 +114,9 @@ impl Reclaimer {
         })
     }
 
+    /// Frees space on the volume, and measures it again after each step so that no later step
+    /// deletes more than necessary. `request` is the largest size that a waiting write needs, or
+    /// `None` in a periodic check.
     async fn relieve_volume(&mut self, request: Option<u64>) -> Result<(), Error> {
         let (wanted, started_at) = (request.unwrap_or(0).max(HEADROOM_BYTES), Instant::now());
         let shortage = self.shortage(wanted).await?;
@@ -110,7 +124,8 @@ impl Reclaimer {
             return Ok(());
         }
         let blobs = &self.parts.node.blobs;
-        // A bucket's blobs take only cache space, which needs no deletion.
+        // With a bucket, the volume only caches blobs, so deleting blobs is never necessary. A
+        // waiting write has already evicted from that cache, in `SpaceManager::ensure`.
         let is_cache = blobs.location().is_in_bucket();
         let scans = !is_cache && started_at >= self.next_scan;
         if is_cache && request.is_none() {
@@ -133,18 +148,21 @@ impl Reclaimer {
                 .await?
                 > 0
         {
+            // The scan freed too little, and an immediate repeat would find nothing more.
             self.next_scan = Instant::now() + started_at.elapsed() * BACKOFF_FACTOR;
         }
         Ok(())
     }
 
+    /// Brings each prefix with a quota back within its limit for unfinished pushes.
     async fn limit_prefixes(&self) -> Result<(), Error> {
         let (view, links, uploads) = (
             self.parts.node.view(),
             &self.parts.links,
             &self.parts.uploads,
         );
-        // Both calls drop the entries that are no longer needed.
+        // Prune the table first. Listing the active repositories forgets the inactive ones, and a
+        // blob that has a record in the replicated state has been referenced by a manifest.
         links.active_repositories();
         may_block(|| {
             for (digest, _) in links.unfinished.oldest_first() {
@@ -162,7 +180,9 @@ impl Reclaimer {
                 uploads
                     .end_idle(&prefix, uploads.excess(&prefix, quota), true)
                     .await?;
-                // A pipeline that keeps failing also keeps its repository active.
+                // Abandoned pushes are deleted first. If that is not enough, active repositories
+                // under the prefix lose blobs too, because a pipeline that keeps failing never
+                // becomes inactive.
                 let left = self
                     .delete_unfinished(&prefix, uploads.excess(&prefix, quota), Spare::AllActive)
                     .await?;
@@ -191,6 +211,7 @@ impl Reclaimer {
             return Ok(bytes);
         }
         let is_under = |name: &str| ancestors(name).any(|parent| parent == prefix);
+        // Without a response from every reachable node, a running push could look abandoned.
         let Some(mut spared) = self.active_repositories().await else {
             return Ok(bytes);
         };
@@ -210,7 +231,9 @@ impl Reclaimer {
         Ok(bytes)
     }
 
-    /// Returns the repositories with recent push activity on the reachable nodes, or `None` if one is silent.
+    /// Returns the repositories with recent push activity on this node or a reachable one, because
+    /// the requests of one push can arrive in several regions. Returns `None` if a reachable node
+    /// does not respond.
     async fn active_repositories(&self) -> Option<HashSet<String>> {
         let peers = &self.parts.node.peers;
         let reachable = peers
@@ -222,7 +245,7 @@ impl Reclaimer {
         );
         let mut active = HashSet::new();
         for response in join_all(calls).await {
-            // A witness and an earlier release refuse the call.
+            // A witness or an earlier release refuses the call, which counts as no activity.
             if !matches!(response, Err(PeerError::Refused(..))) {
                 active.extend(response.ok()?);
             }
@@ -232,8 +255,11 @@ impl Reclaimer {
     }
 }
 
-/// Lists the unfinished pushes from before this start. After a recovery, an undo or a restore, the blobs
-/// of lost images look the same, so none is listed.
+/// Rebuilds the table of unfinished pushes after a start, from the local links to blobs that have
+/// no record in the replicated state.
+///
+/// Does nothing in a cluster that has ever been recovered, reinstated or restored. The blobs of the
+/// images that it lost have no record either, and must keep their full grace period.
 pub(in crate::registry) async fn restore_unfinished(parts: Shared<Inner>) {
     let restore = async {
         let (identity, view) = (parts.node.metadata.identity(), parts.node.view());
@@ -242,6 +268,7 @@ pub(in crate::registry) async fn restore_unfinished(parts: Shared<Inner>) {
             .is_some_and(|it| Origin::of(&it.lineage) == Origin::default());
         let is_intact =
             is_original && identity.decisions().reinstated == 0 && !view.may_be_restored()?;
+        // `None` ends the scan, and `Some(None)` requests the first page.
         let mut cursor = is_intact.then_some(None::<bytes::Bytes>);
         while let Some(after) = cursor {
             let (page, next) = may_block(|| parts.links.page(after.as_deref()))?;

@@ -21,12 +21,14 @@ use crate::util::tasks::blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A volume is low if less than this share of its space or inodes is left.
 const WARNING_PERCENT: u64 = 20;
 const WARNING_SESSIONS: usize = MAX_SESSIONS / 5 * 4;
-/// With this much space, a volume is low only at half of `WARNING_PERCENT`.
+/// Limits the warning threshold of a large volume, but to no less than half of `WARNING_PERCENT`.
 const AMPLE_BYTES: u64 = 10 << 30;
 const LARGE_LAYER_BYTES: u64 = 1 << 30;
-/// Counting the cached copies reads every holder record, so it pauses this many times as long as it took.
+/// Counting the cached copies reads every holder record, so the next count waits this many times as
+/// long as the last one took.
 const COUNT_BACKOFF_FACTOR: u32 = 200;
 
 /// The last count of the cached copies. They are evicted for pushes, so they count as free space.
@@ -132,6 +134,8 @@ impl Registry {
         cached: &mut CachedCopies,
     ) -> Result<(), Error> {
         let (node, region, (total, free)) = (self.node(), self.region(), self.disk());
+        // A full volume has its own entry in the status. With a bucket, the volume is a cache that
+        // is expected to fill up.
         let is_low = low_percent(total, free).is_some()
             && !is_too_full_for_blobs(total, free)
             && !node.blobs.location().is_in_bucket();

@@ -17,7 +17,9 @@ use crate::util::durability::blob_reserve;
 
 /// A prefix may hold this multiple of its quota in unfinished pushes: an image, and two failed attempts.
 const QUOTA_FACTOR: u64 = 3;
+/// The limit for unfinished pushes under a prefix with a very small quota.
 const MIN_UNFINISHED_BYTES: u64 = 16 << 20;
+/// An upload's limits are checked each time that it crosses a multiple of this size.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 /// An upload without a request for this long is idle.
 const IDLE_TIME: Duration = Duration::from_secs(30);
@@ -35,7 +37,8 @@ impl Uploads {
             .into_iter()
             .filter(|it| is_under(it, prefix));
         let uploading: u64 = sessions.map(|it| it.length.load(Ordering::Relaxed)).sum();
-        // Above its quota, a prefix can still upload the layers that it has.
+        // A prefix that exceeds its quota may still push its existing layers again, so the limit
+        // grows with its usage.
         let used = self
             .node
             .view()
@@ -85,7 +88,8 @@ impl Uploads {
                     .reclaim(SpaceNeed::PrefixOverLimit)
                     .await;
                 if self.excess(prefix, quota) > 0 {
-                    // Concurrent uploads can use this space at once.
+                    // This upload is about to end. It stops counting immediately, so that
+                    // concurrent uploads under the prefix do not fail too.
                     session.length.store(0, Ordering::Relaxed);
                     return Err(Error::TooMany(format!(
                         "unfinished pushes to {prefix} hold {QUOTA_FACTOR} times its quota of {}; check that the images fit \
@@ -106,8 +110,9 @@ impl Uploads {
         self.sessions.end(session, None)
     }
 
-    /// Ends the longest-idle uploads under `prefix` until `bytes` are free. If another write
-    /// `is_waiting`, an interrupted upload counts as idle at once.
+    /// Ends idle uploads under `prefix`, longest idle first, until `bytes` are freed. `is_waiting`
+    /// means that a write needs the space now. An interrupted upload is then ended before
+    /// `IDLE_TIME`.
     pub async fn end_idle(&self, prefix: &str, mut bytes: u64, is_waiting: bool) -> io::Result<()> {
         let mut sessions = self.sessions.all();
         sessions.sort_by_cached_key(|it| std::cmp::Reverse(it.idle_time()));
@@ -115,6 +120,7 @@ impl Uploads {
             let length = session.length.load(Ordering::Relaxed);
             let is_idle = session.idle_time() >= IDLE_TIME
                 || is_waiting && session.is_interrupted.load(Ordering::Relaxed);
+            // A session that is locked has a request in progress, and is skipped.
             if bytes > 0
                 && length > 0
                 && is_idle
