@@ -1,7 +1,12 @@
-//! Takes a halted node out of Raft, and decides whether the cluster is stuck or continues without it.
+//! Takes a halted node out of Raft, and decides whether the cluster is stuck or continues without
+//! it.
 //!
-//! A halted node serves like an isolated one. A node that has not halted watches its peers too, so that its
-//! writes fail with the reason.
+//! A node *halts* at a committed log entry that it cannot apply. All nodes run the same code, so
+//! they may all halt at the same entry, and stopping them would stop pulls in every region. A
+//! halted node therefore serves its earlier state, like an isolated node, and stops only if a
+//! quorum continues without it.
+//!
+//! A node that has not halted watches its peers too, so that its writes fail with the reason.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +35,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_APPEND_BYTES: usize = 1 << 20;
 /// The time that a halted leader keeps replicating, so that its followers apply every earlier entry.
 const SHUTDOWN_DELAY: Duration = Duration::from_millis(500);
-/// A peer that holds read leases for this long has a leader with a quorum.
+/// If serving peers hold read leases for this long, a leader with a quorum must be renewing them.
 const QUORUM_PROOF: Duration = Duration::from_secs(10);
 
 /// The status of another member.
@@ -41,7 +46,8 @@ struct PeerState {
     report: ServiceReport,
 }
 
-/// Runs until a quorum continues without this node.
+/// Watches the peers until this node halts, and then leaves Raft. Returns once a quorum continues
+/// without this node.
 pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     let mut halts = node.state.halt();
     let own = async { halts.wait_for(Option::is_some).await.ok()?.clone() };
@@ -50,6 +56,8 @@ pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
         Some(halt) = own => halt,
         () = watch_peers(&node, &reads) => return,
     };
+    // This node can apply no further entry, so it must neither become the leader nor serve reads as
+    // fresh.
     node.raft.runtime_config().elect(false);
     publish_leader(&node);
     reads.lease().invalidate();
@@ -71,6 +79,7 @@ pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
     tokio::join!(biased; leave_raft, wait_until_left_behind(&node, &halt));
 }
 
+/// Stores or clears the halt in the data directory, where `recover` reads it.
 fn record(node: &RaftNode, halt: Option<&Halt>) {
     if let Some(Err(error)) = node
         .kv
@@ -99,7 +108,8 @@ async fn survey(node: &RaftNode) -> Vec<PeerState> {
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Returns whether the `peers` that have applied `index` and still run form a quorum, with this node unless it is halted.
+/// Returns whether the nodes that have not halted form a quorum. A peer counts only if it has
+/// applied `index`, so an index of 0 includes every peer that has not halted.
 fn has_quorum(node: &RaftNode, peers: &[PeerState], index: u64) -> bool {
     let running = peers
         .iter()
@@ -117,12 +127,15 @@ async fn watch_peers(node: &RaftNode, reads: &ReadPath) {
         let mut state = LogState::Running;
         if !reads.is_current() && node.is_member(node.id()) {
             let peers = survey(node).await;
+            // The survey takes time, in which a leader may have confirmed this node again.
             if !has_quorum(node, &peers, 0) && !reads.is_current() {
                 let own = *node.applied().borrow();
                 let halted = peers.into_iter().filter_map(|peer| {
                     let is_ahead = peer.report.serves_pulls && peer.applied > own;
                     Some((is_ahead, peer.report.halt?))
                 });
+                // If a halted peer serves newer state, this node fails its health checks until it
+                // has caught up. It could otherwise serve a blocked image or a revoked account.
                 state = match halted.max_by_key(|(is_ahead, _)| *is_ahead) {
                     Some((true, halt)) => LogState::Lagging(halt),
                     Some((false, halt)) => LogState::Stuck(halt),
@@ -134,6 +147,8 @@ async fn watch_peers(node: &RaftNode, reads: &ReadPath) {
     }
 }
 
+/// Waits until a quorum continues without this halted node. Meanwhile, sends the committed entries
+/// before the halt to the peers that lack them, because no leader is left to do so.
 async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
     // openraft publishes the members just after it starts.
     let _ = node
@@ -145,13 +160,15 @@ async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
     let mut stuck_at = Instant::now();
     loop {
         let peers = survey(node).await;
+        // This node must not stop before another node is fresh and serves pulls.
         let is_replaced = peers
             .iter()
             .any(|peer| peer.report.has_lease && peer.report.serves_pulls);
         if !is_replaced {
             stuck_at = Instant::now();
         }
-        // The leases also reveal a quorum that this node does not know or reach in full.
+        // This node's membership may be outdated, and it may not reach every member. Leases that
+        // last for `QUORUM_PROOF` prove a quorum in those cases too.
         if is_replaced && has_quorum(node, &peers, halt.index) || stuck_at.elapsed() >= QUORUM_PROOF
         {
             record(node, None);
@@ -181,8 +198,18 @@ async fn wait_until_left_behind(node: &RaftNode, halt: &Halt) {
     }
 }
 
-/// Returns the entries between `applied` and the halt, unless they are purged. They are all committed, so
-/// the peer `to` can take them as a delayed append of the last leader.
+/// Builds an append request with the entries after `applied` and before the halt, for the peer
+/// `to`. Returns `None` if there are none, if they are purged, or if the request would name `to` as
+/// its leader.
+///
+/// The request is built outside Raft, in the name of a former leader. That is safe, because that
+/// leader could have sent the same request, and Raft tolerates delayed messages:
+/// - This node has applied the entries, so they are committed and can never be replaced.
+/// - The vote is that of an elected leader whose log contains them: the last leader that this node
+///   knows, or else the one that appended the failed entry.
+/// - The peer checks the request as usual, and rejects it if it has seen a higher vote.
+///
+/// The request ends before the failed entry, so it cannot make the peer halt.
 fn missed_entries(node: &RaftNode, to: u64, applied: u64, halt: &Halt) -> Option<AppendRequest> {
     let id_at = |index: u64| entry_to_pb(node.log.read(index, index + 1, 0).ok()?.first()?).id;
     let failed = id_at(halt.index).filter(|it| applied + 1 < it.index)?;
@@ -191,6 +218,7 @@ fn missed_entries(node: &RaftNode, to: u64, applied: u64, halt: &Halt) -> Option
         node: failed.node,
         committed: true,
     };
+    // An uncommitted vote belongs to a candidate, which may never have been elected.
     let vote = Some(vote_to_pb(&node.raft_metrics().vote))
         .filter(|it| it.committed)
         .unwrap_or(author);

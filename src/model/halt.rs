@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// Has no content of the entry, which may be secret.
+/// Identifies the entry and the failure. It omits the entry's content, which may be secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
 #[error("log entry {index} ({kind}) cannot be applied: {cause}")]
 pub(crate) struct Halt {
@@ -22,6 +22,7 @@ pub(crate) struct History {
     pub halt: Option<Halt>,
     /// The first retained entry.
     pub first: u64,
+    /// The last entry that the node is known to have applied or committed.
     pub applied: u64,
     /// The pushes, deletions and changes of access, with their indexes.
     pub changes: Vec<(u64, String)>,
@@ -33,6 +34,8 @@ impl Halt {
         let mut lines = vec![format!(
             "{self}; the new lineage starts before that entry, whereas a fixed release would lose nothing"
         )];
+        // A write is acknowledged only after it is applied, so the survivor that has applied the
+        // most shows which of the dropped changes a client may rely on.
         let furthest = survivors.iter().max_by_key(|it| it.applied);
         let changes = survivors
             .iter()

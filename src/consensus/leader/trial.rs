@@ -12,10 +12,11 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::machine::transaction::Pending;
 use crate::util::disk_io::may_block;
 
-/// Outlasts the interval of the hourly jobs.
+/// How long the status reports a refusal. It exceeds the interval of the hourly jobs, so the
+/// warning stays while such a job keeps retrying.
 const WARNING_TIME: Duration = Duration::from_secs(2 * 3600);
 
-/// The last refusal.
+/// The message and the time of the last refusal.
 #[derive(Default)]
 pub(crate) struct Trials(Mutex<Option<(String, Instant)>>);
 
@@ -37,7 +38,7 @@ impl Trials {
                 .ok()?
                 .err()
         };
-        // The state can change under an attempt, and make it fail.
+        // The state can change during an attempt and make it fail, so only a second failure counts.
         let Halt { kind, cause, .. } = attempt().and_then(|_| attempt())?;
         let message = format!(
             "the leader refused a {kind} command that would halt the log again ({cause}); {HALT_REMEDY}"
@@ -49,6 +50,7 @@ impl Trials {
         Some(message)
     }
 
+    /// Returns the last refusal, if it is recent.
     pub fn warning(&self) -> Option<String> {
         let (message, at) = self.0.lock().expect("no panic while held").clone()?;
         (at.elapsed() < WARNING_TIME).then_some(message)

@@ -142,6 +142,8 @@ impl OfflineStore {
         let tree = work.tree(EXPORT_TREE)?;
         let halt = self.replay(&tree)?;
         if let Some(halt) = &halt {
+            // The leader of the new lineage tries such commands before it appends them
+            // (`leader/trial.rs`).
             salvage::change(&tree, |apply| apply.suspect_command(&halt.kind))?;
         }
         let applied = last_applied(&tree)?;
@@ -271,6 +273,8 @@ impl OfflineStore {
                         "log entry {next} is missing; the next entry found is {index}"
                     )));
                 }
+                // The export ends where the node halted, even if this program could apply the
+                // entry.
                 if recorded.as_ref().is_some_and(|it| it.index == index) {
                     return Ok(recorded);
                 }

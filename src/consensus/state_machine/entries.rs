@@ -24,6 +24,7 @@ fn variant(value: &impl Debug) -> String {
         fn write_str(&mut self, text: &str) -> fmt::Result {
             self.0
                 .extend(text.chars().take_while(char::is_ascii_alphanumeric));
+            // A derived `Debug` writes the name first. The error stops it before any field.
             Err(fmt::Error)
         }
     }
@@ -32,6 +33,7 @@ fn variant(value: &impl Debug) -> String {
     name.0
 }
 
+/// Returns the name of the entry's command, such as `PutManifest`, or else of its payload.
 pub fn kind(entry: &pb::Entry) -> String {
     match body(entry).map(Decoded::from) {
         Some(Decoded::Protobuf(it)) => variant(it),

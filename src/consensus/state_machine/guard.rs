@@ -1,4 +1,8 @@
-//! Tells a bug in the state machine from a fault of this node, and remembers the entry that met the bug.
+//! Distinguishes a bug in the state machine from a fault of this node, and records the entry that
+//! triggered the bug.
+//!
+//! A bug is likely to affect every node, so the node halts and keeps serving. A fault of this node,
+//! such as a failing disk, stops it.
 
 use std::cell::RefCell;
 use std::io;
@@ -17,7 +21,8 @@ use crate::util::tuning::Tuning;
 const HALT_FILE: &str = "halted";
 
 thread_local! {
-    /// Set during [`catch_panic`].
+    /// `Some` while [`catch_panic`] runs on this thread. The panic hook stores the location here,
+    /// and passes all other panics to the previous hook.
     static PANIC_LOCATION: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
@@ -39,6 +44,7 @@ fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| location.unwrap_or_default())
 }
 
+/// Fails or panics at a push of the tag that a test override names.
 fn inject_fault(entry: &pb::Entry, tuning: &Tuning) -> io::Result<()> {
     let Some(pb::command::Body::PutManifest(put)) = entries::body(entry) else {
         return Ok(());
@@ -51,7 +57,8 @@ fn inject_fault(entry: &pb::Entry, tuning: &Tuning) -> io::Result<()> {
     Ok(())
 }
 
-/// Like [`commands::apply`]. The outer error is an old release or a failing disk.
+/// Like [`commands::apply`], but returns a panic or an internal error as a [`Halt`]. The outer
+/// error is a fault of this node: its release is too old for the entry, or its disk is failing.
 pub fn apply(
     before: &Pending,
     entry: &pb::Entry,
@@ -62,6 +69,8 @@ pub fn apply(
         inject_fault(entry, tuning)?;
         Ok(applied)
     });
+    // An error from the operating system concerns this node alone. Any other I/O error comes from
+    // the state machine. Its message may quote the entry, so only its kind is kept.
     let cause = match result {
         Ok(Err(ApplyError::Io(error))) if error.raw_os_error().is_none() => {
             format!("the state machine failed ({})", error.kind())
@@ -88,6 +97,7 @@ pub fn record_halt(dir: &Path, halt: Option<&Halt>) -> io::Result<()> {
     sync_dir(dir)
 }
 
+/// Returns the halt that [`record_halt`] has stored in `dir`, if it is readable.
 pub fn recorded_halt(dir: &Path) -> Option<Halt> {
     serde_json::from_slice(&std::fs::read(dir.join(HALT_FILE)).ok()?).ok()
 }
