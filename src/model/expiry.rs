@@ -23,11 +23,13 @@ impl Lifetime {
         self.end_ms.saturating_sub(self.start_ms)
     }
 
-    /// Returns how early the end is announced. Automatic renewal usually happens when a third remains.
+    /// Returns how long before its end the lifetime is announced. Automatic renewal usually happens
+    /// when a third remains, so a sixth announces only a renewal that is overdue.
     pub fn notice_ms(self) -> u64 {
         MAX_NOTICE_MS.min(self.length_ms() / 6)
     }
 
+    /// Returns whether the end is near enough to be announced, or has passed.
     pub fn is_due(self, now_ms: u64) -> bool {
         self.end_ms.saturating_sub(now_ms) <= self.notice_ms()
     }

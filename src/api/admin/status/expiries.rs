@@ -1,7 +1,9 @@
-//! Lists everything in use that expires soon, except the nodes' own certificates, which their statuses have.
+//! Lists the credentials, grants, exceptions and CA certificates that are in use and expire soon.
+//! The nodes' own certificates are reported in their statuses instead.
 //!
-//! A grant, an exception and an extension have no recorded start, so each node remembers when it first
-//! saw their dates.
+//! How early an expiry is announced depends on the length of its lifetime. The replicated state has
+//! no start time for a grant, an exception or an extended account, so each node stores when it
+//! first saw the expiry date, and uses that as the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,11 +20,11 @@ use crate::state::query::access::extent::Extent;
 use crate::state::query::accounts::Account;
 
 const LIFETIMES_KEY: &[u8] = b"lifetimes";
-/// Covers a monthly job.
+/// An account is in use if it has logged in within this time, which is enough for a monthly job.
 const IN_USE_DAYS: u64 = 35;
 /// The longest time for which an account, grant or exception stays listed after it has expired.
 const EXPIRED_DAYS: u64 = 7;
-/// A node's own expiries travel in a header.
+/// Limits `local`, which is sent to other nodes in a gRPC header of limited size.
 const MAX_LOCAL: usize = 5;
 /// The stored `expires_at_ms` of an account or grant that does not expire.
 const NEVER: u64 = 0;
@@ -32,8 +34,9 @@ pub(super) struct Expiries<'a> {
     view: View,
     now_ms: u64,
     day_ms: u64,
-    /// The lifetimes of the previous scan and of this one, by subject.
+    /// The stored lifetimes from an earlier scan, by subject.
     known: BTreeMap<String, Lifetime>,
+    /// The lifetimes that this scan has found, which replace `known` when they are saved.
     seen: BTreeMap<String, Lifetime>,
     /// The expiries that follow from the replicated state.
     pub shared: Vec<Expiry>,
@@ -42,6 +45,7 @@ pub(super) struct Expiries<'a> {
 }
 
 impl Expiries<'_> {
+    /// Finds the expiries that are due. Stores nothing until [`Self::save`] is called.
     pub fn scan(api: &Api) -> io::Result<Expiries<'_>> {
         let known = api.metadata.local().get(LIFETIMES_KEY)?;
         let mut found = Expiries {
@@ -63,7 +67,7 @@ impl Expiries<'_> {
         Ok(found)
     }
 
-    /// Remembers the dates that are new. May block.
+    /// Stores the lifetimes of this scan, if they have changed. May block.
     pub fn save(&self) -> io::Result<()> {
         if self.seen != self.known {
             self.api
@@ -74,10 +78,15 @@ impl Expiries<'_> {
         Ok(())
     }
 
-    /// Lists a date that an administrator chose, unless it is short-lived or has been left to pass.
+    /// Records the lifetime of an account, grant or exception, and lists its expiry if that is due.
+    /// `created_at_ms` is the start of the lifetime if the subject is new to this node.
+    ///
+    /// A lifetime of a day or less is meant to be temporary, and is never listed. An expiry that
+    /// has passed is listed only for a while, because the administrator may have intended it.
     fn add(&mut self, expiry: Expiry, created_at_ms: u64, is_in_use: bool) {
         let lifetime = match self.known.get(&expiry.subject) {
             Some(known) if known.end_ms == expiry.expires_at_ms => *known,
+            // The date has changed, which starts a new lifetime.
             Some(_) => Lifetime::new(self.now_ms, expiry.expires_at_ms),
             None => Lifetime::new(created_at_ms, expiry.expires_at_ms),
         };
@@ -93,6 +102,7 @@ impl Expiries<'_> {
         }
     }
 
+    /// Returns the expiry of a known `lifetime`, if it is time to announce it.
     fn due(
         &self,
         kind: ExpiryKind,
@@ -104,6 +114,7 @@ impl Expiries<'_> {
         Some(Expiry::new(kind, subject, lifetime.end_ms, remedy))
     }
 
+    /// Adds the CAs in this node's certificate chains that expire before the node's certificate.
     fn scan_issuers(&mut self) {
         let (api, region) = (self.api, self.api.peers.identity().region());
         for (kind, chain) in [
@@ -121,12 +132,14 @@ impl Expiries<'_> {
         }
     }
 
+    /// Adds the accounts and groups that are in use, and their grants.
     fn scan_access(&mut self) -> io::Result<()> {
         let (accounts, mut users, mut groups) =
             (self.view.accounts()?, BTreeSet::new(), BTreeSet::new());
         let since_ms = self.now_ms.saturating_sub(IN_USE_DAYS * self.day_ms);
         for account in &accounts {
             if self.api.login.used_at_ms(&account.name)? > Some(since_ms) {
+                // Using an access key also counts as using the account of its owner.
                 users.extend([account.name.as_str(), &account.record.owner]);
             }
         }
@@ -140,7 +153,8 @@ impl Expiries<'_> {
             if is_in_use {
                 groups.extend(self.view.groups_of(account)?);
             }
-            // An SSO user just signs in again, but their access keys stop meanwhile.
+            // An expired SSO user only has to sign in again. Their access keys stop working until
+            // then, so the user is listed only if one of those keys is in use.
             self.add_account(
                 account,
                 is_in_use && (record.identity.is_none() || key_owners.contains(name)),
@@ -164,8 +178,11 @@ impl Expiries<'_> {
         Ok(())
     }
 
+    /// Adds the account's expiry, and each rotated secret that clients still use.
     fn add_account(&mut self, account: &Account, is_in_use: bool) {
         let (name, record) = (&account.name, &account.record);
+        // After a rotation, the old secret stays valid for an overlap. It counts as in use if this
+        // node has accepted it within the last half of the overlap's length.
         for (old, new) in record.secrets.iter().zip(record.secrets.iter().skip(1)) {
             let overlap = Lifetime::new(new.created_at_ms, old.expires_at_ms);
             let since_ms = self.now_ms.saturating_sub(overlap.length_ms() / 2);
@@ -207,7 +224,9 @@ impl Expiries<'_> {
         self.add(expiry, start_ms.unwrap_or(record.created_at_ms), is_in_use);
     }
 
-    /// Adds the grants that end before their holder does, and that no longer grant covers.
+    /// Adds the grants whose expiry takes a permission away from `holder`. A grant is not listed if
+    /// the holder expires no later than the grant, or if longer-lasting grants give the same
+    /// permissions.
     fn add_grants(
         &mut self,
         holder: &str,
@@ -216,6 +235,8 @@ impl Expiries<'_> {
         is_in_use: bool,
     ) {
         for record in grants.iter().filter(|it| it.expires_at_ms != NEVER) {
+            // If extending the grant by 1 ms would widen the holder's access, no other grant covers
+            // it after its expiry.
             let later = GrantRecord {
                 expires_at_ms: record.expires_at_ms.saturating_add(1),
                 ..record.clone()
@@ -233,6 +254,8 @@ impl Expiries<'_> {
         }
     }
 
+    /// Adds the vulnerability exceptions, the signers' authorities, and the CAs and passwords of
+    /// other servers.
     fn scan_settings(&mut self) -> io::Result<()> {
         let view = self.view.clone();
         for (prefix, settings) in view.policies()? {
