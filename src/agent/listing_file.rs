@@ -11,14 +11,15 @@ use serde_json::{Map, Value};
 use crate::agent::listing::Listing;
 use crate::util::input_file::MAX_MIB;
 
-/// Far more than a report may have.
+/// Bounds the memory for a list of references. A report may have far fewer.
 const MAX_REFERENCES: usize = 1_000_000;
 
 /// One top-level object. As a visitor, it reads both the object and its `items`.
 struct Document<'a> {
     listing: &'a mut Listing,
     fields: Map<String, Value>,
-    /// The items whose kind is not known until that of the list has been read. `None` if it is no list.
+    /// The items without a `kind`, which must wait until the list's own `kind` has been read.
+    /// `None` if the object is not a list.
     deferred: Option<Vec<Value>>,
 }
 
@@ -80,6 +81,8 @@ fn peek(text: &mut impl BufRead, line: &mut usize) -> io::Result<Option<u8>> {
     }
 }
 
+/// Adds one JSON object or list to `listing`. Rejects an error response and a partial list, because
+/// the images that they omit would lose their protection from deletion.
 fn read_document(text: impl Read, listing: &mut Listing) -> Result<(), String> {
     let mut document = Document {
         listing,
@@ -104,6 +107,8 @@ fn read_document(text: impl Read, listing: &mut Listing) -> Result<(), String> {
     Ok(())
 }
 
+/// Reads a listing. Its first character decides the format: `{` for JSON, and otherwise one
+/// reference per line.
 pub fn read(mut text: impl BufRead) -> Result<Listing, String> {
     let (mut listing, mut number, mut first) = (Listing::default(), 0, None);
     while let Some(next) = peek(&mut text, &mut number).map_err(|error| error.to_string())? {

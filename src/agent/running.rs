@@ -1,7 +1,8 @@
 //! Finds the images that containers have run, from the statuses of Pods.
 //!
-//! The registry fetches these with its own credentials. Only the kubelet's word counts as evidence,
-//! because a Pod's author can name any image, also after the container has started.
+//! The registry fetches these images with its own credentials, so a Pod's author must not be able
+//! to nominate an image that the node never pulled. The author can change a Pod's image at any
+//! time, so only the status that the kubelet writes counts as evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,14 +40,18 @@ fn normalize(text: &Value) -> Option<Normalized> {
     })
 }
 
-/// Describes the image of a container that has started.
+/// Describes the image of a container, or returns `None` if the container has never started.
 fn started_image(pod: &Value, spec: &Value, status: &Value) -> Option<RunningImage> {
     status["imageID"].as_str().filter(|id| !id.is_empty())?;
     let (named, id) = (normalize(&spec["image"])?, normalize(&status["imageID"]));
-    // The status has the image's first name on the node, or the new reference while the container waits.
+    // `status.image` is the first name under which the node pulled the image. While the container
+    // waits, it repeats the reference in the spec instead, which proves nothing.
     let is_named = status["state"]["waiting"].is_null()
         && normalize(&status["image"]).as_ref() == Some(&named);
+    // In generation 1, the spec has never changed, so the container started from its reference.
     let has_run = pod["metadata"]["generation"] == 1 || is_named || id.as_ref() == Some(&named);
+    // A tag gets the running digest only if that digest is known to be from the tag's repository,
+    // or the container started from the tag.
     let digest = match (&named.reference, id) {
         (
             Reference::Tag(_),
@@ -65,6 +70,7 @@ fn started_image(pod: &Value, spec: &Value, status: &Value) -> Option<RunningIma
     })
 }
 
+/// Collects the running images from the Pods and nodes of a listing.
 #[derive(Debug, Default)]
 pub struct Containers {
     /// Each image by its ID, with the nodes that run it.
@@ -72,12 +78,14 @@ pub struct Containers {
     /// The platform of each node.
     platforms: BTreeMap<String, String>,
     sandboxes: BTreeSet<String>,
+    /// The images of Gateway Pods. They are needed to start only if the cluster runs Roadstead.
     gateways: BTreeSet<String>,
     runs_roadstead: bool,
 }
 
 impl Containers {
-    /// A finished Pod proves that its tag has run, which matters for a CronJob. Its digest is no longer needed.
+    /// Adds the images that a Pod's containers have run. A finished Pod, such as that of a CronJob,
+    /// still proves that its tag has run. Its digest is dropped, because nothing runs it anymore.
     pub fn add_pod(&mut self, pod: &Value, is_finished: bool) {
         let labels = &pod["metadata"]["labels"];
         let app = labels["app.kubernetes.io/name"]
@@ -111,7 +119,8 @@ impl Containers {
         }
     }
 
-    /// Pods do not name the sandbox image, so it is recognized among the node's images.
+    /// Records a node's platform and its sandbox images. No Pod names the sandbox image, so it is
+    /// recognized by its name among the node's images.
     pub fn add_node(&mut self, node: &Value) {
         let info = &node["status"]["nodeInfo"];
         if let [Some(name), Some(os), Some(arch)] = [

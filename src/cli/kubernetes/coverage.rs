@@ -50,6 +50,7 @@ struct ImageAtRisk {
 }
 
 impl UpstreamRisk {
+    /// Selects from all reports the images that could not be pulled without `upstream`.
     pub fn of(upstream: Upstream, all: Reports) -> UpstreamRisk {
         let (reports, mut images, mut unknown) = (all.reports.len(), Vec::new(), Vec::new());
         for report in all.reports {
@@ -66,7 +67,8 @@ impl UpstreamRisk {
                 reason: gap.reason,
             }));
         }
-        // These include the images of workloads that have not run.
+        // Coverage has only the images that have run. The problems also include those of workloads
+        // that have not.
         for it in all.problems {
             if upstream.prefix.is_empty() && it.problem == "not cached"
                 || it.image.starts_with(&format!("{}/", upstream.prefix)) && it.problem != "cold"

@@ -17,7 +17,7 @@ use crate::model::consumer::{NodeSetup, SecretProblem};
 use crate::transfer::reference::{ImagePath, split_host};
 use crate::util::clock::wall_ms;
 
-/// The refresher has missed four runs by then.
+/// A pull secret of this age gets a warning, because the refresher has missed four runs.
 const MAX_SECRET_AGE_SECONDS: u64 = 3600;
 const MAX_PROBLEMS: usize = 20;
 const CONCURRENCY: usize = 16;
@@ -115,7 +115,8 @@ async fn check_secret(
 }
 
 impl NodeArgs {
-    /// `hosts` are the URLs of the registry's further names. Returns `None` if the setup is unknown.
+    /// Describes how the nodes pull, or returns `None` if that is unknown. `hosts` are the URLs of
+    /// the registry's other names.
     pub async fn describe(
         &self,
         kubernetes: Option<&ApiServer>,
@@ -161,6 +162,7 @@ impl NodeArgs {
                 .filter_map(std::future::ready)
                 .collect()
                 .await;
+            // Problems that stop pulls come first, so that the limit does not drop them.
             pull_secrets.sort_by_key(|it: &SecretProblem| !it.stops_pulls);
             pull_secrets.truncate(MAX_PROBLEMS);
         }

@@ -4,6 +4,7 @@
 //! start, so the chart copies the settings into their template. Only the list of regions comes from
 //! the ConfigMap, because it changes without a restart.
 
+/// The environment variable in the Pod template that contains the configuration.
 const VARIABLE: &str = "CHART_CONFIG";
 const LIST_PLACEHOLDER: &str = "\n# regions";
 
@@ -17,6 +18,7 @@ pub fn resolve(file: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Replaces the placeholder in `pinned` with the line of `file` that lists the regions.
 fn with_list(pinned: &str, file: &str) -> String {
     let list = file.lines().find(|line| line.starts_with("regions = "));
     pinned.replacen(

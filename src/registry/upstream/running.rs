@@ -2,7 +2,8 @@
 //!
 //! One region claims an upstream, and fetches one image at a time, under the same rules as a pull.
 //!
-//! Invariant: this never moves a tag, and fetches a tag only if a container has run it.
+//! Invariant: a cached tag is never moved. A tag is fetched only if a container has run it, or if
+//! it points to the digest that a container runs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,8 @@ impl UpstreamCache {
         }
     }
 
-    /// Fetches some of the images that `upstream` lacks, new ones first. A short round keeps its list current.
+    /// Fetches some of the images that the cache of `upstream` lacks, and retries failed ones last.
+    /// A round is short, so that it does not work from an outdated list.
     async fn fetch_round(
         self: &Arc<Self>,
         upstream: Upstream,
@@ -90,6 +92,7 @@ impl UpstreamCache {
             else {
                 continue;
             };
+            // A round takes a while, so these conditions are checked again before each image.
             if !metadata.has_recent_quorum()
                 || self.node.view().running_cache(&name)? != settings
                 || self
@@ -140,6 +143,7 @@ impl UpstreamCache {
         Ok(())
     }
 
+    /// Caches the manifests and blobs that `platforms` need to run `image`.
     async fn fetch_running(
         self: &Arc<Self>,
         origin: &Origin,
@@ -168,6 +172,8 @@ impl UpstreamCache {
         Ok(())
     }
 
+    /// Caches the top manifest of `reference`. If the upstream has deleted the tag, the tag is
+    /// cached with the digest that the container runs.
     async fn cache_running_manifest(
         self: &Arc<Self>,
         origin: &Origin,
@@ -177,6 +183,8 @@ impl UpstreamCache {
         let (Reference::Tag(tag), Some(running)) = (reference, record.digest()) else {
             return self.cache_manifest(origin, reference).await;
         };
+        // The Pod's author may have changed the tag after the container started. The tag is
+        // accepted only if it points to the running digest.
         if !record.image.has_run {
             let current = origin
                 .remote
@@ -189,7 +197,8 @@ impl UpstreamCache {
             }
         }
         match self.cache_manifest(origin, reference).await {
-            // The miss may be a remembered one, or that of a signature or platform.
+            // Ask the upstream for the tag itself, because the miss may be a cached one, or concern
+            // only a signature or a platform.
             Err(Error::ManifestUnknown)
                 if matches!(
                     origin.manifest(tag.as_str()).await,

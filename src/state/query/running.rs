@@ -45,7 +45,8 @@ impl View {
             .map(|index| children_of(&index.bytes, platforms)))
     }
 
-    /// Returns whether `image` has one of `platforms`, and all those that it has are complete.
+    /// Returns whether `image` supports at least one of `platforms`, and is completely stored for
+    /// each of them that it supports.
     pub(crate) fn is_stored_for(
         &self,
         image: &ImageName,
@@ -111,6 +112,8 @@ impl View {
             .filter(|(_, report)| !is_overdue(report, now_ms))
         {
             for record in self.running_images(name)? {
+                // The reporter's permission is checked again, because it may have been revoked
+                // since the report.
                 if (record.image.has_run || record.digest().is_some())
                     && let Some(image) = record.name().filter(is_allowed)
                     && !self.is_reporter_denied(&report.reporter, &image.repository, now_ms)?

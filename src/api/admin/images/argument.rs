@@ -15,6 +15,7 @@ use crate::transfer::reference::{DEFAULT_HOST, ImagePath, split_host};
 /// From the short image ID that `docker images` prints to a complete SHA-256 hash.
 const IMAGE_ID_DIGITS: RangeInclusive<usize> = 12..=64;
 
+/// The images that a command's argument selects.
 pub(super) struct Argument {
     /// `None` stands for all repositories.
     pub repository: Option<RepositoryName>,
@@ -41,6 +42,8 @@ fn find_repository(
     let cached = cache
         .or(owner(&upstreams, &path))
         .and_then(|it| it.local_name(&path));
+    // The literal name takes precedence over the name in a cache. The permission is checked first,
+    // so that the result does not reveal which other repositories exist.
     for name in literal.iter().chain(&cached) {
         if caller.is_admin_of(&Pattern::Only(name.clone()))
             && (view.has_repository(name)? || !view.binned_page_of(name, None, 1)?.is_empty())
@@ -53,7 +56,8 @@ fn find_repository(
         .unwrap_or(path))
 }
 
-/// Requires the admin permission on the repository, or on all of them for a digest alone.
+/// Resolves the path parameter. Requires the admin permission on the repository, or on all
+/// repositories for a digest or image ID without a repository.
 pub(super) async fn resolve(
     api: &Api,
     caller: &Caller,
@@ -66,6 +70,7 @@ pub(super) async fn resolve(
         text.rsplit("://").next().unwrap_or_default(),
     );
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
+    // A repository whose name consists of hexadecimal digits takes precedence over an image ID.
     let is_id = IMAGE_ID_DIGITS.contains(&hex.len())
         && hex.bytes().all(|it| it.is_ascii_hexdigit())
         && !text
@@ -94,7 +99,8 @@ pub(super) async fn resolve(
             image.repository.parse().map_err(invalid_image)?,
         )?;
         caller.require_admin(&Pattern::Only(name.clone()), action)?;
-        // A node reports the first name under which it pulled a digest, which may be that of another registry.
+        // Kubernetes shows the first name under which a node pulled a digest, which may be that of
+        // another registry. For a global administrator, such a reference selects all repositories.
         let is_any =
             image.digest.is_some() && split_host(text).0.is_some() && caller.is_global_admin();
         let digest = match (image.digest, image.tag) {

@@ -1,5 +1,8 @@
-//! Determines which running images of a cluster survive the loss of their registry. For an image that
-//! was pushed here, that is the loss of one region. Unknown does not count as covered.
+//! Determines which running images of a cluster can still be pulled after the loss of their
+//! registry. For an image that was pushed to Roadstead, that means the loss of one region.
+//!
+//! Such an image is *covered*. Otherwise it has a *gap*, which is the reason. Missing information
+//! is a gap too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,6 +25,7 @@ pub struct Assessed {
     pub to_admit: Option<(ImageName, Digest)>,
 }
 
+/// Assesses the running images of one consumer.
 pub struct Assessor {
     pub view: View,
     pub consumer: Consumer,
@@ -31,6 +35,7 @@ pub struct Assessor {
 }
 
 impl Assessor {
+    /// Checks the storage of each running image, and the path from the consumer's nodes to it.
     pub fn assess(&self) -> io::Result<Vec<Assessed>> {
         let (view, upstreams, mut all) = (&self.view, self.view.upstreams()?, Vec::new());
         for record in view.running_images(&self.consumer.name)? {
@@ -52,7 +57,8 @@ impl Assessor {
                     "waiting for a report from an account with pull and report on its prefix"
                         .to_owned(),
                 ),
-                // The command is meant to be pasted, and a Pod's author chooses the host.
+                // An operator will paste this command, and a Pod's author chooses the host, so the
+                // host must be validated.
                 None => Some(match parse_address(host) {
                     Ok((_, host)) => format!(
                         "no upstream; run: roadstead upstream add {} {host} --cache-running",
@@ -81,6 +87,8 @@ impl Assessor {
         Ok(all)
     }
 
+    /// Returns why the image is not completely stored in two working regions, for the platforms
+    /// that run it.
     fn storage_gap(
         &self,
         record: &RunningRecord,
@@ -151,6 +159,7 @@ impl Assessor {
         Ok(None)
     }
 
+    /// Returns why the consumer's nodes could not pull the image from Roadstead after the loss.
     fn access_gap(&self, record: &RunningRecord, name: &ImageName) -> io::Result<Option<String>> {
         let (consumer, repository, up) = (
             &self.consumer,

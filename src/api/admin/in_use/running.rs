@@ -19,6 +19,7 @@ use crate::state::machine::extension::Extension;
 use crate::transfer::reference::parse_runtime_reference;
 
 const MAX_IMAGE_BYTES: usize = 1200;
+/// Together with `MAX_IMAGE_BYTES`, bounds the size of a log entry.
 const IMAGES_PER_ENTRY: usize = 200;
 
 pub fn routes() -> Vec<Route> {
@@ -113,6 +114,8 @@ async fn replace(
                 .into_iter()
                 .filter_map(|image| locate(image, &upstreams, &addresses, now_ms))
             {
+                // An image with a local name may be fetched with the upstream's credentials. It
+                // keeps that name only if the reporter may both report and pull the repository.
                 if let Some(ImageName { repository, .. }) = &record.name()
                     && !(patterns.iter().any(|it| it.matches(repository))
                         && view
@@ -122,6 +125,7 @@ async fn replace(
                     record.local.clear();
                 }
                 let old = stored.remove(&record.image.id());
+                // An unchanged record is not written, so it keeps its time and its last failure.
                 if old.is_none_or(|old| {
                     RunningRecord {
                         since_ms: now_ms,
