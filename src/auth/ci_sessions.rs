@@ -26,6 +26,7 @@ impl Login {
         for name in login.others.iter().map(|(name, _)| name).chain([name]) {
             seconds = seconds.max(self.view().ci_session(name.as_str())?);
         }
+        // A login that already has `token_end_s` comes from a session, and must not start another.
         if seconds == 0 || login.token_end_s.replace(end_s).is_some() {
             return Ok(None);
         }
@@ -35,7 +36,8 @@ impl Login {
             TokenUse::Refresh,
             seconds,
         );
-        // Docker discards the CI token, which may have lasted longer.
+        // Docker replaces the CI token with the refresh token, so the session must last at least as
+        // long as the CI token.
         claims.exp = claims.exp.max(end_s);
         self.sign_token(&claims).map(Some)
     }
@@ -58,6 +60,7 @@ impl Login {
             .into_iter()
             .chain(std::mem::take(&mut login.others))
         {
+            // The current setting applies, so shortening it also shortens running sessions.
             let seconds = self.view().ci_session(identity.0.as_str())?;
             let end_s = claims.iat.saturating_add(seconds).max(token_end_s);
             if end_s > now_s {

@@ -1,4 +1,5 @@
-//! Tells a credential that has stopped working from one that never did, such as a guess or a typing mistake.
+//! Distinguishes a credential that has stopped working from one that never worked, such as a guess
+//! or a typing mistake. Only the former is reported, because it means that a client is broken.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
@@ -23,6 +24,7 @@ pub(crate) struct Lapsed {
 }
 
 impl RecentLogins {
+    /// Identifies a credential without retaining its secret.
     fn fingerprint(&self, name: &str, secret: &SecretString) -> u64 {
         let text = secret.expose_secret();
         // A generated secret is valid without a name.
@@ -36,8 +38,10 @@ impl RecentLogins {
 }
 
 impl Login {
+    /// Records that a credential has worked, and clears its last rejection.
     pub(super) fn record_login(&self, name: &str, secret: &SecretString, principal: &Principal) {
-        // An access token expires by design, and its client then requests another.
+        // Access tokens, which have scopes, are not recorded. They expire by design, and their
+        // clients then request new ones.
         if let (Some(account), None) = (principal.account(), &principal.scopes) {
             let recent = &self.inner.recent_logins;
             let fingerprint = recent.fingerprint(name, secret);
