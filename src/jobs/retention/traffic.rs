@@ -1,7 +1,11 @@
 //! Lets an approved retention rule keep up with steady traffic.
 //!
-//! The guard against mass deletion excuses one deletion for each tag that was pushed since the rule's
-//! last completed run. A change of a rule, a protection or the clock voids that run.
+//! The guard against mass deletion stops a rule that would delete many tags, until an operator
+//! confirms it. A busy repository would need that confirmation again and again, so the guard
+//! discounts one deletion for each tag that was pushed since the rule's last completed run.
+//!
+//! The discount applies only while the [`Conditions`] are those of that run. A change of a rule, a
+//! protection or the clock can make many tags due at once, which the guard must catch.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,13 +20,16 @@ use crate::state::machine::extension::{Extension, RetentionRun};
 use crate::state::machine::version::VERSION_WITH_RETENTION_RUNS;
 use crate::state::{Provenance, View};
 
-/// Log time stands still without a leader, so a smaller difference is not a change of the clock.
+/// The largest change of `clock_offset_ms` that does not count as a change of the clock. The offset
+/// also grows while there is no leader, because log time then stands still.
 const MAX_CLOCK_CHANGE_MS: u64 = 3_600_000;
 
 /// The rules and protections that decide which tags retention deletes, each with its prefix.
 pub(crate) struct Conditions {
+    /// The prefix and the description of each rule and protection.
     items: Vec<(String, String)>,
     index: u64,
+    /// How far the wall clock is ahead of log time.
     clock_offset_ms: u64,
 }
 
@@ -66,6 +73,7 @@ impl Conditions {
     /// Returns the record of a run of the rule of `prefix` under these conditions.
     pub fn run_of(&self, prefix: &str) -> RetentionRun {
         let contains = |outer: &str, inner: &str| ancestors(inner).any(|parent| parent == outer);
+        // Settings above the prefix are inherited, and those below it override or protect.
         let relevant = self
             .items
             .iter()
@@ -132,7 +140,8 @@ pub(crate) fn completed_run(
     let Some(prefix) = view.policy(&repository.into())?.keep.from else {
         return Ok(None);
     };
-    // A manual run goes through the repositories in order, so the next one with work is near.
+    // A manual run visits the repositories in order, so starting at `repository` finds remaining
+    // work soonest.
     let mut names = view.repositories_under(&prefix.parse().map_err(io::Error::other)?)?;
     names.sort_by_key(|name| name.as_str() < repository.as_str());
     for name in names {
@@ -146,6 +155,8 @@ pub(crate) fn completed_run(
     Ok(Some((prefix, run)))
 }
 
+/// Stores the last completed run of the rule of `prefix`, or deletes it if `run` is `None`. Does
+/// nothing at a cluster version that lacks the command.
 pub(crate) async fn record(
     metadata: &Metadata,
     prefix: String,

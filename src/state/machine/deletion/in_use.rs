@@ -132,6 +132,7 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
+    /// Refuses the command if the report was deleted or changed its owner since the proposal.
     fn check_reporter(&self, name: &str, reporter: &str) -> Decision {
         let report: Option<pb::InUseRecord> = self.tx.message(&keys::in_use_report(name))?;
         if report.is_none_or(|report| report.reporter != reporter) {
@@ -169,6 +170,8 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
+    /// Stores or clears the last fetch failure of a running image, unless a later report has
+    /// removed the image.
     pub(crate) fn record_fetch(
         &mut self,
         name: &str,

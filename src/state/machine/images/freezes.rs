@@ -27,7 +27,8 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    /// Returns the longest frozen prefix of `name`.
+    /// Returns the longest frozen prefix of `name`. A freeze of `*` exempts the test repository, so
+    /// that test pushes keep working.
     pub(crate) fn frozen_by<'n>(&self, name: &'n str) -> io::Result<Option<&'n str>> {
         for prefix in ancestors(name).filter(|prefix| name != TEST_REPOSITORY || *prefix != "*") {
             if self.tx.has(&keys::frozen(prefix))? {

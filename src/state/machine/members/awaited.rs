@@ -1,4 +1,7 @@
-//! Remembers the regions that await their replacement, so that the removal of the failed node lowers no `ack`.
+//! Records the regions whose failed node is being replaced.
+//!
+//! Such a region still counts when `ack` is resolved to a number of regions. Otherwise, removing
+//! the failed node would let pushes succeed with fewer copies until its replacement joins.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,7 +42,8 @@ impl Apply<'_> {
     pub(crate) fn awaited_nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let placeholder = |(region, settings): (String, RegionSettings)| {
             Some(NodeInfo {
-                // Like a node that has never started, a remote one does not count toward `ack`.
+                // A boot number of 0 marks a node that has never started, which does not count
+                // toward `ack`. A remote region gets 0, and any other region gets 1.
                 boot: (!settings.is_remote).into(),
                 ..NodeInfo::new(NodeId(0), region.parse().ok()?, "", settings.role)
             })

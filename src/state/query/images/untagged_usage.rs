@@ -29,7 +29,10 @@ impl View {
         Ok(found)
     }
 
-    /// Subtracts the prefix's blobs and tags from `budget`. Returns `None` if they exceed it.
+    /// Counts the untagged images under `prefix`, and the bytes that only they use.
+    ///
+    /// `budget` limits the work: the prefix's number of blobs and tags is subtracted from it.
+    /// Returns `None` without measuring if the budget is too small.
     pub(crate) fn untagged_use(
         &self,
         prefix: &str,
@@ -61,6 +64,7 @@ impl View {
                 }
             }
             unneeded = &unneeded - &self.reachable_from(&repository, needed)?;
+            // A blob's size becomes 0, and stays 0, once any needed manifest references it.
             for (digest, _) in all {
                 for blob in self.manifest_record(&digest)?.unwrap_or_default().blobs {
                     *sizes.entry(blob.digest).or_insert(blob.size) *=

@@ -1,6 +1,8 @@
-//! Finds the *lost* blobs, which manifests reference but no member stores or caches, and the images that need them.
+//! Finds the *lost* blobs, which manifests reference but no member stores or caches, and the images
+//! that need them.
 //!
-//! A blob in an unreachable region is not lost. One that only the recycle bins need has been *given up*.
+//! A blob in an unreachable region is not lost. A lost blob has been *given up* if all its images
+//! are deleted, so that only the recycle bins reference it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +14,7 @@ use crate::state::query::placement::blobs::Blob;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 500;
-/// Bounds the cost of each status. Further blobs count as needed.
+/// Bounds the cost of each status request. Blobs beyond this number are never counted as given up.
 const MAX_TRACKED: usize = 20_000;
 
 /// A search that continues across calls, because no index lists the blobs without a replica.
@@ -33,6 +35,8 @@ fn lacks_replica(blob: &Blob) -> bool {
 impl LostBlobs {
     /// Updates the result, and reads at most `max_pages` pages of blobs to find new losses.
     pub fn refresh(mut self, view: &View, max_pages: usize) -> io::Result<LostBlobs> {
+        // The placements give the number of blobs without a replica, so the search can stop once it
+        // has found that many.
         let placements = view.placements()?.into_iter();
         let expected: u64 = placements
             .filter(|it| it.holders.is_empty())
@@ -62,6 +66,7 @@ impl LostBlobs {
         Ok(self)
     }
 
+    /// Tracks the blob if it lacks a replica, and classifies it if it has no cached copy either.
     fn add(&mut self, view: &View, digest: Digest, blob: &Blob) -> io::Result<()> {
         if lacks_replica(blob)
             && self.without_replica.insert(digest.clone())
@@ -89,6 +94,7 @@ impl LostBlobs {
 }
 
 impl View {
+    /// Returns whether no repository outside the recycle bins links the blob.
     pub(crate) fn is_only_in_bins(&self, digest: &Digest) -> io::Result<bool> {
         for name in self.all_names(keys::links(digest)) {
             if keys::repository_of_bin(&name?).is_none() {
