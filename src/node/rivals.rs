@@ -108,7 +108,8 @@ pub(super) async fn watch_old_cluster(metadata: Metadata, connector: Connector) 
         let is_old = async |region: &str, address: &String| {
             let mut stream = (connector.0)(address.clone()).await.ok()?;
             if metadata.peers().tls().is_none() {
-                // Without TLS, a node starts with its HTTP/2 settings.
+                // Without TLS, no certificate identifies the node. Any HTTP/2 server counts: its
+                // first frame is a short SETTINGS frame, whose length starts with a zero byte.
                 stream
                     .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
                     .await

@@ -50,6 +50,7 @@ pub(crate) fn decoded(stream: impl Read, max_mib: u64) -> impl Read {
 pub(crate) fn decode(content: &[u8]) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(content.len());
     decoded(content, u64::from(u32::MAX)).read_to_end(&mut bytes)?;
+    // The decoder replaces invalid UTF-16 silently, which would corrupt a secret.
     if matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
         && String::from_utf8_lossy(&bytes).contains(char::REPLACEMENT_CHARACTER)
     {
@@ -91,6 +92,7 @@ pub(crate) fn read_line(stream: impl BufRead) -> io::Result<String> {
             .read_until(b'\n', &mut line)? as u64,
         MAX_MIB,
     )?;
+    // In little-endian UTF-16, a line feed is `0a 00`, and the read stopped before the second byte.
     if matches!(line[..], [0xff, 0xfe, .., b'\n']) {
         line.push(0);
     }

@@ -1,7 +1,9 @@
 //! Gives pulls priority over uploads when the CPU is short.
 //!
-//! Without a limit, every upload keeps a hashing thread and a decrypting task runnable, and each step
-//! of a pull waits behind all of them. Taking turns is not enough: without a pause, the core is never free.
+//! Without a limit, every upload keeps a hashing thread and a decrypting task runnable, and each
+//! step of a pull waits behind all of them. Uploads therefore share one permit per core. The
+//! permits alone would still keep every core busy, so an upload also pauses if pulls ran while it
+//! waited.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};

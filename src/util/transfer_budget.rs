@@ -20,13 +20,16 @@ use tokio::time::timeout;
 use crate::util::per_client::PerKey;
 use crate::util::push_pacing;
 
-/// The chunk size while the budget is tight, which is one checksum block. A smaller response is not metered.
+/// The chunk size while the budget is tight, which is one checksum block. A response of at most
+/// this size is not metered.
 pub(crate) const SMALL_BYTES: u64 = 64 << 10;
 /// The number of downloads that get large buffers, about 1 MiB each.
 const MAX_UNMETERED_DOWNLOADS: usize = 48;
-/// What each account may use in addition to a full lane, so that no other account can starve it.
+/// The bytes that each account may use when a lane is full, so that other accounts cannot starve
+/// it.
 const ACCOUNT_BYTES: usize = 2 << 20;
-/// After this wait, a chunk exceeds the budget. A peer's read times out after twice as long.
+/// After this wait, a chunk is sent without a reservation, because a peer's read times out after
+/// twice as long.
 const MAX_CHUNK_WAIT: Duration = Duration::from_secs(5);
 /// A download that waits longer for its source gives up its turn, so that a slow link delays no local blob.
 const MAX_SOURCE_WAIT: Duration = Duration::from_secs(1);
@@ -160,6 +163,7 @@ impl Lane {
     }
 }
 
+/// A metered response body. It counts toward `downloads` until it is dropped.
 struct Download {
     source: Chunks,
     account: Arc<str>,
@@ -175,7 +179,8 @@ impl Download {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
         push_pacing::record_pull();
         if let Some(delivered) = self.delivered.take() {
-            // The server takes this wait for a slow source, so its minimum rate does not apply.
+            // The server cannot tell this wait from a slow source, so it does not enforce its
+            // minimum rate. This timeout ends the download of a stalled client instead.
             let _ = timeout(
                 DELIVERY_TIMEOUT * (self.chunk_len / SMALL_BYTES) as u32,
                 delivered,
@@ -216,6 +221,7 @@ impl Drop for Download {
     }
 }
 
+/// A chunk of a download. Dropping it releases its reservation and lets the download continue.
 struct Chunk {
     bytes: Bytes,
     _held: (Option<Reservation>, oneshot::Sender<()>),

@@ -39,7 +39,8 @@ pub async fn dispatch(
     body: Incoming,
     account: &mut String,
 ) -> HandlerResult {
-    // A failed login counts only here, because it can still get anonymous access.
+    // A rejected credential is recorded only if the request fails, because the request may still
+    // succeed with anonymous access.
     let record_rejection = |failure: &Failure| {
         failure
             .lapsed

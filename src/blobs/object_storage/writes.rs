@@ -14,7 +14,8 @@ use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::object_storage::verify::verify_object;
 use crate::model::oci::Digest;
 
-/// After a transfer of this length, reading the object again could time out too, so its ETag is remembered.
+/// If a write or a verification takes this long, verifying the object at the next retry could time
+/// out too. Its ETag is then remembered as proof that it is intact.
 const SLOW_TRANSFER: Duration = Duration::from_secs(2);
 const MAX_ETAGS: usize = 1000;
 const MAX_ETAG_AGE: Duration = Duration::from_secs(3600);
@@ -28,7 +29,8 @@ pub(in crate::blobs) struct ObjectWrites {
 }
 
 impl ObjectWrites {
-    /// Makes sure that the bucket has `staged`. Looks for an existing object only if the blob `is_known`.
+    /// Ensures that the bucket has `staged`. If `is_known` is set, an intact existing object is
+    /// kept. Otherwise the object is written without a check.
     pub async fn put(&self, bucket: &Bucket, staged: &Staged, is_known: bool) -> io::Result<()> {
         let (digest, size, started_at) = (staged.digest(), staged.size(), Instant::now());
         if !is_known || self.verify(bucket, digest, size).await.is_none() {

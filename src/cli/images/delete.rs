@@ -113,7 +113,8 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
     if !output::confirm("Delete these images?", args.yes)? {
         return Ok(());
     }
-    // An image may have been repaired meanwhile, and a platform can be deleted only after its index.
+    // Each round lists the images again, because one may have been repaired meanwhile. Several
+    // rounds may be needed, because a platform can be deleted only after its index.
     loop {
         let current = incomplete(client).await?.incomplete_images;
         let (mut has_deleted, mut refusal) = (false, None);

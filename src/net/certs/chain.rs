@@ -1,8 +1,8 @@
-//! Validates the dates, names and issuers of a certificate chain, for reloads, the status, the metrics
-//! and the check commands.
+//! Validates the dates, names and issuers of a certificate chain, for reloads, the status, the
+//! metrics and the check commands.
 //!
-//! A node does not know the roots that its clients trust. A fault is therefore only what fails every
-//! client, and the rest is a warning.
+//! A node does not know which roots its clients trust. A problem is therefore a *fault* only if
+//! every client would reject the chain. Any other problem is a warning.
 
 use std::time::SystemTime;
 
@@ -46,7 +46,8 @@ pub(crate) struct Chain {
     der: CertificateDer<'static>,
     pub leaf: Report,
     issuers: Vec<Report>,
-    /// Whether the file has a current certificate outside the path.
+    /// Whether the file has a certificate that is outside the path, and had not expired when the
+    /// leaf was issued. It was probably meant to be the issuer.
     has_stray: bool,
 }
 
@@ -75,6 +76,7 @@ impl Chain {
         let (der, rest) = certificates.split_first()?;
         let leaf = Report::parse(der)?;
         let mut rest = Vec::from_iter(rest.iter().filter_map(|der| Report::parse(der)));
+        // Among several certificates of one issuer, the search below picks the last to expire.
         rest.sort_by_key(|it| it.not_after);
         let mut issuers: Vec<Report> = Vec::new();
         while let child = issuers.last().unwrap_or(&leaf)
@@ -91,7 +93,9 @@ impl Chain {
         })
     }
 
-    /// Returns the issuing CA, unless it is a root. One that expired before it signed is a cross-certificate.
+    /// Returns the CA that issued the leaf, unless it is a root. A CA certificate that expired
+    /// before the leaf was issued is ignored, because it is an old cross-certificate that clients
+    /// do not need.
     fn intermediate(&self) -> Option<&Report> {
         self.issuers
             .first()
@@ -108,7 +112,8 @@ impl Chain {
         )
     }
 
-    /// Returns the lifetime of another issuer that ends earlier, which only some clients need.
+    /// Returns the lifetime of the first issuer to expire, if it ends before [`Self::lifetime`].
+    /// Only some clients need such an issuer, so its expiry is not a fault.
     pub fn earlier_issuer(&self) -> Option<Lifetime> {
         let current = self
             .issuers
@@ -163,8 +168,10 @@ impl Chain {
         }
     }
 
-    /// Returns why `new` must not replace this chain. Anything may replace one that no longer works.
+    /// Returns why `new` must not replace this chain. If this chain has a fault itself, every
+    /// replacement is allowed.
     pub(super) fn refuses(&self, new: &Chain, names: &ClientNames, now_ms: u64) -> Option<String> {
+        // The new chain is checked only against the names that this one covers.
         let covered = ClientNames {
             hosts: names
                 .hosts
@@ -174,6 +181,8 @@ impl Chain {
                 .collect(),
             is_behind_proxy: false,
         };
+        // If the same CA works without an intermediate now, clients trust it directly, and an
+        // expired copy of it in the file is harmless.
         let is_root = self.leaf.issuer == new.leaf.issuer && self.intermediate().is_none();
         let expired = !is_root
             && new
@@ -212,7 +221,8 @@ impl Chain {
                     .to_owned(),
             );
         }
-        // A public CA always has this extension, and never signs with its root.
+        // A certificate from a public CA always has this extension, and always needs an
+        // intermediate.
         let has_issuer_url = x509_parser::parse_x509_certificate(&self.der).is_ok_and(|(_, it)| {
             it.iter_extensions()
                 .any(|it| it.oid == OID_PKIX_AUTHORITY_INFO_ACCESS)
@@ -225,6 +235,7 @@ impl Chain {
         })
     }
 
+    /// Returns whether the file lacks the issuer of a certificate that is not self-signed.
     pub fn lacks_issuer(&self) -> bool {
         self.issuers.is_empty() && self.leaf.issuer != self.leaf.subject
     }

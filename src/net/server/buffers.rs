@@ -8,8 +8,10 @@ use tokio_rustls::server::TlsStream;
 
 use crate::util::transfer_budget::{Reservation, TRANSFERS};
 
-/// The unsent data in each of rustls and the kernel while the budget is tight.
+/// The limit of unsent data while the budget is tight. It applies to rustls and to the kernel
+/// separately.
 const TIGHT_BYTES: u32 = 16 << 10;
+/// The limit of unsent data in rustls while the budget is not tight.
 const TLS_BYTES: u32 = 64 << 10;
 const MIN_WINDOW_BYTES: u64 = 1 << 20;
 const MAX_WINDOW_BYTES: u64 = 16 << 20;
@@ -43,7 +45,8 @@ impl SendBuffer for TlsStream<TcpStream> {
 pub(super) struct Window(Option<Reservation>);
 
 impl Window {
-    /// Reserves a window for a client at this distance, but leaves most of what is free to later clients.
+    /// Reserves a window for a client with this round-trip time. It takes at most an eighth of the
+    /// free budget, to leave enough for later clients. The minimum window needs no reservation.
     pub fn for_round_trip(round_trip: Duration) -> Window {
         let wanted = (round_trip.as_millis() as u64 * WINDOW_BYTES_PER_MS).min(MAX_WINDOW_BYTES);
         let bytes = wanted.min(TRANSFERS.windows.free_bytes() as u64 / 8);

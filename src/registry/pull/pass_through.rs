@@ -73,7 +73,7 @@ struct PassThrough {
     may_try_origin: bool,
     failover_log: Once,
     account: Arc<str>,
-    /// `None` between two segments.
+    /// The read's share of the transfer budget. `None` between two segments.
     reservation: Option<Reservation>,
     /// The end of the current segment, or `None` for a stream.
     segment_end: Option<u64>,
@@ -123,7 +123,9 @@ impl PassThrough {
         }
     }
 
-    /// Waits for room in the transfer budget, and decides how much to request.
+    /// Reserves memory from the transfer budget, and decides how much to request. With spare
+    /// memory, the rest of the blob is one *stream*. Otherwise it is read in *segments*, each with
+    /// its own reservation, so that a slow client does not hold a connection's buffers.
     async fn take_turn(&mut self, max_wait: Duration) -> Result<(), Error> {
         let (remaining, is_first) = (self.end - self.offset, self.source.is_none());
         (self.reservation, self.segment_end) =
@@ -138,7 +140,7 @@ impl PassThrough {
         };
         let share = ALL_SEGMENTS_BYTES / TRANSFERS.downloads().max(1) as u64;
         let segment = match self.source {
-            // An upstream limits the rate of requests.
+            // An upstream limits the rate of requests, so its blobs are not split into segments.
             Some(Source::Upstream(_)) => None,
             None if remaining > SMALL_BYTES => Some(FIRST_SEGMENT_BYTES),
             _ => Some(share.clamp(MIN_SEGMENT_BYTES, STREAM_BYTES).min(remaining)),
@@ -194,6 +196,7 @@ impl PassThrough {
             if size != self.size {
                 continue;
             }
+            // The next segment from the same holder is not a failover.
             if self.resumes_from.take() == Some(node) {
                 self.sources.pop();
             } else if let Some(previous) = self.sources.last().copied() {
@@ -247,7 +250,8 @@ impl PassThrough {
     async fn receive(&mut self) -> Result<Bytes, Error> {
         if self.reservation.is_none() {
             self.take_turn(MAX_TURN_WAIT).await?;
-            // Under such a load, connecting to a healthy holder can time out.
+            // A load that exhausts the budget can make connections to healthy holders time out, so
+            // retry.
             let budget = Budget::default();
             while let Err(error) = self.open().await {
                 if budget.is_spent() {

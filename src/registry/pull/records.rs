@@ -60,7 +60,9 @@ impl PullRecords {
         }
     }
 
-    /// Returns every node by ID: its region, and when this node first saw that it was removed, or 0.
+    /// Returns each current and removed node by ID, with its region and the time at which this node
+    /// first saw its removal. The time is 0 for a current member. A removed node takes its pull
+    /// records with it, so queries report such nodes.
     fn observe_nodes(&self) -> io::Result<BTreeMap<u64, (String, u64)>> {
         let (local, view) = (self.node.metadata.local(), self.node.view());
         let stored: BTreeMap<u64, (String, u64)> = local
@@ -70,7 +72,7 @@ impl PullRecords {
             .unwrap_or_default();
         let mut nodes = stored.clone();
         for node in view.nodes()? {
-            // A witness has no records to lose, so it counts as removed long ago.
+            // A witness has no records to lose, so it gets the time 1, as if removed long ago.
             nodes.insert(
                 node.id.0,
                 (node.region.to_string(), (node.role == Role::Witness).into()),
@@ -95,7 +97,7 @@ impl PullRecords {
             &self.node.metadata,
             false,
         );
-        // A query repeats this, and reports a failure.
+        // A failure is ignored here, because each query makes the same call and reports it.
         let _ = self.observe_nodes();
         for (i, table) in tables.iter_mut().enumerate() {
             let written = metadata

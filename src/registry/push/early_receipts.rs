@@ -79,6 +79,7 @@ impl EarlyReceipts {
                 .holders(digest)?
                 .iter()
                 .any(|it| it.node == own_id);
+        // This node's own copy provides one of the required receipts.
         issuers.truncate(
             self.node
                 .view()
@@ -101,6 +102,7 @@ impl EarlyReceipts {
             },
         );
         for issuer in issuers {
+            // Early receipts are optional, so none is requested while too many are in flight.
             let Ok(permit) = self.requests.clone().try_acquire_owned() else {
                 break;
             };
@@ -124,7 +126,8 @@ impl EarlyReceipts {
         Ok(())
     }
 
-    /// Returns each usable receipt once, so that one that the state machine rejects is requested again.
+    /// Removes and returns the usable receipts for a blob. If the state machine rejects one, the
+    /// retry therefore requests a new receipt.
     pub fn take(&self, digest: &Digest) -> io::Result<Vec<Receipt>> {
         let Some(Requested { at, mut receipts }) = self.table().remove(digest) else {
             return Ok(Vec::new());

@@ -53,7 +53,8 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 pub(super) struct Table {
     pub live: HashMap<String, Arc<Session>>,
-    /// Accounts for the running uploads that consist of one request.
+    /// The running uploads that consist of one request. They have no session, but count toward the
+    /// limits on space.
     single: Vec<Weak<Session>>,
     completed: VecDeque<(String, Completed)>,
     /// Deletes the records of completed sessions. It is written with the next session's record,

@@ -185,6 +185,7 @@ async fn block(
     let mut changed = Vec::new();
     for manifest in &manifests {
         let mut edit = open(&api, &caller, manifest).await?;
+        // Blocking an image ID keeps the reason of a manifest that is already blocked.
         if *manifest != digest && edit.old.is_some() {
             continue;
         }
