@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::blobs::{HEADROOM_BYTES, SpaceRequest};
 use crate::model::lineage::Origin;
-use crate::model::policy::ancestors;
+use crate::model::policy::{ALL, ancestors};
 use crate::net::peers::PeerError;
 use crate::net::peers::extension::ActivityQuery;
 use crate::registry::error::Error;
@@ -43,8 +43,6 @@ const BACKOFF_FACTOR: u32 = 20;
 const IDLE_TRANSFER: Duration = Duration::from_secs(3);
 /// The wait for the files of dropped transfers, which are deleted in the background.
 const CLEANUP_DELAY: Duration = Duration::from_millis(200);
-/// The prefix that contains every repository.
-const ROOT_PREFIX: &str = "*";
 
 /// The repositories with recent push activity whose unfinished blobs are kept.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -135,7 +133,7 @@ impl Reclaimer {
         }
         self.parts
             .uploads
-            .end_idle(ROOT_PREFIX, self.shortage(wanted).await?, request.is_some())
+            .end_idle(ALL, self.shortage(wanted).await?, request.is_some())
             .await?;
         if self.shortage(wanted).await? > 0
             && self.parts.replicator.incoming.drop_idle(IDLE_TRANSFER) > 0
@@ -144,7 +142,7 @@ impl Reclaimer {
         }
         if scans
             && self
-                .delete_unfinished(ROOT_PREFIX, self.shortage(wanted).await?, Spare::AllActive)
+                .delete_unfinished(ALL, self.shortage(wanted).await?, Spare::AllActive)
                 .await?
                 > 0
         {
