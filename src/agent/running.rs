@@ -176,8 +176,11 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
         format!("app:v1@{digest}"),
         format!("app@sha256:{}", "b".repeat(64)),
     );
-    for (named, shown, state, id, generation, expected) in [
+    // `named` is the image in the spec, and `shown` the one in the status. `expected` is whether
+    // the reference has run, and whether the running digest is recorded.
+    for (case, named, shown, state, id, generation, expected) in [
         (
+            "the status has the same tag",
             "app:v1",
             "docker.io/library/app:v1",
             "running",
@@ -186,6 +189,7 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
             Some((true, true)),
         ),
         (
+            "the image ID has no repository",
             "app:v1",
             "app:v1",
             "running",
@@ -193,10 +197,35 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
             2,
             Some((true, false)),
         ),
-        ("alias:v2", "app:v1", "running", &id, 1, Some((true, true))),
-        (&pinned, &digest, "running", &id, 2, Some((true, false))),
-        ("secret:v1", "secret:v1", "waiting", "", 1, None),
         (
+            "an unchanged Pod whose image has another name on the node",
+            "alias:v2",
+            "app:v1",
+            "running",
+            &id,
+            1,
+            Some((true, true)),
+        ),
+        (
+            "the image ID matches the pinned digest",
+            &pinned,
+            &digest,
+            "running",
+            &id,
+            2,
+            Some((true, false)),
+        ),
+        (
+            "the container has never started",
+            "secret:v1",
+            "secret:v1",
+            "waiting",
+            "",
+            1,
+            None,
+        ),
+        (
+            "a changed Pod whose container waits for the new image",
             "secret:v1",
             "secret:v1",
             "waiting",
@@ -205,6 +234,7 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
             Some((false, false)),
         ),
         (
+            "a Pod changed to another repository",
             "secret:v1",
             "app:v1",
             "running",
@@ -212,8 +242,24 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
             2,
             Some((false, false)),
         ),
-        ("app:v2", "app:v1", "running", &id, 2, Some((false, true))),
-        (&other, "app:v1", "running", &id, 2, Some((false, false))),
+        (
+            "a Pod changed to another tag of the repository",
+            "app:v2",
+            "app:v1",
+            "running",
+            &id,
+            2,
+            Some((false, true)),
+        ),
+        (
+            "a Pod changed to another digest",
+            &other,
+            "app:v1",
+            "running",
+            &id,
+            2,
+            Some((false, false)),
+        ),
     ] {
         let status = json!({"image": shown, "imageID": id, "state": {state: {}}});
         let image = started_image(
@@ -224,7 +270,7 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
         assert_eq!(
             image.map(|it| (it.has_run, it.digest == digest)),
             expected,
-            "{named}: {status}"
+            "{case}: {status}"
         );
     }
 }

@@ -443,7 +443,10 @@ mod tests {
 
     #[test]
     fn names_the_regions_that_still_accept_pushes() {
-        for (cause, is_named) in [("full_disk", true), ("stale", false)] {
+        for (case, cause, is_named) in [
+            ("only r1 is full", "full_disk", true),
+            ("a stale node cannot know the state of r2", "stale", false),
+        ] {
             let mut report = report(&status(false));
             report
                 .serving
@@ -453,7 +456,8 @@ mod tests {
             report.serving.entry("r2".into()).or_default();
             assert_eq!(
                 render_report(&report).contains("accept pushes: r2"),
-                is_named
+                is_named,
+                "{case}"
             );
         }
     }

@@ -230,31 +230,59 @@ fn a_fallback_needs_working_addresses_of_two_serving_regions() {
 fn a_fallback_counts_only_if_the_nodes_use_it() {
     let (up, mut prod) = (["r1", "r2"], consumer("prod", "r1 r2 *"));
     let set = |text: &str| text.split_whitespace().map(str::to_owned).collect();
-    for (servers, hosts, expected) in [
-        ("", "r1", Reach::None),
-        ("", "r1 r2", Reach::None),
-        ("", "*", Reach::Shared),
-        ("", "* r1", Reach::None),
-        ("", "", Reach::Unknown),
-        ("r2", "r1", Reach::Direct),
+    for (case, servers, hosts, expected) in [
+        (
+            "images name one region, without failover",
+            "",
+            "r1",
+            Reach::None,
+        ),
+        (
+            "each image depends on the region that it names",
+            "",
+            "r1 r2",
+            Reach::None,
+        ),
+        (
+            "images name only the shared address",
+            "",
+            "*",
+            Reach::Shared,
+        ),
+        (
+            "one image names a region beside the shared address",
+            "",
+            "* r1",
+            Reach::None,
+        ),
+        ("the nodes use no probed address", "", "", Reach::Unknown),
+        (
+            "the nodes fail over to another region",
+            "r2",
+            "r1",
+            Reach::Direct,
+        ),
     ] {
         prod.nodes = Some(NodeSetup {
             servers: set(servers),
             hosts: set(hosts),
             ..NodeSetup::default()
         });
-        assert_eq!(prod.fallback(&up), expected, "{servers}, {hosts}");
+        assert_eq!(prod.fallback(&up), expected, "{case}");
     }
     let mut unlisted = prod.clone();
     unlisted.nodes.as_mut().unwrap().unlisted = set("r1");
     assert_eq!(unlisted.fallback(&up), Reach::None);
-    for (stops_pulls, expected) in [(false, Reach::Direct), (true, Reach::None)] {
+    for (case, stops_pulls, expected) in [
+        ("a pull secret that still works", false, Reach::Direct),
+        ("a pull secret that stops pulls", true, Reach::None),
+    ] {
         prod.nodes.as_mut().unwrap().pull_secrets = vec![SecretProblem {
             namespace: String::new(),
             problem: String::new(),
             stops_pulls,
         }];
-        assert_eq!(prod.fallback(&up), expected);
+        assert_eq!(prod.fallback(&up), expected, "{case}");
     }
     prod.nodes = None;
     assert_eq!(prod.fallback(&up), Reach::Unknown);

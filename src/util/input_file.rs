@@ -119,17 +119,18 @@ fn a_huge_or_endless_file_is_refused() {
 fn every_encoding_gives_the_same_text() {
     let text = "\u{feff}pässword\r\n";
     let utf16 = |order: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(order));
-    for content in [
-        text.into(),
-        text[3..].into(),
-        utf16(u16::to_le_bytes),
-        utf16(u16::to_be_bytes),
+    for (case, content) in [
+        ("UTF-8 with a byte-order mark", text.into()),
+        ("UTF-8", text[3..].into()),
+        ("little-endian UTF-16", utf16(u16::to_le_bytes)),
+        ("big-endian UTF-16", utf16(u16::to_be_bytes)),
     ] {
         assert_eq!(
             read_stream(&content[..], 1).unwrap(),
-            "pässword\r\n".as_bytes()
+            "pässword\r\n".as_bytes(),
+            "{case}"
         );
-        assert_eq!(read_line(&content[..]).unwrap(), "pässword\r\n");
+        assert_eq!(read_line(&content[..]).unwrap(), "pässword\r\n", "{case}");
     }
     assert!(decode(&[0xff, 0xfe, 0, 0xd8, b'a', 0]).is_err());
     assert_eq!(

@@ -276,37 +276,70 @@ mod tests {
         );
         let (leaf, ca) = (("*.x.test", "ca", 10, 90), ("ca", "root", 0, 99));
         let old = chain(&[leaf, ca]);
-        for (new, is_refused, has_warning) in [
-            (vec![leaf, ca, ("root", "old", 0, 5)], false, false),
+        // The new chain arrives at 50 s. At 95 s, the old one has expired, so nothing is refused.
+        for (case, new, is_refused, has_warning) in [
             (
+                "an old cross-certificate of the root",
+                vec![leaf, ca, ("root", "old", 0, 5)],
+                false,
+                false,
+            ),
+            (
+                "an expired copy of the CA, and an unrelated certificate",
                 vec![leaf, ("ca", "old", 0, 20), ca, ("other", "old", 0, 20)],
                 false,
                 false,
             ),
-            (vec![leaf], false, true),
-            (vec![("a.x.test", "ca", 10, 90), ca], false, true),
-            (vec![("c.x.test", "ca", 10, 90), ca], true, true),
-            (vec![("*.x.test", "ca", 10, 40), ca], true, false),
-            (vec![("*.x.test", "ca", 60, 90), ca], true, false),
-            (vec![leaf, ("ca", "root", 0, 20)], true, false),
+            ("no intermediate", vec![leaf], false, true),
+            (
+                "only one of the two names",
+                vec![("a.x.test", "ca", 10, 90), ca],
+                false,
+                true,
+            ),
+            (
+                "neither name",
+                vec![("c.x.test", "ca", 10, 90), ca],
+                true,
+                true,
+            ),
+            (
+                "an expired leaf",
+                vec![("*.x.test", "ca", 10, 40), ca],
+                true,
+                false,
+            ),
+            (
+                "a leaf that is not valid yet",
+                vec![("*.x.test", "ca", 60, 90), ca],
+                true,
+                false,
+            ),
+            (
+                "an expired intermediate",
+                vec![leaf, ("ca", "root", 0, 20)],
+                true,
+                false,
+            ),
         ] {
             let parsed = chain(&new);
             assert_eq!(
                 old.refuses(&parsed, &names, 50_000).is_some(),
                 is_refused,
-                "{new:?}"
+                "{case}"
             );
             assert_eq!(
                 parsed.warning(&names, Some(&old)).is_some(),
                 has_warning,
-                "{new:?}"
+                "{case}"
             );
             assert_eq!(
                 (
                     parsed.earlier_issuer(),
                     old.refuses(&parsed, &names, 95_000)
                 ),
-                (None, None)
+                (None, None),
+                "{case}"
             );
         }
         let expired = chain(&[leaf, ("ca", "root", 0, 5)]);

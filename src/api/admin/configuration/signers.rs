@@ -195,21 +195,38 @@ fn a_signer_must_name_an_owner() {
 
 #[test]
 fn a_new_pattern_needs_a_literal_owner_and_no_regular_expression() {
-    for (identity, source, weak) in [
-        ("*", "https://github.com/*/app", Some("source_repository")),
-        ("*", "https://github.com/acme*", Some("source_repository")),
-        ("https://gitlab.com/*/app//ci.yml", "", Some("identity")),
+    for (case, identity, source, weak) in [
         (
+            "a wildcard as the owner",
+            "*",
+            "https://github.com/*/app",
+            Some("source_repository"),
+        ),
+        (
+            "a wildcard within the owner",
+            "*",
+            "https://github.com/acme*",
+            Some("source_repository"),
+        ),
+        (
+            "a wildcard as the owner in the identity",
+            "https://gitlab.com/*/app//ci.yml",
+            "",
+            Some("identity"),
+        ),
+        (
+            "a regular expression as the repository",
             "https://github.com/acme/.*",
             "https://github.com/acme/*",
             Some("identity"),
         ),
         (
+            "a literal `.*` below the repository",
             "https://github.com/acme/app/.*",
             "https://github.com/acme/*",
             None,
         ),
-        ("*@example.com", "", None),
+        ("every address of one domain", "*@example.com", "", None),
     ] {
         let rules = SignerRules {
             identity: identity.into(),
@@ -219,10 +236,6 @@ fn a_new_pattern_needs_a_literal_owner_and_no_regular_expression() {
             provenance: false,
             roots_digest: String::new(),
         };
-        assert_eq!(
-            rules.weak_pattern().map(|(field, _)| field),
-            weak,
-            "{identity} {source}"
-        );
+        assert_eq!(rules.weak_pattern().map(|(field, _)| field), weak, "{case}");
     }
 }

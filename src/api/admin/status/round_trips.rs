@@ -88,9 +88,12 @@ mod tests {
     fn regions_on_one_machine_get_no_advice() {
         let mut inputs = crate::api::admin::status::tests::three_regions(&[1, 2, 3]);
         inputs.round_trips = measured(&[(1, &[(2, 300)])]);
-        for (address, warnings) in [("127.0.0.1:7000", 0), ("192.0.2.1:7000", 1)] {
+        for (case, address, warnings) in [
+            ("one machine", "127.0.0.1:7000", 0),
+            ("separate machines", "192.0.2.1:7000", 1),
+        ] {
             inputs.peer_address = address.to_owned();
-            assert_eq!(inputs.evaluate().warnings.len(), warnings);
+            assert_eq!(inputs.evaluate().warnings.len(), warnings, "{case}");
         }
     }
 

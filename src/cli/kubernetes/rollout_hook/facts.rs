@@ -170,11 +170,25 @@ pub async fn check_others_serve(
 
 #[test]
 fn an_eviction_is_not_an_unfinished_rollout() {
-    for (ready, update, changed, expected) in [
-        (1, "a", "00:02", (false, None)),
-        (0, "a", "15:00", (false, Some(100))),
-        (0, "b", "15:00", (true, Some(100))),
-        (0, "a", "00:02", (true, Some(998))),
+    // `changed` is the last status change as MM:SS, and the current time is 16:40. `expected` is
+    // `is_unfinished` and `down_seconds`.
+    for (case, ready, update, changed, expected) in [
+        ("a Pod is ready", 1, "a", "00:02", (false, None)),
+        ("the Pod was evicted", 0, "a", "15:00", (false, Some(100))),
+        (
+            "the Pod of a new revision is not ready",
+            0,
+            "b",
+            "15:00",
+            (true, Some(100)),
+        ),
+        (
+            "no Pod has been ready since the creation",
+            0,
+            "a",
+            "00:02",
+            (true, Some(998)),
+        ),
     ] {
         let set = serde_json::json!({
             "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z", "managedFields": [
@@ -184,6 +198,10 @@ fn an_eviction_is_not_an_unfinished_rollout() {
             "status": {"readyReplicas": ready, "currentRevision": "a", "updateRevision": update},
         });
         let workload = parse_workload(&set, 1000);
-        assert_eq!((workload.is_unfinished, workload.down_seconds), expected);
+        assert_eq!(
+            (workload.is_unfinished, workload.down_seconds),
+            expected,
+            "{case}"
+        );
     }
 }

@@ -106,28 +106,34 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
     };
     replica.propose_ok(put("robot", robot, root_authority()));
     replica.propose_ok(put("job", job, root_authority()));
-    for (json, is_valid) in [
+    for (case, json, is_valid) in [
         (
+            "a session for a CI identity",
             json!({"SetCiSession": {"name": "job", "seconds": 60}}),
             true,
         ),
         (
+            "a session for a robot",
             json!({"SetCiSession": {"name": "robot", "seconds": 60}}),
             false,
         ),
         (
+            "a later expiry for a robot",
             json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 9}}),
             true,
         ),
         (
+            "an earlier expiry for a robot",
             json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 8}}),
             false,
         ),
         (
+            "an extension by the administrator of another prefix",
             json!({"ExtendRobot": {"name": "robot", "expires_at_ms": 0, "prefix_admin": ["b", ["b"]]}}),
             false,
         ),
         (
+            "an extension of a CI identity",
             json!({"ExtendRobot": {"name": "job", "expires_at_ms": 0}}),
             false,
         ),
@@ -136,7 +142,11 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
             .unwrap()
             .into();
         assert_eq!(of_command(&body), 16);
-        assert_eq!(is_done(&replica.propose(1, body)), is_valid, "{json}");
+        assert_eq!(
+            is_done(&replica.propose(1, body)),
+            is_valid,
+            "{case}: {json}"
+        );
     }
     assert_eq!(replica.view().ci_session("job").unwrap(), 60);
     replica.propose_ok(remove("job", root_authority()));
@@ -148,19 +158,29 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
 fn a_region_is_awaited_until_the_operator_gives_up() {
     let mut replica = Replica::new();
     let settings = json!({"role": crate::model::topology::Role::Voter, "is_remote": false});
-    for (json, awaited) in [
+    for (case, json, awaited) in [
         (
+            "an invalid name is refused",
             json!({"AwaitRegion": {"region": "not a name", "settings": settings}}),
             0,
         ),
         (
+            "a region is awaited",
             json!({"AwaitRegion": {"region": "r9", "settings": settings}}),
             1,
         ),
-        (json!({"ExpectRegion": {"region": "r9"}}), 0),
+        (
+            "the operator gives up",
+            json!({"ExpectRegion": {"region": "r9"}}),
+            0,
+        ),
     ] {
         replica.propose(1, serde_json::from_value::<Extension>(json).unwrap().into());
-        assert_eq!(replica.view().awaited_nodes().unwrap().len(), awaited);
+        assert_eq!(
+            replica.view().awaited_nodes().unwrap().len(),
+            awaited,
+            "{case}"
+        );
     }
     replica.record_on_request();
 }
@@ -174,22 +194,41 @@ fn running_images_belong_to_their_report_and_reporter() {
     let fail = json!({"RecordFetch": {"name": "prod", "id": "a:v1 ", "failure": {"error": "e", "attempts": 1, "retry_at_ms": 2}}});
     let paths =
         json!({"lineage": LINEAGE, "probed_at_ms": 7, "probes": [], "nodes": {"servers": ["a"]}});
-    for (json, is_valid, failures) in [
+    // The rows build on each other. `failures` says for each stored image whether it has a failure.
+    for (case, json, is_valid, failures) in [
         (
+            "cache settings for an unknown upstream",
             json!({"SetRunningCache": {"name": "none", "settings": {"cache_running": true}}}),
             false,
             vec![],
         ),
         (
+            "paths that describe the nodes",
             json!({"RecordPaths": {"name": "prod", "reporter": "", "paths": paths}}),
             true,
             vec![],
         ),
-        (update("other"), false, vec![]),
-        (fail.clone(), true, vec![]),
-        (update(""), true, vec![false]),
-        (fail, true, vec![true]),
         (
+            "an update by another reporter",
+            update("other"),
+            false,
+            vec![],
+        ),
+        (
+            "a failure for an unknown image is ignored",
+            fail.clone(),
+            true,
+            vec![],
+        ),
+        ("the reporter adds the image", update(""), true, vec![false]),
+        (
+            "a failure is recorded for the image",
+            fail,
+            true,
+            vec![true],
+        ),
+        (
+            "the reporter removes the image",
             json!({"UpdateRunning": {"name": "prod", "reporter": "", "added": [], "removed": ["a:v1 "]}}),
             true,
             vec![],
@@ -199,11 +238,16 @@ fn running_images_belong_to_their_report_and_reporter() {
             .unwrap()
             .into();
         assert_eq!(of_command(&body), 16);
-        assert_eq!(is_done(&replica.propose(1, body)), is_valid, "{json}");
+        assert_eq!(
+            is_done(&replica.propose(1, body)),
+            is_valid,
+            "{case}: {json}"
+        );
         let stored = replica.view().running_images("prod").unwrap();
         assert_eq!(
             Vec::from_iter(stored.iter().map(|it| it.failure.is_some())),
-            failures
+            failures,
+            "{case}"
         );
     }
     replica.record_on_request();
@@ -220,12 +264,30 @@ fn a_freeze_admits_only_cache_fills_and_test_images() {
     };
     assert_eq!(of_command(&freeze("a", true)), 16);
     assert!(!is_done(&replica.propose(1, freeze("not a prefix", true))));
-    for (prefix, repository, fetched, is_accepted) in [
-        ("a", "a/b", false, false),
-        ("a", "a/b", true, true),
-        ("a", "ab", false, true),
-        ("*", "ab", false, false),
-        ("*", "roadstead-selftest", false, true),
+    for (case, prefix, repository, fetched, is_accepted) in [
+        ("a push under the frozen prefix", "a", "a/b", false, false),
+        (
+            "a cache fill under the frozen prefix",
+            "a",
+            "a/b",
+            true,
+            true,
+        ),
+        (
+            "a push to a name that only starts like the prefix",
+            "a",
+            "ab",
+            false,
+            true,
+        ),
+        ("a push while everything is frozen", "*", "ab", false, false),
+        (
+            "a test push while everything is frozen",
+            "*",
+            "roadstead-selftest",
+            false,
+            true,
+        ),
     ] {
         replica.propose_ok(freeze(prefix, true));
         let outcome = replica.propose(
@@ -235,7 +297,7 @@ fn a_freeze_admits_only_cache_fills_and_test_images() {
                 ..push(repository, 100, &["v1"], &[1])
             }),
         );
-        assert_eq!(is_done(&outcome), is_accepted, "{prefix}, {repository}");
+        assert_eq!(is_done(&outcome), is_accepted, "{case}");
         replica.propose_ok(freeze(prefix, false));
     }
     replica.record_on_request();

@@ -514,12 +514,17 @@ fn a_change_needs_a_quorum_of_working_voters() {
 
 #[test]
 fn only_the_last_relay_of_a_link_cuts_it() {
-    for (reachable, region, is_cut) in [
-        (&[1, 2, 3][..], "r2", true),
-        (&[1, 2, 3], "r3", false),
-        (&[1, 2, 3], "r4", false),
-        (&[1, 2, 3, 4], "r2", false),
-        (&[1, 3, 4], "r4", true),
+    for (case, reachable, region, is_cut) in [
+        ("the only relay", &[1, 2, 3][..], "r2", true),
+        ("an end of the link", &[1, 2, 3], "r3", false),
+        ("a region that is down", &[1, 2, 3], "r4", false),
+        ("a relay that r4 can replace", &[1, 2, 3, 4], "r2", false),
+        (
+            "the last possible relay while r2 is down",
+            &[1, 3, 4],
+            "r4",
+            true,
+        ),
     ] {
         let mut inputs = with_learner(reachable);
         let routes = vec![PeerRoute {
@@ -536,7 +541,7 @@ fn only_the_last_relay_of_a_link_cuts_it() {
         assert_eq!(
             reason.contains("relays the broken link from r1 to r3"),
             is_cut,
-            "{reachable:?} {region}"
+            "{case}"
         );
     }
 }
