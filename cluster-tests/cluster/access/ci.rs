@@ -153,10 +153,15 @@ async fn ci_job_logs_in_with_oidc_token() {
 async fn a_session_covers_only_its_own_identity_and_cannot_renew_itself() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let (admin, issuer) = (cluster.client(0), Issuer::start().await);
-    for (name, seconds, expected) in [
-        ("short", None, 200),
-        ("long", Some(21_601), 400),
-        ("long", Some(600), 200),
+    for (case, name, seconds, expected) in [
+        ("no session", "short", None, 200),
+        (
+            "a session above the limit of six hours",
+            "long",
+            Some(21_601),
+            400,
+        ),
+        ("a session of ten minutes", "long", Some(600), 200),
     ] {
         push_small_image(&cluster, name).await;
         let identity = json!({"kind": "ci", "session_seconds": seconds, "grants": [{"grant": format!("{name}:pull")}],
@@ -170,7 +175,8 @@ async fn a_session_covers_only_its_own_identity_and_cannot_renew_itself() {
             )
             .await
             .0,
-            expected
+            expected,
+            "{case}"
         );
     }
     let mut dump = admin.json("/api/v1/configuration?ci=true").await.unwrap();

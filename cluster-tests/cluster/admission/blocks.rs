@@ -86,26 +86,29 @@ async fn nothing_spreads_a_blocked_image_or_lifts_its_block_by_accident() {
     assert!(run("tag rollback team/app:main --to 1", false).contains("INC-1"));
     assert_eq!(pull(&admin, "team/app", "main").await.0, 200);
 
-    for (blocks, status, pulled) in [
-        (json!({}), 200, 403),
+    for (case, blocks, status, pulled) in [
+        ("pruning keeps the block", json!({}), 200, 403),
         (
+            "lifting it with another reason is refused",
             json!({&digest: {"reason": "INC-0", "lifted": true}}),
             400,
             403,
         ),
         (
+            "lifting it with its reason works",
             json!({&digest: {"reason": "INC-1", "lifted": true}}),
             200,
             200,
         ),
         (
+            "lifting it again changes nothing",
             json!({&digest: {"reason": "INC-1", "lifted": true}}),
             200,
             200,
         ),
     ] {
-        assert_eq!(apply(blocks).await.0, status);
-        assert_eq!(pull(&admin, "team/app", "part").await.0, pulled);
+        assert_eq!(apply(blocks).await.0, status, "{case}");
+        assert_eq!(pull(&admin, "team/app", "part").await.0, pulled, "{case}");
     }
 }
 

@@ -29,15 +29,20 @@ async fn a_freeze_refuses_every_change_and_nothing_else() {
 
     client.pull("team/app", "v1", &image).await.unwrap();
     client.pull("hub/team/app", "v2", &old).await.unwrap();
-    for (method, path) in [
-        (Method::POST, "blobs/uploads/".to_owned()),
+    for (case, method, path) in [
+        ("start an upload", Method::POST, "blobs/uploads/".to_owned()),
         (
+            "mount a blob",
             Method::POST,
             format!("blobs/uploads/?mount={}&from=hub/team/app", old.blobs[1].0),
         ),
-        (Method::PUT, "manifests/v2".to_owned()),
-        (Method::DELETE, "manifests/v1".to_owned()),
-        (Method::DELETE, format!("manifests/{}", old.digest)),
+        ("push a manifest", Method::PUT, "manifests/v2".to_owned()),
+        ("delete a tag", Method::DELETE, "manifests/v1".to_owned()),
+        (
+            "delete a manifest",
+            Method::DELETE,
+            format!("manifests/{}", old.digest),
+        ),
     ] {
         let response = client
             .request(method, &format!("/v2/team/app/{path}"))
@@ -45,10 +50,10 @@ async fn a_freeze_refuses_every_change_and_nothing_else() {
             .send()
             .await
             .unwrap();
-        assert_eq!(response.status(), 403, "{path}");
+        assert_eq!(response.status(), 403, "{case}");
         assert!(
             response.text().await.unwrap().contains("is frozen"),
-            "{path}"
+            "{case}"
         );
     }
     for line in [

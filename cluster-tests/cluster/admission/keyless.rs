@@ -171,16 +171,27 @@ async fn only_a_signature_with_the_signers_identity_marks_its_root_as_outdated()
     let admin = cluster.client(0);
     let root = |name: &str| serde_json::from_str::<Value>(fixture(name).as_str().unwrap()).unwrap();
     put_policy(&admin, "team", json!({"unsigned": "refuse"})).await;
-    for (rotated, identity, reason) in [
+    for (case, rotated, identity, reason) in [
         (
+            "a new CA, and the signature of another identity",
             "certificateAuthorities",
             "ann@example.com",
             "unknown authority",
         ),
-        ("certificateAuthorities", "*", "outdated"),
-        ("tlogs", "*", "outdated"),
-        ("ctlogs", "*", "outdated"),
-        ("timestampAuthorities", "*", ""),
+        ("a new CA", "certificateAuthorities", "*", "outdated"),
+        ("a new transparency log", "tlogs", "*", "outdated"),
+        (
+            "a new certificate transparency log",
+            "ctlogs",
+            "*",
+            "outdated",
+        ),
+        (
+            "a new timestamp authority, which the signature does not need",
+            "timestampAuthorities",
+            "*",
+            "",
+        ),
     ] {
         let (mut stored, mut spec) = (root("root"), signer());
         stored[rotated] = root("other root")[rotated].take();
@@ -198,7 +209,7 @@ async fn only_a_signature_with_the_signers_identity_marks_its_root_as_outdated()
         assert_eq!(
             warnings.contains("signer release"),
             reason == "outdated",
-            "{rotated}"
+            "{case}"
         );
     }
     assert!(

@@ -67,7 +67,8 @@ async fn only_public_blobs_may_be_reused_by_a_shared_cache() {
                 .await
                 .unwrap()
                 .headers()["cache-control"],
-            "private"
+            "private",
+            "{name}"
         );
     }
 }

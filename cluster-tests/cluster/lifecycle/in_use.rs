@@ -219,9 +219,17 @@ async fn the_last_path_of_a_cluster_is_protected_until_its_region_fails() {
         json!({"r1": "no address", "r2": "ok", "r3": "ok"})
     );
     assert_eq!(paths["fallback"], "direct");
-    for (flags, part) in [
-        ("", "unknown whether the nodes fail over"),
-        (" --node-failover false", "not used"),
+    for (case, flags, part) in [
+        (
+            "failover is not declared",
+            "",
+            "unknown whether the nodes fail over",
+        ),
+        (
+            "the nodes do not fail over",
+            " --node-failover false",
+            "not used",
+        ),
     ] {
         expect(
             &cluster,
@@ -236,7 +244,8 @@ async fn the_last_path_of_a_cluster_is_protected_until_its_region_fails() {
         run("in-use list", 0, part);
         assert_eq!(
             run_json(&cluster, 0, &["in-use", "list"])["reports"][0]["paths"]["fallback"],
-            "unknown"
+            "unknown",
+            "{case}"
         );
     }
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -197,10 +197,25 @@ async fn only_the_manifest_check_of_a_push_skips_the_leader() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let client = cluster.client(0);
     let misses = || cluster.metric(0, "roadstead_leader_questions_total{kind=\"miss\"}");
-    for (method, actions, expected) in [
-        (Method::HEAD, "pull,push", 0.0),
-        (Method::GET, "pull,push", 1.0),
-        (Method::HEAD, "pull", 1.0),
+    for (case, method, actions, expected) in [
+        (
+            "a HEAD with a push token trusts the lease",
+            Method::HEAD,
+            "pull,push",
+            0.0,
+        ),
+        (
+            "a GET with a push token asks the leader",
+            Method::GET,
+            "pull,push",
+            1.0,
+        ),
+        (
+            "a HEAD with a pull token asks the leader",
+            Method::HEAD,
+            "pull",
+            1.0,
+        ),
     ] {
         let token = fetch_bearer_token(&client, &format!("repository:app:{actions}")).await;
         let (before, request) = (
@@ -209,9 +224,10 @@ async fn only_the_manifest_check_of_a_push_skips_the_leader() {
         );
         assert_eq!(
             request.bearer_auth(token).send().await.unwrap().status(),
-            404
+            404,
+            "{case}"
         );
-        assert_eq!(misses().await - before, expected);
+        assert_eq!(misses().await - before, expected, "{case}");
     }
 }
 

@@ -39,12 +39,15 @@ async fn docker_pushes_after_its_ci_token_has_expired_until_the_session_ends() {
     docker
         .login(&cluster.registry(0), "oidc", &issuer.token(|_| {}))
         .unwrap();
-    for (seconds, works) in [("3000", true), ("3600", false)] {
+    for (case, seconds, works) in [
+        ("during the session", "3000", true),
+        ("after the session", "3600", false),
+    ] {
         cluster.stop(0);
         cluster.set_env("ROADSTEAD_TEST__CLOCK_AHEAD", seconds);
         cluster.run(0);
         cluster.wait_ready(Duration::from_secs(60)).await;
         let pushed = docker.cli(&["push", &image]);
-        assert_eq!(pushed.is_ok(), works, "{pushed:?}");
+        assert_eq!(pushed.is_ok(), works, "{case}: {pushed:?}");
     }
 }

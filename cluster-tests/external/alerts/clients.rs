@@ -375,6 +375,10 @@ async fn drills_restarts_probes_and_logins_raise_no_critical_alert() {
             "query?query=max_over_time(ALERTS{{alertstate='firing',severity='{severity}'}}[1h])"
         );
         let fired = &prometheus.get(&query).await.unwrap()["data"]["result"];
-        assert_eq!(!fired.as_array().unwrap().is_empty(), has_fired, "{fired}");
+        assert_eq!(
+            !fired.as_array().unwrap().is_empty(),
+            has_fired,
+            "{severity}: {fired}"
+        );
     }
 }

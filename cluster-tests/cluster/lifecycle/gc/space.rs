@@ -131,14 +131,20 @@ async fn failed_pushes_are_limited_and_give_way_to_an_image_that_fits() {
     set(&cluster, 0, &["set", "team", "quota=6MiB"]);
     run_json(&cluster, 0, &["gc", "pause"]);
     let client = cluster.client(0);
-    for (n, expected) in [(0, 201), (1, 201), (2, 201), (3, 429)] {
+    for (case, n, expected) in [
+        ("within the quota", 0, 201),
+        ("twice the quota", 1, 201),
+        ("three times the quota", 2, 201),
+        ("a small blob above the limit", 3, 429),
+    ] {
         let layer = random_bytes(n, if n < 3 { 6 << 20 } else { 1000 });
         assert_eq!(
             client
                 .push_blob("team/app", &sha256(&layer), layer)
                 .await
                 .unwrap(),
-            expected
+            expected,
+            "{case}"
         );
     }
     assert_eq!(
