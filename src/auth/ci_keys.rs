@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use jsonwebtoken::jwk::JwkSet;
 
 use crate::auth::error::Denied;
@@ -17,6 +18,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::{CiTrust, PutIssuerKeys};
 use crate::state::machine::version::VERSION_WITH_ISSUER_KEYS;
 use crate::util::budget::Budget;
+use crate::util::loops::Loop;
 use crate::util::telemetry::Metrics;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,38 +27,46 @@ const CHECKS_PER_RETRY: u64 = 12;
 
 impl Login {
     /// Warns about the issuers whose keys cannot be fetched, until they respond or are no longer used.
-    pub(crate) async fn watch_issuers(self, metrics: Metrics) {
+    pub(crate) fn start_watching_issuers(&self, metrics: &Metrics) {
+        let watch = Loop::restarting(&self.inner.tasks, "token-issuers");
+        let state = (self.clone(), metrics.clone(), 0);
+        watch.every(CHECK_INTERVAL, state, |(login, metrics, check)| {
+            *check += 1;
+            login.check_issuers(metrics, *check).map(Ok).boxed()
+        });
+    }
+
+    /// `check` is the number of this check.
+    async fn check_issuers(&self, metrics: &Metrics, check: u64) {
         let issuers = &self.inner.issuers;
-        for check in 1.. {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let mut unreachable = Vec::new();
-            for url in issuers.contacted() {
-                let is_used = || {
-                    self.view().ci_identities(&url).map_or(true, |all| {
-                        all.iter()
-                            .flat_map(|account| &account.record.ci)
-                            .any(|trust| trust.jwks.is_empty())
-                    })
-                };
-                if issuers.is_unreachable(&url).await
-                    && is_used()
-                    && (check % CHECKS_PER_RETRY != 0 || issuers.refresh(&url, "").await.is_err())
-                {
-                    unreachable.push(url);
-                }
+        let mut unreachable = Vec::new();
+        for url in issuers.contacted() {
+            let is_used = || {
+                self.view().ci_identities(&url).map_or(true, |all| {
+                    all.iter()
+                        .flat_map(|account| &account.record.ci)
+                        .any(|trust| trust.jwks.is_empty())
+                })
+            };
+            if issuers.is_unreachable(&url).await
+                && is_used()
+                && (!check.is_multiple_of(CHECKS_PER_RETRY)
+                    || issuers.refresh(&url, "").await.is_err())
+            {
+                unreachable.push(url);
             }
-            metrics
-                .token_issuers_unreachable
-                .set(unreachable.len().try_into().unwrap_or(i64::MAX));
-            let warning = format!(
-                "failed to fetch the keys of the token issuer {}; only tokens with its recorded keys work",
-                unreachable.join(", ")
-            );
-            self.inner
-                .metadata
-                .peers()
-                .set_notice("issuers", (!unreachable.is_empty()).then_some(warning));
         }
+        metrics
+            .token_issuers_unreachable
+            .set(unreachable.len().try_into().unwrap_or(i64::MAX));
+        let warning = format!(
+            "failed to fetch the keys of the token issuer {}; only tokens with its recorded keys work",
+            unreachable.join(", ")
+        );
+        self.inner
+            .metadata
+            .peers()
+            .set_notice("issuers", (!unreachable.is_empty()).then_some(warning));
     }
 
     /// Returns the keys that `trust` contains, or else those of its issuer. `kid` is the ID of the

@@ -8,6 +8,8 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::anyhow;
+
 use crate::auth::bootstrap::{BOOTSTRAP_ACTOR, admin_record, bootstrap_authority};
 use crate::auth::secret::read_supplied_secret;
 use crate::auth::state::Login;
@@ -18,6 +20,7 @@ use crate::net::certs::write_private;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
+use crate::util::loops::Loop;
 
 const NAME: &str = "installer";
 /// The file in the data directory that identifies the secret that this node last applied.
@@ -34,28 +37,34 @@ pub(crate) enum Start {
 }
 
 impl Login {
-    /// Applies the secret in `file`, and every change of it. Never returns.
-    pub(crate) async fn maintain_installer(self, file: PathBuf, data_dir: PathBuf, start: Start) {
+    /// Applies the secret in `file`, and every change of it, until the node stops.
+    pub(crate) fn start_installer(&self, file: PathBuf, data_dir: &Path, start: Start) {
         let marker = data_dir.join(APPLIED_FILE);
-        let mut applied = match start {
+        let applied = match start {
             // The file may have outlived the metadata of an earlier node.
             Start::Founding | Start::Joining => String::new(),
             Start::Alone | Start::Member => {
                 may_block(|| std::fs::read_to_string(&marker)).unwrap_or_default()
             }
         };
-        let mut logged = None;
-        loop {
-            let result = self
-                .apply_installer(&file, &marker, &mut applied, start)
-                .await;
-            let error = result.err().map(|error| error.to_string());
-            if let Some(error) = error.as_ref().filter(|_| error != logged) {
-                tracing::warn!(file = %file.display(), error, "cluster.admin_token_file is not in effect");
-            }
-            logged = error;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        // A restart would forget `applied`, and could undo a later rotation or revocation.
+        let installer = Loop::stopping(&self.inner.tasks, "installer-token").starting_now();
+        let state = (self.clone(), file, marker, applied, start);
+        installer.every(
+            POLL_INTERVAL,
+            state,
+            |(login, file, marker, applied, start)| {
+                Box::pin(async {
+                    let result = login.apply_installer(file, marker, applied, *start).await;
+                    result.map_err(|error| {
+                        anyhow!(
+                            "cluster.admin_token_file ({}) is not in effect: {error}",
+                            file.display()
+                        )
+                    })
+                })
+            },
+        );
     }
 
     async fn apply_installer(

@@ -15,6 +15,7 @@ use crate::auth::token_cache::TokenCache;
 use crate::consensus::Metadata;
 use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
+use crate::util::loops::Loop;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
@@ -68,8 +69,11 @@ impl Login {
             inner: share(inner),
         };
         if has_accounts {
-            tasks.spawn_until_stop(login.clone().bootstrap(data_dir));
-            tasks.spawn_until_stop(login.clone().report_last_used());
+            Loop::restarting(&tasks, "first-account")
+                .run((login.clone(), data_dir), |(login, data_dir)| {
+                    login.bootstrap(data_dir)
+                });
+            Loop::restarting(&tasks, "account-usage").run(login.clone(), Login::report_last_used);
         }
         login
     }

@@ -32,6 +32,7 @@ use crate::net::peers::envelope::Invitation;
 use crate::net::peers::{PeerError, Peers};
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const ENROLL_TIMEOUT: Duration = Duration::from_secs(35);
@@ -291,30 +292,23 @@ pub enum RenewError {
 
 /// Starts a task that renews the certificate when less than a third of its lifetime remains.
 pub fn start_renewal(metadata: &Metadata, store: Store, tls: PeerTls, tasks: &Tasks) {
-    let (metadata, owner) = (metadata.clone(), tasks.clone());
     let lifetime = metadata.tuning().cert_lifetime;
     let interval = RENEWAL_CHECK_INTERVAL.min(lifetime / MIN_CHECKS_PER_LIFETIME);
-    tasks.spawn(async move {
-        loop {
-            tokio::select! {
-                () = owner.stopped() => return,
-                () = tokio::time::sleep(interval) => {}
-            }
-            if tls.needs_renewal()
-                && let Err(error) = may_block(|| renew(&metadata, &store, &tls))
-            {
-                let error: &dyn std::error::Error = &error;
-                tracing::warn!(error, "failed to renew this node's certificate; will retry");
-            }
+    let metadata = metadata.clone();
+    Loop::restarting(tasks, "certificate-renewal").every_sync(interval, move || {
+        if tls.needs_renewal() {
+            may_block(|| renew(&metadata, &store, &tls))?;
         }
+        Ok(())
     });
 }
 
 /// Starts a task that moves the CA key, which the first node generated, from its local file into
 /// the replicated state. Retries until it succeeds.
 pub fn start_ca_replication(metadata: &Metadata, store: Store, tasks: &Tasks) {
-    let (metadata, owner) = (metadata.clone(), tasks.clone());
-    tasks.spawn(async move {
+    let replication = Loop::restarting(tasks, "ca-replication").finishing_on(&tasks.stop_token());
+    let state = (metadata.clone(), store, tasks.clone());
+    replication.run(state, |(metadata, store, owner)| async move {
         let mut failures = 0;
         loop {
             match replicate_ca(&metadata, &store).await {

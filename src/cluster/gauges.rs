@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+
 use crate::consensus::Metadata;
 use crate::model::consumer::Reach;
 use crate::net::certs::{ListenerTls, PeerTls};
@@ -14,7 +16,8 @@ use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::query::Serving;
 use crate::util::disk_io::may_block;
-use crate::util::tasks::{Tasks, blocking};
+use crate::util::loops::Loop;
+use crate::util::tasks::{Tasks, blocking, join_error};
 use crate::util::telemetry::{Metrics, Region, VolumeName};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,48 +35,28 @@ pub struct Gauges {
     pub metrics: Metrics,
 }
 
-/// Starts the tasks that refresh the gauges until the node stops.
+/// Starts the loops that refresh the gauges until the node stops.
 pub fn start(gauges: Gauges, tasks: &Tasks) {
-    // These have their own task, because a stalled disk can block the other one.
-    let health_gauges = gauges.clone();
-    tasks.spawn_until_stop(async move {
-        loop {
-            health_gauges.refresh_health();
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-        }
+    let declare = |name| Loop::restarting(tasks, name).starting_now();
+    // These have their own loop, because a stalled disk can block the others.
+    let health = gauges.clone();
+    declare("health-gauges").every_sync(REFRESH_INTERVAL, move || {
+        health.refresh_health();
+        Ok(())
     });
-    let (metadata, unfetched) = (
-        gauges.metadata.clone(),
-        gauges.metrics.running_images_unfetched.clone(),
-    );
-    tasks.spawn_until_stop(async move {
-        loop {
-            let (view, now_ms) = (metadata.view(), metadata.wall_ms());
-            match blocking(move || view.unfetched_running(now_ms)).await {
-                Ok(count) => {
-                    unfetched.set(gauge_value(count as u64));
-                }
-                Err(error) => tracing::warn!(%error, "failed to count the uncached running images"),
-            }
-            tokio::time::sleep(metadata.tuning().pin_refresh_interval).await;
-        }
+    let interval = gauges.metadata.tuning().pin_refresh_interval;
+    declare("running-image-gauge").every(interval, gauges.clone(), |gauges| {
+        gauges.count_unfetched().boxed()
     });
-    let owner = tasks.clone();
-    tasks.spawn_until_stop(async move {
-        let mut reported_regions = BTreeSet::new();
-        loop {
-            let (gauges, previous_regions) = (gauges.clone(), reported_regions.clone());
-            // Some of the state is read from disk.
-            let result = owner
-                .spawn_blocking(move || gauges.refresh(&previous_regions))
-                .await;
-            match result {
-                Ok(Ok(regions)) => reported_regions = regions,
-                Ok(Err(error)) => tracing::warn!(%error, "failed to read metadata for metrics"),
-                Err(_) => return,
-            }
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-        }
+    let state = (gauges, tasks.clone(), BTreeSet::new());
+    declare("state-gauges").every(REFRESH_INTERVAL, state, |(gauges, tasks, regions)| {
+        let (gauges, previous_regions) = (gauges.clone(), regions.clone());
+        // Some of the state is read from disk.
+        let refreshed = tasks.spawn_blocking(move || gauges.refresh(&previous_regions));
+        Box::pin(async {
+            *regions = refreshed.await.map_err(join_error)??;
+            Ok(())
+        })
     });
 }
 
@@ -88,11 +71,9 @@ pub(crate) fn start_registry_certificate(tls: ListenerTls, metrics: &Metrics, ta
         ));
     };
     refresh();
-    tasks.spawn_until_stop(async move {
-        loop {
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-            refresh();
-        }
+    Loop::restarting(tasks, "certificate-gauge").every_sync(REFRESH_INTERVAL, move || {
+        refresh();
+        Ok(())
     });
 }
 
@@ -101,21 +82,20 @@ pub(crate) fn start_usage(metadata: Metadata, metrics: &Metrics, tasks: &Tasks) 
     const MAX_PREFIXES: usize = 1000;
     const INTERVAL: Duration = Duration::from_secs(30);
     let family = metrics.prefix_usage_bytes.clone();
-    tasks.spawn_until_stop(async move {
-        loop {
-            let mut usages =
-                may_block(|| metadata.view().usages(None, usize::MAX)).unwrap_or_default();
-            usages.retain(|(prefix, _)| !prefix.contains(['/', '*']));
-            usages.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
-            family.clear();
-            for (prefix, usage) in usages.into_iter().take(MAX_PREFIXES) {
-                family
-                    .get_or_create(&vec![("prefix", prefix)])
-                    .set(gauge_value(usage.bytes));
-            }
-            tokio::time::sleep(INTERVAL).await;
+    let refresh = move || {
+        let mut usages = may_block(|| metadata.view().usages(None, usize::MAX))?;
+        usages.retain(|(prefix, _)| !prefix.contains(['/', '*']));
+        usages.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
+        family.clear();
+        for (prefix, usage) in usages.into_iter().take(MAX_PREFIXES) {
+            family
+                .get_or_create(&vec![("prefix", prefix)])
+                .set(gauge_value(usage.bytes));
         }
-    });
+        Ok(())
+    };
+    let usage = Loop::restarting(tasks, "usage-gauges").starting_now();
+    usage.every_sync(INTERVAL, refresh);
 }
 
 /// Converts a count to a gauge value, saturating at `i64::MAX`.
@@ -154,6 +134,14 @@ impl Gauges {
             let gauge = metrics.volume_stalled.get_or_create(&VolumeName { volume });
             gauge.set(i64::from(!stalled_directory.is_empty()));
         }
+    }
+
+    async fn count_unfetched(&self) -> anyhow::Result<()> {
+        let (view, now_ms) = (self.metadata.view(), self.metadata.wall_ms());
+        let count = blocking(move || view.unfetched_running(now_ms)).await?;
+        let gauge = &self.metrics.running_images_unfetched;
+        gauge.set(gauge_value(count as u64));
+        Ok(())
     }
 
     /// Updates the other gauges and returns the peer regions that now have series. Removes the

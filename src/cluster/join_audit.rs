@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::consensus::Metadata;
 use crate::model::topology::NodeId;
 use crate::util::audit::{Audit, Event, Outcome};
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 /// Limits how often the members are read while the log is busy.
@@ -22,24 +23,32 @@ pub(crate) fn start(
 ) -> io::Result<()> {
     let (metadata, audit) = (metadata.clone(), audit.clone());
     let local = metadata.identity().node();
-    let mut applied = metadata.applied();
+    let applied = metadata.applied();
     let nodes = metadata.view().nodes()?;
     let mut known: BTreeSet<NodeId> = nodes.iter().map(|node| node.id).collect();
     known.extend((!is_joining).then_some(local));
-    tasks.spawn_until_stop(async move {
-        while applied.changed().await.is_ok() {
-            // After a failed read, the next log entry causes another one.
-            let nodes = metadata.view().nodes().unwrap_or_default();
-            let was_member = known.contains(&local);
-            for node in nodes {
-                if known.insert(node.id) && (was_member || node.id == local) {
-                    let detail = format!("node {} at {} as a {}", node.id, node.peer, node.role);
-                    let event = Event::new("roadstead", "node-join", &node.region, Outcome::Done);
-                    audit.write(event.with_detail(detail));
+    // A restart would audit the joins since the node's start a second time.
+    let join_audit = Loop::stopping(tasks, "join-audit");
+    let state = (metadata, audit, applied, known);
+    join_audit.run(
+        state,
+        move |(metadata, audit, mut applied, mut known)| async move {
+            while applied.changed().await.is_ok() {
+                // After a failed read, the next log entry causes another one.
+                let nodes = metadata.view().nodes().unwrap_or_default();
+                let was_member = known.contains(&local);
+                for node in nodes {
+                    if known.insert(node.id) && (was_member || node.id == local) {
+                        let detail =
+                            format!("node {} at {} as a {}", node.id, node.peer, node.role);
+                        let event =
+                            Event::new("roadstead", "node-join", &node.region, Outcome::Done);
+                        audit.write(event.with_detail(detail));
+                    }
                 }
+                tokio::time::sleep(MIN_CHECK_INTERVAL).await;
             }
-            tokio::time::sleep(MIN_CHECK_INTERVAL).await;
-        }
-    });
+        },
+    );
     Ok(())
 }

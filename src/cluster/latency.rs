@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::consensus::{Metadata, Profile};
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -19,7 +20,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const SAMPLES_TO_CONFIRM: u32 = 6;
 
 /// The debounced latency state of one voter.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct LatencyState {
     exceeds_limit: bool,
     /// The number of consecutive samples that contradict the current state.
@@ -45,12 +46,10 @@ impl LatencyState {
 
 /// Starts a task that samples round-trip times until the node stops.
 pub fn start(metadata: Metadata, peers: Peers, profile: Profile, tasks: &Tasks) {
-    tasks.spawn_until_stop(async move {
-        let mut states = BTreeMap::new();
-        loop {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-            sample(&metadata, &peers, profile, &mut states);
-        }
+    let mut states = BTreeMap::new();
+    Loop::restarting(tasks, "latency").every_sync(SAMPLE_INTERVAL, move || {
+        sample(&metadata, &peers, profile, &mut states);
+        Ok(())
     });
 }
 

@@ -6,8 +6,10 @@ use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::service::ServiceReport;
+use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::extension::StatusExtras;
 use crate::registry::Registry;
+use crate::util::loop_panics::{AfterPanic, PanickedLoop};
 
 /// Returns this node's status. `registry` is `None` on a witness, which votes but stores no blobs.
 pub fn node_status(
@@ -50,16 +52,56 @@ pub fn node_status(
 }
 
 pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) -> StatusExtras {
+    let (mut notices, mut report) = (
+        metadata.peers().notices(),
+        metadata.peers().service_report(),
+    );
+    // Read here, because the loop that updates the stored report may be among those that panicked.
+    let (panicked, identity) = (
+        metadata.metrics().loop_panics.current(),
+        metadata.identity(),
+    );
+    let describe = |state| describe_panics(&panicked, state, identity.region(), identity.node());
+    notices.extend(describe(AfterPanic::Restarted));
+    report.failures.extend(describe(AfterPanic::Stopped));
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
-        notices: metadata.peers().notices(),
+        notices,
         service: ServiceReport {
             halt: metadata.halt(),
             has_lease: metadata.is_fresh(),
             serves_pulls: registry.is_some_and(|it| it.check_pulls().is_ok() && !it.is_stopping()),
             is_stuck: metadata.check_not_halted().is_err(),
-            ..metadata.peers().service_report()
+            ..report
         },
         rollout: metadata.peers().rollout().map(|report| report.rollout),
     }
+}
+
+/// Returns one sentence about the loops in `state`, if there are any.
+fn describe_panics(
+    panicked: &[PanickedLoop],
+    state: AfterPanic,
+    region: &RegionName,
+    node: NodeId,
+) -> Option<String> {
+    let name = |it: &PanickedLoop| match it.panics {
+        1 => it.name.clone(),
+        panics => format!("{} ({panics} panics)", it.name),
+    };
+    let names = Vec::from_iter(panicked.iter().filter(|it| it.state == state).map(name));
+    let subject = match &names[..] {
+        [] => return None,
+        [name] => format!("background loop {name}"),
+        names => format!("background loops {}", names.join(", ")),
+    };
+    let step = match state {
+        AfterPanic::Restarted => "restart the node if the panic repeats",
+        AfterPanic::Stopped => "restart the node to resume that work",
+    };
+    Some(format!(
+        "{subject} {} after a panic in region {region} (node {node}); {step}, and report the \
+         `panicked at` message in its log as a bug",
+        state.as_str()
+    ))
 }

@@ -8,6 +8,8 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+
 use crate::cluster::region_cleanup::RegionCleanup;
 use crate::cluster::repair::Repair;
 use crate::cluster::scheduler::{Job, JobError, Jobs, LONG_RUN_TIME, commit};
@@ -18,6 +20,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::View;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -43,14 +46,25 @@ pub fn start(
     liveness::start(metadata, peers, &jobs);
     failover::start(metadata, peers, &jobs);
     if let Some(registry) = registry {
-        tasks.spawn_until_stop(link_late_blobs(registry.clone()));
+        // Links the blobs that arrived after their manifests.
+        Loop::restarting(tasks, "late-blobs").every(
+            LATE_BLOB_INTERVAL,
+            registry.clone(),
+            |registry| async { Ok(registry.manifest_writer().link_late_blobs().await?) }.boxed(),
+        );
     }
     if !metadata.tuning().is_repair_enabled {
         return;
     }
-    let repair = repair.clone();
-    let work = repair.run(metadata.clone(), peers.clone(), registry.cloned());
-    tasks.spawn_until_stop(work);
+    let state = (
+        repair.clone(),
+        metadata.clone(),
+        peers.clone(),
+        registry.cloned(),
+    );
+    Loop::restarting(tasks, "repair").run(state, |(repair, metadata, peers, registry)| {
+        repair.run(metadata, peers, registry)
+    });
 }
 
 /// Commits the command that `next` returns until there is none. A refusal ends the run with an
@@ -111,16 +125,6 @@ impl Job for Migration {
             Ok(is_backfilling.then_some(Body::CountUsage(pb::CountUsage {})))
         })
         .await
-    }
-}
-
-/// Periodically links blobs that arrived after their manifests. Never returns.
-async fn link_late_blobs(registry: Registry) {
-    loop {
-        tokio::time::sleep(LATE_BLOB_INTERVAL).await;
-        if let Err(error) = registry.manifest_writer().link_late_blobs().await {
-            tracing::info!(%error, "failed to link blobs that arrived after their manifests; will retry");
-        }
     }
 }
 

@@ -34,6 +34,7 @@ use crate::model::topology::NodeId;
 use crate::state::query::view::View;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::loops::Source;
 use crate::util::telemetry::LeaderQueryKind;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
@@ -458,7 +459,7 @@ impl ReadPath {
     /// waiting at the time share one request.
     pub async fn send_read_index_requests(
         self: Arc<Self>,
-        mut requests: mpsc::Receiver<ReadIndexRequest>,
+        mut requests: Source<mpsc::Receiver<ReadIndexRequest>>,
     ) {
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS));
         loop {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
 
@@ -49,6 +50,7 @@ use crate::util::clock::Clock;
 use crate::util::clock::milliseconds;
 use crate::util::disk_io::may_block;
 use crate::util::keyring::Keyring;
+use crate::util::loops::Loop;
 use crate::util::shared::share;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::telemetry::Metrics;
@@ -193,27 +195,56 @@ impl Metadata {
             change_lock: change_lock.clone(),
         };
 
-        let tasks = &node.tasks;
-        tasks.spawn(watch_raft(node.clone(), reads.clone()));
-        tasks.spawn(leader.clone().track_followers());
-        tasks.spawn(proposer.clone().advance_log_time(node.tuning.tick_interval));
-        tasks.spawn(compare_states(node.clone(), 3 * node.tuning.tick_interval));
-        tasks.spawn(reads.clone().send_read_index_requests(read_requests));
-        tasks.spawn(reads.clone().renew_lease());
-        tasks.spawn(announce_start(node.clone(), writes.clone()));
-        tasks.spawn(compactor.clone().compact_log());
-        tasks.spawn(reconciler.apply_member_changes());
-        tasks.spawn(placement.clone().place_leadership(change_lock.clone()));
-        tasks.spawn_until_stop(withdraw_while_stalled(node.clone(), placement.clone()));
+        // These loops end with Raft, which stops before the node's other tasks.
+        let restarting = |name| Loop::restarting(&node.tasks, name).finishing_on(&node.stop);
+        let stopping = |name| Loop::stopping(&node.tasks, name).finishing_on(&node.stop);
+        let (tick_interval, node_and_reads) =
+            (node.tuning.tick_interval, (node.clone(), reads.clone()));
+        restarting("raft-watch").run(node_and_reads.clone(), |(node, reads)| {
+            watch_raft(node, reads)
+        });
+        restarting("follower-tracking").run(leader.clone(), Leader::track_followers);
+        restarting("log-time").every(tick_interval, proposer.clone(), |proposer| {
+            proposer.advance_log_time().map(Ok).boxed()
+        });
+        restarting("state-comparison").run(node.clone(), move |node| {
+            compare_states(node, 3 * tick_interval)
+        });
+        restarting("read-index").consume(
+            reads.clone(),
+            read_requests,
+            ReadPath::send_read_index_requests,
+        );
+        restarting("read-lease").run(reads.clone(), ReadPath::renew_lease);
+        restarting("boot").run((node.clone(), writes.clone()), |(node, writes)| {
+            announce_start(node, writes)
+        });
+        stopping("log-compaction").run(compactor.clone(), Compactor::compact_log);
+        restarting("membership").run(reconciler, Reconciler::apply_member_changes);
+        restarting("leader-placement").run(
+            (placement.clone(), change_lock.clone()),
+            |(placement, lock)| placement.place_leadership(lock),
+        );
+        // A restart would not know whether the panic left elections and heartbeats turned off.
+        Loop::stopping(&node.tasks, "stall-withdrawal")
+            .run((node.clone(), placement.clone()), |(node, placement)| {
+                withdraw_while_stalled(node, placement)
+            });
         if node.keyring.has_file() {
-            tasks.spawn_until_stop(reload_keys(node.clone()));
-            tasks.spawn_until_stop(erase_plain_text(node.clone()));
+            Loop::restarting(&node.tasks, "key-reload").run(node.clone(), reload_keys);
+            Loop::stopping(&node.tasks, "secret-erasure").run(node.clone(), erase_plain_text);
         }
         if node.kv.directory().is_some() {
-            tasks.spawn(keep_index_flushed(node.clone()));
-            tasks.spawn_until_stop(watch_halts(node.clone(), reads.clone()));
-            tasks.spawn(reads.clone().save_age(local.clone()));
-            tasks.spawn(scrub_snapshot(node.clone(), snapshot_sender.clone()));
+            restarting("index-flush").run(node.clone(), keep_index_flushed);
+            Loop::restarting(&node.tasks, "halt-watch")
+                .run(node_and_reads, |(node, reads)| watch_halts(node, reads));
+            restarting("state-age").run((reads.clone(), local.clone()), |(reads, local)| {
+                reads.save_age(local)
+            });
+            restarting("snapshot-scrub")
+                .run((node.clone(), snapshot_sender.clone()), |(node, sender)| {
+                    scrub_snapshot(node, sender)
+                });
         }
 
         let inner = share(Components {

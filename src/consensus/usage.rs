@@ -8,6 +8,7 @@ use crate::model::policy::PullCoverage;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::util::budget::Budget;
+use crate::util::tasks::join_error;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +43,7 @@ impl Metadata {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
             let collected = tokio::task::spawn_blocking(collect.clone()).await;
-            let body = match collected.map_err(io::Error::other).flatten() {
+            let body = match collected.map_err(join_error).flatten() {
                 Ok(Some(body)) => body,
                 Ok(None) => continue,
                 Err(error) => {

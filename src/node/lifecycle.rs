@@ -109,6 +109,8 @@ impl Node {
         let lock = lock_data_dir(&config.data_dir)?;
         let listeners = Listeners::bind(&config).await?;
         let metrics = Metrics::new();
+        metrics.loop_panics.include(tasks.loop_panics());
+        tasks.loop_panics().inject(&tuning.panicking_loops);
         let ops = Server::http(
             "ops",
             listeners.ops,
@@ -190,11 +192,8 @@ impl Node {
             peers.isolation().enable(max_duration);
         }
         latency::start(metadata.clone(), peers.clone(), config.profile, &tasks);
-        tasks.spawn_until_stop(rivals::watch_old_cluster(
-            metadata.clone(),
-            Connector::tcp(source),
-        ));
-        tasks.spawn_until_stop(rivals::claim_addresses(metadata.clone()));
+        rivals::start_watching_old_cluster(metadata, Connector::tcp(source), &tasks);
+        rivals::start_claiming_addresses(metadata, &tasks);
         if let Some(trust) =
             rendezvous::trust(&config, &extended).filter(|_| !extended.nodes.is_empty())
         {
@@ -203,13 +202,9 @@ impl Node {
                 region: member.identity().region().clone(),
                 trust,
             };
-            tasks.spawn_until_stop(rivals::watch_listed(
-                metadata.clone(),
-                extended.clone(),
-                introducer,
-                Connector::tcp(source),
-            ));
-            tasks.spawn_until_stop(rendezvous::watch_list(extended.clone(), metadata.clone()));
+            let connector = Connector::tcp(source);
+            rivals::start_watching_listed(metadata, &extended, introducer, connector, &tasks);
+            rendezvous::start_watching_list(&extended, metadata, &tasks);
         }
         let identity = member.identity();
 
@@ -220,7 +215,7 @@ impl Node {
             join_audit::start(metadata, is_joining, &audit, &tasks).map_err(NodeError::State)?;
             let login = start_login(&config, &member, &audit, &tasks);
             login.set_trusted_proxies(config.trusted_proxies.clone());
-            tasks.spawn_until_stop(login.clone().watch_issuers(metrics.clone()));
+            login.start_watching_issuers(&metrics);
             if let Some(file) = extended.admin_token.clone() {
                 let nodes = metadata.view().nodes().map_err(NodeError::State)?;
                 let start = match nodes.iter().any(|node| node.id == identity.node()) {
@@ -229,11 +224,7 @@ impl Node {
                     true if nodes.len() == 1 => Start::Alone,
                     true => Start::Member,
                 };
-                tasks.spawn_until_stop(login.clone().maintain_installer(
-                    file,
-                    config.data_dir.clone(),
-                    start,
-                ));
+                login.start_installer(file, &config.data_dir, start);
             }
 
             // A witness serves no registry. The stored role overrides the configured one.
@@ -276,7 +267,7 @@ impl Node {
             }
             let reporter = peers.clone();
             health.set_rollout(move || reporter.rollout());
-            tasks.spawn_until_stop(admin::export_service(api.clone()));
+            admin::export_service(&api);
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {
@@ -309,6 +300,9 @@ impl Node {
                 rendezvous::trust(&config, &extended),
                 router,
             )?;
+            for server in registry_server.iter().chain([&peer, &ops]) {
+                metrics.loop_panics.include(server.loop_panics());
+            }
             let servers = Servers {
                 registry: registry_server,
                 peer,

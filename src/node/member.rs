@@ -29,6 +29,7 @@ use crate::registry::Registry;
 use crate::state::View;
 use crate::util::clock::Clock;
 use crate::util::keyring::Keyring;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 use crate::util::tuning::Tuning;
@@ -210,10 +211,17 @@ impl Member {
         let record = self.metadata.view().node(identity.node());
         let is_registered = record.map_err(NodeError::State)?.is_some();
         if !self.peer_addresses.is_empty() {
-            let (metadata, peers) = (self.metadata.clone(), self.peers.clone());
-            let discovery =
-                membership::rediscover_members(metadata, peers, self.peer_addresses.clone());
-            self.tasks.spawn_until_stop(discovery);
+            let state = (
+                self.metadata.clone(),
+                self.peers.clone(),
+                self.peer_addresses.clone(),
+            );
+            Loop::restarting(&self.tasks, "member-discovery").run(
+                state,
+                |(metadata, peers, addresses)| {
+                    membership::rediscover_members(metadata, peers, addresses)
+                },
+            );
         }
         match &self.join_mode {
             JoinMode::Bootstrap if !is_registered => {
@@ -243,12 +251,17 @@ impl Member {
             self.tasks.clone(),
         );
         let (addresses, profile) = (addresses.to_vec(), self.profile.as_str());
-        self.tasks.spawn(async move {
-            match membership::join(&metadata, &peers, &addresses, profile, &tasks).await {
-                Ok(()) | Err(JoinError::Stopped) => {}
-                Err(error) => tracing::warn!(%error, "failed to finish joining the cluster"),
-            }
-        });
+        let join = Loop::restarting(&self.tasks, "join").finishing_on(&tasks.stop_token());
+        let state = (metadata, peers, addresses, tasks);
+        join.run(
+            state,
+            move |(metadata, peers, addresses, tasks)| async move {
+                match membership::join(&metadata, &peers, &addresses, profile, &tasks).await {
+                    Ok(()) | Err(JoinError::Stopped) => {}
+                    Err(error) => tracing::warn!(%error, "failed to finish joining the cluster"),
+                }
+            },
+        );
     }
 
     /// Returns whether this node is in the Raft membership, and is a voter if its role requires it.

@@ -29,6 +29,7 @@ use crate::node::config::{Config, Draft, Extended, JoinMode, JoinTokenSource, Li
 use crate::node::error::NodeError;
 use crate::util::disk_io::may_block;
 use crate::util::input_file;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -124,14 +125,16 @@ pub(super) fn reread_nodes(extended: &Extended) -> Result<Vec<ListedNode>, Strin
 }
 
 /// Warns whenever this node is listed first and its list lacks a region of the cluster, because it
-/// would not wait for that region after losing its data. Never returns.
-pub(super) async fn watch_list(extended: Extended, metadata: Metadata) {
-    loop {
+/// would not wait for that region after losing its data.
+pub(super) fn start_watching_list(extended: &Extended, metadata: &Metadata, tasks: &Tasks) {
+    let (extended, metadata) = (extended.clone(), metadata.clone());
+    let watch = Loop::restarting(tasks, "region-list").starting_now();
+    watch.every_sync(LISTEN_PERIOD, move || {
         let listed = reread_nodes(&extended).unwrap_or_default();
         let is_first = listed
             .first()
             .is_some_and(|node| node.region == *metadata.identity().region());
-        let members = metadata.view().nodes().unwrap_or_default().into_iter();
+        let members = metadata.view().nodes()?.into_iter();
         let missing: BTreeSet<String> = members
             .filter(|member| is_first && listed.iter().all(|node| node.region != member.region))
             .map(|member| member.region.to_string())
@@ -144,8 +147,8 @@ pub(super) async fn watch_list(extended: Extended, metadata: Metadata) {
         metadata
             .peers()
             .set_notice("list", (!missing.is_empty()).then_some(warning));
-        sleep(LISTEN_PERIOD).await;
-    }
+        Ok(())
+    });
 }
 
 /// How the node gets into a cluster.

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -15,21 +16,21 @@ use crate::net::peers::Connector;
 use crate::net::peers::introduction::{Answer, Introducer, Question};
 use crate::node::config::{Extended, ListedNode};
 use crate::node::rendezvous::reread_nodes;
+use crate::util::loops::Loop;
+use crate::util::tasks::Tasks;
 
 const CLAIM_INTERVAL: Duration = Duration::from_millis(500);
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 const OLD_CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Sends this node's claims, and saves the decisions that it learns of. Never returns.
-pub(super) async fn claim_addresses(metadata: Metadata) {
-    let mut saved = Decisions::default();
-    loop {
-        if let Err(error) = claim_once(&metadata, &mut saved).await {
-            tracing::warn!(%error, "failed to check for other lineages; will retry");
-        }
-        tokio::time::sleep(CLAIM_INTERVAL).await;
-    }
+/// Periodically sends this node's claims, and saves the decisions that it learns of.
+pub(super) fn start_claiming_addresses(metadata: &Metadata, tasks: &Tasks) {
+    let claims = Loop::restarting(tasks, "lineage-claims").starting_now();
+    let state = (metadata.clone(), Decisions::default());
+    claims.every(CLAIM_INTERVAL, state, |(metadata, saved)| {
+        async { Ok(claim_once(metadata, saved).await?) }.boxed()
+    });
 }
 
 async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()> {
@@ -48,29 +49,44 @@ async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()
     Ok(())
 }
 
-/// Compares standings with every listed node that does not respond as a member. Unlike a claim, this
-/// needs neither a common CA nor a common address. Never returns.
-pub(super) async fn watch_listed(
-    metadata: Metadata,
-    extended: Extended,
+/// Periodically compares standings with every listed node that does not respond as a member. Unlike a
+/// claim, this needs neither a common CA nor a common address.
+pub(super) fn start_watching_listed(
+    metadata: &Metadata,
+    extended: &Extended,
     introducer: Introducer,
     connector: Connector,
+    tasks: &Tasks,
+) {
+    let watch = Loop::restarting(tasks, "listed-nodes").starting_now();
+    let state = (metadata.clone(), extended.clone(), introducer, connector);
+    watch.every(
+        COMPARE_INTERVAL,
+        state,
+        |(metadata, extended, introducer, connector)| {
+            ask_listed(metadata, extended, introducer, connector)
+                .map(Ok)
+                .boxed()
+        },
+    );
+}
+
+async fn ask_listed(
+    metadata: &Metadata,
+    extended: &Extended,
+    introducer: &Introducer,
+    connector: &Connector,
 ) {
     let peers = metadata.peers();
-    loop {
-        let mut listed = reread_nodes(&extended).unwrap_or_else(|_| extended.nodes.clone());
-        listed.retain(|node| {
-            node.address != metadata.identity().peer_address() && !peers.reaches(&node.address)
-        });
-        if !peers.isolation().is_active() {
-            join_all(
-                listed
-                    .iter()
-                    .map(|node| ask(&metadata, &introducer, &connector, node)),
-            )
-            .await;
-        }
-        tokio::time::sleep(COMPARE_INTERVAL).await;
+    let mut listed = reread_nodes(extended).unwrap_or_else(|_| extended.nodes.clone());
+    listed.retain(|node| {
+        node.address != metadata.identity().peer_address() && !peers.reaches(&node.address)
+    });
+    if !peers.isolation().is_active() {
+        let requests = listed
+            .iter()
+            .map(|node| ask(metadata, introducer, connector, node));
+        join_all(requests).await;
     }
 }
 
@@ -93,55 +109,60 @@ async fn ask(
 }
 
 /// Warns while a member of the cluster from before a restore responds at its old address. Sends no
-/// claim, so that a test restore does not disturb production. Never returns.
-pub(super) async fn watch_old_cluster(metadata: Metadata, connector: Connector) {
-    loop {
-        tokio::time::sleep(OLD_CLUSTER_INTERVAL).await;
-        let view = metadata.view();
-        let (Ok(Some(restore)), Ok(nodes), Some(own)) = (
-            view.restore_record(),
-            view.nodes(),
-            metadata.identity().cluster(),
-        ) else {
-            continue;
-        };
-        let is_old = async |region: &str, address: &String| {
-            let mut stream = (connector.0)(address.clone()).await.ok()?;
-            if metadata.peers().tls().is_none() {
-                // Without TLS, no certificate identifies the node. Any HTTP/2 server counts: its
-                // first frame is a short SETTINGS frame, whose length starts with a zero byte.
-                stream
-                    .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-                    .await
-                    .ok()?;
-                return Some(stream.read_u8().await.ok()? == 0);
-            }
-            let found = probe_certificate(stream).await.ok()?;
-            Some(
-                found.region.as_str() == region
-                    && found.bound.is_none_or(|it| {
-                        it.cluster_id == own.cluster_id && it.lineage != own.lineage
-                    }),
-            )
-        };
-        let mut found = Vec::new();
-        for (region, address) in &restore.members {
-            if nodes.iter().all(|node| node.peer != *address)
-                && timeout(COMPARE_TIMEOUT, is_old(region, address)).await == Ok(Some(true))
-            {
-                found.push(address.as_str());
-            }
+/// claim, so that a test restore does not disturb production.
+pub(super) fn start_watching_old_cluster(metadata: &Metadata, connector: Connector, tasks: &Tasks) {
+    let (watch, state) = (
+        Loop::restarting(tasks, "old-cluster"),
+        (metadata.clone(), connector),
+    );
+    watch.every(OLD_CLUSTER_INTERVAL, state, |(metadata, connector)| {
+        check_old_cluster(metadata, connector).boxed()
+    });
+}
+
+async fn check_old_cluster(metadata: &Metadata, connector: &Connector) -> anyhow::Result<()> {
+    let view = metadata.view();
+    let (Some(restore), Some(own)) = (view.restore_record()?, metadata.identity().cluster()) else {
+        return Ok(());
+    };
+    let nodes = view.nodes()?;
+    let is_old = async |region: &str, address: &String| {
+        let mut stream = (connector.0)(address.clone()).await.ok()?;
+        if metadata.peers().tls().is_none() {
+            // Without TLS, no certificate identifies the node. Any HTTP/2 server counts: its
+            // first frame is a short SETTINGS frame, whose length starts with a zero byte.
+            stream
+                .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+                .await
+                .ok()?;
+            return Some(stream.read_u8().await.ok()? == 0);
         }
-        let warning = format!(
-            "the cluster from before the restore is running ({}), and may accept pushes too; unless this restore is a test, see \"Two clusters\" in docs/operate/disaster-recovery.md",
-            found.join(", ")
-        );
-        metadata
-            .metrics()
-            .old_cluster_running
-            .set((!found.is_empty()).into());
-        metadata
-            .peers()
-            .set_notice("old cluster", (!found.is_empty()).then_some(warning));
+        let found = probe_certificate(stream).await.ok()?;
+        Some(
+            found.region.as_str() == region
+                && found
+                    .bound
+                    .is_none_or(|it| it.cluster_id == own.cluster_id && it.lineage != own.lineage),
+        )
+    };
+    let mut found = Vec::new();
+    for (region, address) in &restore.members {
+        if nodes.iter().all(|node| node.peer != *address)
+            && timeout(COMPARE_TIMEOUT, is_old(region, address)).await == Ok(Some(true))
+        {
+            found.push(address.as_str());
+        }
     }
+    let warning = format!(
+        "the cluster from before the restore is running ({}), and may accept pushes too; unless this restore is a test, see \"Two clusters\" in docs/operate/disaster-recovery.md",
+        found.join(", ")
+    );
+    metadata
+        .metrics()
+        .old_cluster_running
+        .set((!found.is_empty()).into());
+    metadata
+        .peers()
+        .set_notice("old cluster", (!found.is_empty()).then_some(warning));
+    Ok(())
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::disk_io::may_block;
 use crate::util::http_client::{self, SystemRoots};
+use crate::util::loops::Loop;
 use crate::util::telemetry::Metrics;
 
 const POD_REVISION_VARIABLE: &str = "CHART_POD_REVISION";
@@ -60,34 +62,34 @@ pub(super) fn start(api: &Api, metrics: &Metrics) -> std::io::Result<()> {
     ) else {
         return Ok(());
     };
-    let stored = api.metadata.local().get(BASELINE_KEY)?;
-    let saved: Baseline = stored
-        .and_then(|json| decode_json(&json).ok())
-        .unwrap_or_default();
-    let mut monitor = Monitor {
-        api: api.clone(),
-        metrics: metrics.clone(),
-        region: api.metadata.identity().region().to_string(),
-        pod_revision,
-        file: file.into(),
-        verifier: Verifier::new(saved.clone()),
-        saved,
-        checked_at: None,
-        log_time_ms: 0,
-        log_time_changed_at: Instant::now(),
-    };
-    api.tasks.spawn_until_stop(async move {
-        let mut last_error = None;
-        loop {
-            let error = monitor.poll().await.err().map(|error| format!("{error:#}"));
-            if error.is_some() && error != last_error {
-                tracing::warn!(error, "failed to verify the rollout");
-            }
-            last_error = error;
-            tokio::time::sleep(POLL_INTERVAL).await;
+    let initial = stored_baseline(api)?;
+    let (owner, metrics, file) = (api.clone(), metrics.clone(), PathBuf::from(file));
+    let create = move || {
+        // After a panic, the monitor continues from the baseline that it last saved.
+        let saved = stored_baseline(&owner).unwrap_or_else(|_| initial.clone());
+        Monitor {
+            api: owner.clone(),
+            metrics: metrics.clone(),
+            region: owner.metadata.identity().region().to_string(),
+            pod_revision: pod_revision.clone(),
+            file: file.clone(),
+            verifier: Verifier::new(saved.clone()),
+            saved,
+            checked_at: None,
+            log_time_ms: 0,
+            log_time_changed_at: Instant::now(),
         }
-    });
+    };
+    let rollout = Loop::restarting(&api.tasks, "rollout").starting_now();
+    rollout.every_with(POLL_INTERVAL, create, |monitor| monitor.poll().boxed());
     Ok(())
+}
+
+fn stored_baseline(api: &Api) -> std::io::Result<Baseline> {
+    let stored = api.metadata.local().get(BASELINE_KEY)?;
+    Ok(stored
+        .and_then(|json| decode_json(&json).ok())
+        .unwrap_or_default())
 }
 
 fn now() -> u64 {

@@ -32,6 +32,7 @@
 //! its client disconnects.
 
 mod admission;
+mod background;
 mod delta;
 mod engine;
 mod error;

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
@@ -12,8 +11,8 @@ use crate::consensus::Metadata;
 use crate::model::topology::DeltaMode;
 use crate::net::peers::Peers;
 use crate::registry::admission::cache::AdmissionCaches;
+use crate::registry::background;
 use crate::registry::delta::service::Deltas;
-use crate::registry::engine::warm_up::keep_connections_warm;
 use crate::registry::gc::collector::GarbageCollector;
 use crate::registry::handle::{Inner, Registry};
 use crate::registry::links::table::Links;
@@ -32,7 +31,6 @@ use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::scrub::scrubber::Scrubber;
 use crate::registry::scrub::state::ScrubState;
-use crate::registry::space::reclaim::{Reclaimer, restore_unfinished};
 use crate::registry::storage::backend::StorageBackend;
 use crate::registry::uploads::service::Uploads;
 use crate::registry::uploads::table::Sessions;
@@ -40,12 +38,9 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::util::audit::Audit;
 use crate::util::rate_limit::RateLimit;
-use crate::util::shared::Shared;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
-
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The dependencies and settings of a [`Registry`].
 pub struct Parts {
@@ -194,90 +189,10 @@ impl Registry {
             closes_at: OnceLock::new(),
         });
 
-        // `spawn_after_boot` delays a task until this start of the node is recorded in the log.
-        let (node, tasks) = (&inner.node, &inner.node.tasks);
-        let (storage, scrubber, repairer) = (&inner.storage, &inner.scrubber, &inner.repairer);
-        node.blobs.volume().start_monitor(tasks);
-        tasks.spawn_until_stop(remove_expired(inner.clone()));
-        tasks.spawn_until_stop(remove_expired_links(inner.clone()));
-        tasks.spawn_until_stop(keep_connections_warm(node.clone()));
-        tasks.spawn_until_stop(node.blobs.clone().probe_bucket());
-        tasks.spawn_until_stop(storage.clone().track_health());
-        tasks.spawn_until_stop(inner.drain.clone().run());
-        node.spawn_after_boot(storage.clone().follow_role());
-        node.spawn_after_boot(storage.clone().maintain_ownership());
-        tasks.spawn_until_stop(storage.clone().clean_up_bucket());
-        node.spawn_after_boot(storage.clone().run_moves());
-        node.spawn_after_boot(inner.inventory.clone().run());
-        node.spawn_after_boot(inner.inventory.clone().report_bad_copies(parts.bad_copies));
-        node.spawn_after_boot(evictor.clone().delete_surplus());
-        node.spawn_after_boot(repairer.clone().keep_reported_images_warm());
-        tasks.spawn_until_stop(repairer.clone().run_prefetches(queues.prefetches));
-        let links = inner.links.clone();
-        tasks.spawn_until_stop(async move { links.presence.watch().await });
-        node.spawn_after_boot(inner.gc.clone().run());
-        let reclaimer = Reclaimer {
-            parts: inner.clone(),
-            evictor: evictor.clone(),
-            next_scan: tokio::time::Instant::now(),
-        };
-        tasks.spawn_until_stop(reclaimer.run());
-        node.spawn_after_boot(restore_unfinished(inner.clone()));
-        let registry = Registry {
-            inner: inner.clone(),
-        };
-        tasks.spawn_until_stop(registry.clone().watch_space(evictor.clone()));
-        node.spawn_after_boot(evictor.evict_cached_copies(parts.cache_bytes));
-        node.spawn_after_boot(scrubber.clone().run());
-        node.spawn_after_boot(scrubber.clone().resolve_findings());
-        node.spawn_after_boot(scrubber.clone().clean_quarantine());
-        node.spawn_after_boot(scrubber.clone().recover_objects());
-        tasks.spawn(inner.pull_records.clone().run());
-        tasks.spawn_until_stop(inner.pull_tracker.clone().report_pulls());
-        tasks.spawn_until_stop(inner.upstream_cache.clone().refresh_pins());
-        tasks.spawn_until_stop(inner.upstream_cache.clone().cache_running_images());
-        tasks.spawn_until_stop(inner.upstream_cache.clone().complete_cached_images());
-        tasks.spawn_until_stop(repairer.clone().run_repairs(queues.queue));
-        tasks.spawn_until_stop(
-            repairer
-                .clone()
-                .register_replicas_in_batches(queues.replicated),
-        );
-        tasks.spawn_until_stop(repairer.clone().register_cached_copies(queues.cached));
+        inner.node.blobs.volume().start_monitor(&inner.node.tasks);
+        background::start_deleting_loops(&inner, &evictor, parts.cache_bytes);
+        let registry = Registry { inner };
+        background::start_repeatable_loops(&registry, &evictor, queues, parts.bad_copies);
         Ok(registry)
-    }
-}
-
-/// Periodically drops expired transfers, upload sessions and pins, which protect a file from
-/// deletion.
-async fn remove_expired(inner: Shared<Inner>) {
-    loop {
-        tokio::time::sleep(EXPIRY_INTERVAL).await;
-        inner.replicator.sweep();
-        let now_ms = inner.node.view().log_time_ms();
-        let swept = now_ms.map(|now_ms| inner.node.blobs.pins().expire(now_ms));
-        if let Err(error) = swept.and_then(|()| inner.uploads.sessions.sweep()) {
-            tracing::warn!(%error, "failed to clean up expired uploads");
-        }
-        inner.fetcher.sweep().await;
-    }
-}
-
-/// Periodically drops expired local links, which let a repository read a blob before a manifest
-/// references it. There is one for each recently pushed blob, so a scan can take seconds.
-async fn remove_expired_links(inner: Shared<Inner>) {
-    let tuning = inner.node.metadata.tuning();
-    let mut interval = tuning.gc_interval();
-    loop {
-        tokio::time::sleep(interval.max(EXPIRY_INTERVAL)).await;
-        interval = Duration::from_millis(tuning.gc_grace_ms / 2);
-        let removed = inner
-            .links
-            .remove_expired()
-            .await
-            .and(inner.local_blobs.forget_old_arrivals().await);
-        if let Err(error) = removed {
-            tracing::warn!(%error, "failed to clean up expired blob links");
-        }
     }
 }

@@ -14,6 +14,8 @@ pub(crate) mod input_file;
 pub(crate) mod keyring;
 pub mod last_used;
 pub mod log_writer;
+pub(crate) mod loop_panics;
+pub(crate) mod loops;
 pub(crate) mod per_client;
 pub(crate) mod push_pacing;
 pub mod rate_limit;

@@ -6,20 +6,27 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::util::loop_panics::LoopPanics;
 use crate::util::request_id;
 
 /// Futures are boxed so that Tokio's task code is not monomorphized for every future type.
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+tokio::task_local! {
+    /// Set during [`forward_blocking_panics`].
+    static FORWARDS_PANICS: ();
+}
 
 /// Spawns and tracks tasks. Use it instead of `tokio::spawn`, which Clippy rejects. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
+    loop_panics: LoopPanics,
 }
 
 impl Tasks {
@@ -38,6 +45,8 @@ impl Tasks {
     }
 
     /// Spawns a task that is canceled at its next await point when the node stops.
+    ///
+    /// Nothing reports a panic of the task, so a background loop must use `util::loops` instead.
     pub fn spawn_until_stop<F>(&self, work: F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -88,6 +97,11 @@ impl Tasks {
         self.stop.clone()
     }
 
+    /// Returns the panics of the background loops among these tasks.
+    pub(crate) fn loop_panics(&self) -> &LoopPanics {
+        &self.loop_panics
+    }
+
     /// Signals every task to stop, and waits until all have finished.
     pub async fn stop_and_wait(&self) {
         self.stop.cancel();
@@ -103,8 +117,24 @@ pub async fn blocking<T: Send + 'static>(
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     let result = tokio::task::spawn_blocking(work)
         .await
-        .map_err(io::Error::other)?;
+        .map_err(join_error)?;
     *result.downcast().expect("the type that was boxed")
+}
+
+/// Runs `work`, in which [`join_error`] continues the panics of blocking threads.
+pub(crate) async fn forward_blocking_panics(work: BoxedFuture<()>) {
+    FORWARDS_PANICS.scope((), work).await;
+}
+
+/// Converts the failure of a blocking thread to the error that a request reports.
+///
+/// A background loop panics instead. It would retry after an error, on state that the thread may
+/// have left half-changed.
+pub(crate) fn join_error(error: JoinError) -> io::Error {
+    if error.is_panic() && FORWARDS_PANICS.try_with(|()| ()).is_ok() {
+        std::panic::resume_unwind(error.into_panic());
+    }
+    io::Error::other(error)
 }
 
 /// The future returned by [`Tasks::run_to_completion`].

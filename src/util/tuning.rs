@@ -88,6 +88,8 @@ pub(crate) struct Tuning {
     pub fail_apply_tag: Option<String>,
     /// A push to this tag panics in the state machine.
     pub panic_apply_tag: Option<String>,
+    /// The background loops that panic once, when they start.
+    pub panicking_loops: Vec<String>,
     /// An offset that is added to the wall clock of the whole process.
     clock_ahead_ms: Option<u64>,
     /// Replaces the disk space reserve of every volume that the process writes to.
@@ -131,6 +133,7 @@ impl Default for Tuning {
             join_token_lifetime_ms: None,
             fail_apply_tag: None,
             panic_apply_tag: None,
+            panicking_loops: Vec::new(),
             clock_ahead_ms: None,
             reserve_bytes: None,
             applied: BTreeSet::new(),
@@ -175,6 +178,7 @@ impl Tuning {
             "REPAIR" if value == "off" => self.is_repair_enabled = false,
             "FAIL_APPLY_TAG" => self.fail_apply_tag = Some(value.to_owned()),
             "PANIC_APPLY_TAG" => self.panic_apply_tag = Some(value.to_owned()),
+            "PANIC_LOOPS" => self.panicking_loops = value.split(',').map(str::to_owned).collect(),
             _ => return self.set_number(name, value.parse().ok()?),
         }
         Some(())

@@ -27,7 +27,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::util::durability;
-use crate::util::tasks::Tasks;
+use crate::util::loops::spawn_thread;
+use crate::util::tasks::{Tasks, join_error};
 
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of ticks between two probes (2 s).
@@ -137,13 +138,13 @@ impl Volume {
             return;
         }
         self.measure_space();
-        spawn_thread("volume-cleanup", move || {
+        spawn_thread(tasks, "volume-cleanup", move || {
             queue.into_iter().for_each(|cleanup| cleanup());
         });
         // The channel has no buffer, so a probe is requested only while none is outstanding.
         let (probes, requests) = mpsc::sync_channel::<()>(0);
         let volume = self.clone();
-        spawn_thread("volume-probe", move || {
+        spawn_thread(tasks, "volume-probe", move || {
             for () in requests {
                 volume.check_mounted();
                 volume.measure_space();
@@ -154,7 +155,7 @@ impl Volume {
             }
         });
         let (volume, stop) = (self.clone(), tasks.stop_token());
-        spawn_thread("volume-watchdog", move || {
+        spawn_thread(tasks, "volume-watchdog", move || {
             volume.run_watchdog(tick, &probes, &stop);
         });
     }
@@ -267,7 +268,7 @@ impl Volume {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let write = self.write_permit().await?.spawn(work);
-        write.await.map_err(io::Error::other)?
+        write.await.map_err(join_error)?
     }
 
     /// Like [`Self::write`], but also fails if the volume stalls during the write, which then
@@ -388,11 +389,6 @@ impl Watchdog {
         (self.syncs, self.sectors) = (syncs, sectors);
         self.idle_ticks >= STALL_TICKS
     }
-}
-
-fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) {
-    let thread = thread::Builder::new().name(name.to_owned());
-    thread.spawn(work).expect("the process can start a thread");
 }
 
 /// Creates, writes and syncs a file that leaves no trace in `dir`.

@@ -6,6 +6,7 @@ mod dev_command;
 mod docs;
 mod health;
 mod jobs;
+mod loops;
 mod metrics;
 mod operator;
 pub mod queries;

@@ -199,6 +199,7 @@ tests:
   - {series: 'roadstead_job_consecutive_failures{region="r2",name="retention"}', values: 0x31}
   - {series: 'roadstead_job_consecutive_failures{region="r1",name="webhooks"}', values: 0x9 1+1x10 0x10}
   - {series: 'roadstead_job_stalled{region="r1",name="scanning"}', values: 1x20 0x10}
+  - {series: 'roadstead_loop_panicked{region="r2",name="repair",state="restarted"}', values: _x19 1x1 stale}
   promql_expr_test:
   - {expr: 'ALERTS{alertstate="firing"}', eval_time: 14m, exp_samples: []}
   - expr: ALERTS{alertstate="firing"}
@@ -206,6 +207,7 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="RoadsteadJobFailing",alertstate="firing",severity="warning",region="r1",name="retention"}', value: 1}
     - {labels: 'ALERTS{alertname="RoadsteadJobStalled",alertstate="firing",severity="warning",region="r1",name="scanning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadLoopPanicked",alertstate="firing",severity="warning",region="r2",name="repair",state="restarted"}', value: 1}
   - {expr: ALERTS, eval_time: 22m, exp_samples: []}
 "#;
 

@@ -288,6 +288,12 @@ alerts:
     annotations:
       summary: Background job {{ $labels.name }} is stalled
       description: The current run is taking much longer than expected. Run `roadstead jobs`, and check this node's log and disks.
+  - alert: RoadsteadLoopPanicked
+    expr: roadstead_loop_panicked > 0
+    labels: {severity: warning}
+    annotations:
+      summary: Background loop {{ $labels.name }} has {{ $labels.state }} after a panic
+      description: Restart the node if the loop has stopped or keeps panicking. Report the `panicked at` message in its log as a bug.
   - alert: RoadsteadTransferOverdue
     expr: roadstead_transfer_overdue > 0
     for: 10m

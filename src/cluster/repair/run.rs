@@ -49,6 +49,8 @@ impl Repair {
     /// Repairs blobs whenever this node leads. `registry` is `None` on a witness, which can lead
     /// but stores no replicas.
     pub async fn run(self, metadata: Metadata, peers: Peers, registry: Option<Registry>) {
+        // A panic leaves the report of the previous run behind.
+        self.set_report(None);
         let mut tick = tokio::time::interval(ROUND_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

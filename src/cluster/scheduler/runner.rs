@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,6 +13,7 @@ use crate::cluster::scheduler::assignment::Assignment;
 use crate::cluster::scheduler::job::{Job, MAX_RETRY_DELAY};
 use crate::consensus::Metadata;
 use crate::util::backoff::Backoff;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::JobRecorder;
 
@@ -43,7 +45,11 @@ impl Jobs {
             assignment: Box::new(move || assignment::current(&metadata, J::NEEDS_REGISTRY)),
             now_ms: Box::new(move || clock.wall_ms()),
         };
-        self.tasks.spawn_until_stop(runner.supervise(create));
+        // The runner restarts the job after a panic, so this concerns only panics of the runner.
+        let supervisor = Loop::restarting(&self.tasks, J::NAME);
+        supervisor.consume(Arc::new(runner), create, |runner, mut create| async move {
+            runner.supervise(&mut *create).await;
+        });
     }
 }
 
@@ -57,7 +63,7 @@ pub(super) struct Runner {
 impl Runner {
     /// Starts the job when it is assigned to this node, and cancels it when the assignment ends.
     /// Never returns.
-    pub async fn supervise<J: Job>(self, mut create: impl FnMut() -> J + Send) {
+    pub async fn supervise<J: Job>(&self, mut create: impl FnMut() -> J + Send) {
         loop {
             let Some(Assignment { term, .. }) = (self.assignment)() else {
                 sleep(ASSIGNMENT_POLL_INTERVAL).await;

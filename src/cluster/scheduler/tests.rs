@@ -91,14 +91,15 @@ impl Fixture {
             assignment: Box::new(move || shared.lock().unwrap().assignment),
             now_ms: Box::new(move || 1000 * (1 + start.elapsed().as_secs())),
         };
-        Tasks::new().spawn(runner.supervise(move || {
+        let create = move || {
             script.lock().unwrap().created += 1;
             Scripted {
                 script: script.clone(),
                 start,
                 interval: Duration::from_secs(interval_seconds),
             }
-        }));
+        };
+        Tasks::new().spawn(async move { runner.supervise(create).await });
         fixture
     }
 

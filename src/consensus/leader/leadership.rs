@@ -30,6 +30,7 @@ use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::util::backoff::Backoff;
+use crate::util::loops::Loop;
 
 /// How long the leader waits for a quorum before it fails a commit index request.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -236,14 +237,10 @@ impl Leader {
 
     /// Spawns a task that polls `node` until the returned guard is dropped.
     fn track_follower(self: &Arc<Self>, leadership: &Arc<Leadership>, node: NodeId) -> DropGuard {
-        let stop = self.node.stop.child_token();
-        let guard = stop.clone().drop_guard();
-        let (this, leadership) = (self.clone(), leadership.clone());
-        self.node.tasks.spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = this.poll_applied(&leadership, node) => {}
-            }
+        let (poller, guard) = Loop::restarting(&self.node.tasks, "follower-poll").with_guard();
+        let state = (self.clone(), leadership.clone());
+        poller.run(state, move |(leader, leadership)| async move {
+            leader.poll_applied(&leadership, node).await;
         });
         guard
     }

@@ -258,32 +258,27 @@ impl Proposer {
         logged_in.len() >= regions
     }
 
-    /// Advances log time: while this node is the leader, appends a `Tick` every `interval` with the
-    /// time since its election, measured on its own clock.
-    pub async fn advance_log_time(self: Arc<Self>, interval: Duration) {
-        loop {
-            if self.node.sleep_or_stop(interval).await {
-                return;
-            }
-            let Some(leadership) = self.leader.leadership() else {
-                continue;
-            };
-            let elapsed = self.node.clock.now().saturating_sub(leadership.elected_at);
-            let tick = pb::Tick {
-                term: leadership.term,
-                elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
-                acknowledged: self.acknowledged(),
-            };
-            let command = pb::Command {
-                version: version::min_command_version(
-                    self.node.view().cluster_version().ok().flatten(),
-                ),
-                body: Some(Body::Tick(tick)),
-                ..pb::Command::default()
-            };
-            // Ticks are cumulative, so the next one makes up for a lost one.
-            let _ = tokio::time::timeout(interval, self.append(command)).await;
-        }
+    /// Advances log time: if this node is the leader, appends a `Tick` with the time since its
+    /// election, measured on its own clock.
+    pub async fn advance_log_time(&self) {
+        let Some(leadership) = self.leader.leadership() else {
+            return;
+        };
+        let elapsed = self.node.clock.now().saturating_sub(leadership.elected_at);
+        let tick = pb::Tick {
+            term: leadership.term,
+            elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+            acknowledged: self.acknowledged(),
+        };
+        let command = pb::Command {
+            version: version::min_command_version(
+                self.node.view().cluster_version().ok().flatten(),
+            ),
+            body: Some(Body::Tick(tick)),
+            ..pb::Command::default()
+        };
+        // Ticks are cumulative, so the next one makes up for a lost one.
+        let _ = tokio::time::timeout(self.node.tuning.tick_interval, self.append(command)).await;
     }
 
     /// Returns each member's matching log index, capped at this node's applied index. The next tick

@@ -81,6 +81,7 @@ fn next_step(
 }
 
 /// The loop that makes the Raft membership match the replicated state.
+#[derive(Clone)]
 pub(crate) struct Reconciler {
     pub node: Arc<RaftNode>,
     pub leader: Arc<Leader>,

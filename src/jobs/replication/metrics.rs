@@ -10,27 +10,33 @@ use std::time::Duration;
 use crate::consensus::Metadata;
 use crate::jobs::replication::status::{command_statuses, rule_status};
 use crate::transfer::TransferStatus;
-use crate::util::tasks::Tasks;
+use crate::util::loops::Loop;
+use crate::util::tasks::{Tasks, join_error};
 use crate::util::telemetry::{JobName, Metrics};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Starts the task that refreshes the metrics until the node stops.
 pub fn start(metadata: &Metadata, metrics: &Metrics, tasks: &Tasks) {
-    let (metadata, metrics, owner) = (metadata.clone(), metrics.clone(), tasks.clone());
-    tasks.spawn_until_stop(async move {
-        let mut exported = BTreeSet::new();
-        loop {
+    let gauges = Loop::restarting(tasks, "transfer-gauges").starting_now();
+    let state = (
+        metadata.clone(),
+        metrics.clone(),
+        tasks.clone(),
+        BTreeSet::new(),
+    );
+    gauges.every(
+        REFRESH_INTERVAL,
+        state,
+        |(metadata, metrics, tasks, exported)| {
             let metadata = metadata.clone();
-            let read = owner.spawn_blocking(move || labeled_statuses(&metadata));
-            match read.await {
-                Ok(Ok(statuses)) => exported = export(&metrics, statuses, &exported),
-                Ok(Err(error)) => tracing::warn!(%error, "failed to read transfers for metrics"),
-                Err(_) => return,
-            }
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-        }
-    });
+            let read = tasks.spawn_blocking(move || labeled_statuses(&metadata));
+            Box::pin(async {
+                *exported = export(metrics, read.await.map_err(join_error)??, exported);
+                Ok(())
+            })
+        },
+    );
 }
 
 fn labeled_statuses(metadata: &Metadata) -> io::Result<Vec<(String, TransferStatus)>> {

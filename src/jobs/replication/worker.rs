@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use reqwest::header::{HeaderMap, HeaderValue};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::cluster::scheduler::submit;
 use crate::consensus::Metadata;
@@ -23,7 +24,8 @@ use crate::model::proto::state::v1::command::Body;
 use crate::net::remote::Remote;
 use crate::transfer::{Counts, FIRST_REPORT_DELAY, REPORT_INTERVAL, StoredRule, TransferReport};
 use crate::util::http_client;
-use crate::util::tasks::Tasks;
+use crate::util::loops::Loop;
+use crate::util::tasks::{Tasks, join_error};
 use crate::util::unix_socket::socket_address;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,19 +34,16 @@ const REPORT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts the worker of a data node. `socket` is the path of the node's admin socket.
 pub fn start(metadata: &Metadata, socket: PathBuf, tasks: &Tasks) {
-    let mut worker = Worker {
+    let (metadata, owner) = (metadata.clone(), tasks.clone());
+    let create = move || Worker {
         metadata: metadata.clone(),
-        socket,
-        tasks: tasks.clone(),
+        socket: socket.clone(),
+        tasks: owner.clone(),
         runs: BTreeMap::new(),
     };
-    tasks.spawn_until_stop(async move {
-        loop {
-            if let Err(error) = worker.update_runs() {
-                tracing::warn!(%error, "failed to read the replication rules");
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+    let worker = Loop::restarting(tasks, "replication-worker").starting_now();
+    worker.every_with(POLL_INTERVAL, create, |worker| {
+        async { Ok(worker.update_runs()?) }.boxed()
     });
 }
 
@@ -88,10 +87,17 @@ impl Worker {
     /// Executes `run` until the returned guard is dropped or the node stops. The run has its own
     /// thread, so that parsing and hashing do not delay requests.
     fn spawn(&self, run: Run) -> DropGuard {
-        let (stop, runtime) = (self.tasks.stop_token().child_token(), Handle::current());
-        let guard = stop.clone().drop_guard();
-        self.tasks.spawn_blocking(move || {
-            runtime.block_on(stop.run_until_cancelled(Box::pin(run.execute())));
+        // A run skips the images that it has copied, so it resumes after a panic as after a restart.
+        let (execution, guard) = Loop::restarting(&self.tasks, "replication-run").with_guard();
+        let state = (Arc::new(run), self.tasks.clone());
+        execution.run(state, |(run, tasks)| async move {
+            let (stop, runtime) = (CancellationToken::new(), Handle::current());
+            let _stop_thread = stop.clone().drop_guard();
+            let thread = tasks.spawn_blocking(move || {
+                runtime.block_on(stop.run_until_cancelled(Box::pin(run.execute())));
+            });
+            // Continues a panic of the thread. Its only other failure is the runtime's shutdown.
+            let _ = thread.await.map_err(join_error);
         });
         guard
     }

@@ -16,6 +16,7 @@ use crate::consensus::Metadata;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{Settings, ancestors};
 use crate::state::View;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,21 +28,24 @@ type Rules<T> = HashMap<String, (Option<T>, Instant)>;
 pub(super) fn watch_changes(
     metadata: &Metadata,
     tasks: &Tasks,
-    observe: impl Fn(&View) -> io::Result<()> + Send + 'static,
+    observe: impl Fn(&View) -> io::Result<()> + Clone + Send + 'static,
 ) {
-    let metadata = metadata.clone();
-    tasks.spawn_until_stop(async move {
-        let mut applied = metadata.applied();
-        loop {
-            if let Err(error) = observe(&metadata.view()) {
-                tracing::warn!(%error, "failed to read the rules for deletions");
+    let watch = Loop::restarting(tasks, "rule-changes");
+    watch.run(
+        (metadata.clone(), observe),
+        |(metadata, observe)| async move {
+            let mut applied = metadata.applied();
+            loop {
+                if let Err(error) = observe(&metadata.view()) {
+                    tracing::warn!(%error, "failed to read the rules for deletions");
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if applied.changed().await.is_err() {
+                    return;
+                }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
-    });
+        },
+    );
 }
 
 /// Tracks changes of one policy key.

@@ -20,6 +20,7 @@ use crate::model::proto::state::v1::ScannerRecord;
 use crate::model::scanner::Scanner;
 use crate::registry::Registry;
 use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,19 +52,13 @@ struct RunningWorker {
     _stop: DropGuard,
 }
 
-/// Runs `work` until the returned guard is dropped or the node stops.
-fn spawn_guarded(tasks: &Tasks, work: impl Future<Output = ()> + Send + 'static) -> DropGuard {
-    let stop = tasks.stop_token().child_token();
-    let guard = stop.clone().drop_guard();
-    tasks.spawn(async move { stop.run_until_cancelled(work).await });
-    guard
-}
-
 impl Scanning {
     fn new(registry: Registry, tasks: Tasks) -> Scanning {
         let discovery = Discovery::default();
+        let (recorder, guard) = Loop::restarting(&tasks, "signer-records").with_guard();
+        recorder.run(registry.clone(), signers::record);
         Scanning {
-            _signers: spawn_guarded(&tasks, signers::record(registry.clone())),
+            _signers: guard,
             context: Context {
                 metadata: registry.metadata().clone(),
                 registry,
@@ -78,13 +73,21 @@ impl Scanning {
 
     fn spawn(&self, scanner: Scanner, is_legacy: bool) -> RunningWorker {
         let settings = scanner.settings.clone();
-        let worker = Worker::new(self.context.clone(), Criteria::new(scanner, is_legacy));
         let (sender, status) = watch::channel(None);
+        let (worker, guard) = Loop::restarting(&self.tasks, "scan-worker").with_guard();
+        let state = (
+            self.context.clone(),
+            Criteria::new(scanner, is_legacy),
+            sender,
+        );
+        worker.run(state, |(context, criteria, sender)| {
+            Worker::new(context, criteria).run(sender)
+        });
         RunningWorker {
             settings,
             is_legacy,
             status,
-            _stop: spawn_guarded(&self.tasks, worker.run(sender)),
+            _stop: guard,
         }
     }
 }
@@ -111,8 +114,7 @@ impl Job for Scanning {
         let mut previous = std::mem::take(&mut self.workers);
         for scanner in scanners {
             let unchanged = previous.remove(&scanner.name).filter(|worker| {
-                let is_alive = worker.status.has_changed().is_ok();
-                is_alive && worker.is_legacy == is_legacy && worker.settings == scanner.settings
+                worker.is_legacy == is_legacy && worker.settings == scanner.settings
             });
             let name = scanner.name.clone();
             let worker = unchanged.unwrap_or_else(|| self.spawn(scanner, is_legacy));

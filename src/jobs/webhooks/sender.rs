@@ -23,6 +23,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::machine::version::VERSION_WITH_REJECTED_EVENTS;
 use crate::util::backoff::Backoff;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 /// The number of rejections after which an event is skipped.
@@ -36,28 +37,32 @@ const MAX_SEARCHED_EVENTS: u64 = 1000;
 
 /// Starts the webhook's sender, which stops when the guard is dropped.
 pub(super) fn spawn(metadata: &Metadata, tasks: &Tasks, webhook: Webhook) -> DropGuard {
-    let stop = tasks.stop_token().child_token();
-    let guard = stop.clone().drop_guard();
-    let metadata = metadata.clone();
-    tasks.spawn(async move {
-        let (updates, latest) = watch::channel(Progress::default());
-        let sender = Sender {
-            metadata: &metadata,
-            webhook: &webhook,
-            endpoint: Endpoint::new(&webhook),
-            progress: Progress {
-                next: webhook.settings.next,
-                failure: webhook.settings.trouble.clone(),
-            },
-            updates,
-            skipped_previous: false,
-        };
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = sender.run() => {}
-            () = record_progress(&metadata, &webhook, latest) => {}
-        }
-    });
+    let (delivery, guard) = Loop::restarting(tasks, "webhook-delivery").with_guard();
+    delivery.run(
+        (metadata.clone(), webhook),
+        |(metadata, initial)| async move {
+            // After a panic, continue from the recorded progress instead of repeating every delivery.
+            let mut recorded = metadata.view().webhooks().into_iter().flatten();
+            let recorded = recorded.find(|it| it.settings.index == initial.settings.index);
+            let webhook = recorded.unwrap_or(initial);
+            let (updates, latest) = watch::channel(Progress::default());
+            let sender = Sender {
+                metadata: &metadata,
+                webhook: &webhook,
+                endpoint: Endpoint::new(&webhook),
+                progress: Progress {
+                    next: webhook.settings.next,
+                    failure: webhook.settings.trouble.clone(),
+                },
+                updates,
+                skipped_previous: false,
+            };
+            tokio::select! {
+                () = sender.run() => {}
+                () = record_progress(&metadata, &webhook, latest) => {}
+            }
+        },
+    );
     guard
 }
 

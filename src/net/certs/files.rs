@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use anyhow::bail;
 use rustls::InconsistentKeys;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -15,6 +16,7 @@ use rustls::sign::CertifiedKey;
 use crate::net::certs::tls::provider;
 use crate::util::durability::sync_parent;
 use crate::util::input_file;
+use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 /// How often watched files are polled. A change is loaded only after the files have stayed the
@@ -171,31 +173,27 @@ pub(super) fn watch(
     mut loaded: Vec<FileStamp>,
     tasks: &Tasks,
     last_error: ReloadError,
-    reload: impl Fn() -> Result<(), FileError> + Send + 'static,
+    reload: impl Fn() -> Result<(), FileError> + Clone + Send + 'static,
 ) {
-    tasks.spawn_until_stop(async move {
-        let mut previous = loaded.clone();
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let current = stamps(&files);
-            let is_stable = current == std::mem::replace(&mut previous, current.clone());
-            if !is_stable || current == loaded && last_error.get().is_none() {
-                continue;
-            }
-            loaded = current;
-            let error = reload()
-                .err()
-                .map(|error| format!("{:#}", anyhow::Error::from(error)));
-            if error.is_none() {
-                tracing::info!(what = listener, "reloaded the certificate files");
-            } else if last_error.get().is_none() {
-                tracing::warn!(
-                    what = listener,
-                    error,
-                    "failed to reload the certificate files; still using the previous certificate"
-                );
-            }
-            *last_error.0.lock().expect("no panic while held") = error;
+    let mut previous = loaded.clone();
+    let files_loop = Loop::restarting(tasks, &format!("{listener}-certificate-reload"));
+    files_loop.every_sync(POLL_INTERVAL, move || {
+        let current = stamps(&files);
+        let is_stable = current == std::mem::replace(&mut previous, current.clone());
+        if !is_stable || current == loaded && last_error.get().is_none() {
+            return Ok(());
         }
+        loaded = current;
+        let error = reload()
+            .err()
+            .map(|error| format!("{:#}", anyhow::Error::from(error)));
+        if error.is_none() {
+            tracing::info!(what = listener, "reloaded the certificate files");
+        }
+        last_error.0.lock().expect("no panic while held").clone_from(&error);
+        if let Some(error) = error {
+            bail!("failed to reload the certificate files; still using the previous certificate: {error}");
+        }
+        Ok(())
     });
 }

@@ -29,6 +29,7 @@ use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::relay::MAX_TUNNELS;
 use crate::net::peers::route::Channel;
 use crate::util::http_client;
+use crate::util::loops::Loop;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 
@@ -75,10 +76,14 @@ impl Peers {
         };
         // Keep these connections open. A new leader contacts every node immediately, and
         // connecting first would cost three round trips.
-        for channel in [Channel::Calls, Channel::Votes, Channel::Append] {
-            tasks.spawn_until_stop(peers.clone().ping_all(channel));
+        for (name, channel) in [
+            ("call-pings", Channel::Calls),
+            ("vote-pings", Channel::Votes),
+            ("append-pings", Channel::Append),
+        ] {
+            Loop::restarting(tasks, name).run(peers.clone(), move |peers| peers.ping_all(channel));
         }
-        tasks.spawn_until_stop(peers.clone().maintain_routes());
+        Loop::restarting(tasks, "peer-routes").run(peers.clone(), Peers::maintain_routes);
         Ok(peers)
     }
 

@@ -16,6 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::model::topology::AdminSocket;
+use crate::util::loops::{Loop, Source};
 use crate::util::tasks::Tasks;
 use crate::util::unix_socket::socket_address;
 
@@ -42,11 +43,11 @@ pub fn serve(path: &Path, router: axum::Router, tasks: &Tasks) -> io::Result<()>
     let listener = UnixListener::bind(address)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     let router = router.layer(Extension(AdminSocket));
-    tasks.spawn_until_stop(accept(listener, router, tasks.clone()));
+    Loop::restarting(tasks, "admin-socket").consume((router, tasks.clone()), listener, accept);
     Ok(())
 }
 
-async fn accept(listener: UnixListener, router: axum::Router, tasks: Tasks) {
+async fn accept((router, tasks): (axum::Router, Tasks), listener: Source<UnixListener>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
         let permit = permits.clone().acquire_owned().await;

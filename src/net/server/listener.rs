@@ -17,6 +17,8 @@ use crate::net::server::connection::Connection;
 use crate::net::server::frontend::Frontend;
 use crate::net::server::routes::Routes;
 use crate::net::server::serve;
+use crate::util::loop_panics::LoopPanics;
+use crate::util::loops::{Loop, Source};
 use crate::util::tasks::Tasks;
 
 /// The number of connections that may wait to be accepted.
@@ -168,12 +170,18 @@ impl Server {
             abort: server.abort.clone(),
             open: server.open.clone(),
         };
-        server.tasks.spawn_until_stop(accept_loop.run(serve));
+        let accept = Loop::restarting(&server.tasks, &format!("{name}-listener"));
+        accept.consume(Arc::new(accept_loop), serve, AcceptLoop::run);
         Ok(server)
     }
 
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the panics of the loop that accepts connections.
+    pub(crate) fn loop_panics(&self) -> &LoopPanics {
+        self.tasks.loop_panics()
     }
 
     /// Closes the open connections once their requests have finished, but keeps accepting new ones.
@@ -214,7 +222,7 @@ struct AcceptLoop {
 }
 
 impl AcceptLoop {
-    async fn run<F, S>(self, serve: S)
+    async fn run<F, S>(self: Arc<Self>, serve: Source<S>)
     where
         F: Future<Output = ()> + Send + 'static,
         S: Fn(TcpStream, Connection) -> F,

@@ -33,6 +33,8 @@ use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::worklist::Worklist;
 
+pub(in crate::registry) const LOOP_NAME: &str = "garbage-collection";
+const STOPPED_REASON: &str = "garbage collection stopped after a panic; restart the node";
 /// The delay after each deletion, which limits the deletion rate.
 const DELETE_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay after each nonempty directory, and after every `PAGE_SIZE` files.
@@ -180,8 +182,15 @@ impl GarbageCollector {
         self.node_obstacle()
     }
 
+    fn is_stopped(&self) -> bool {
+        self.node.tasks.loop_panics().is_stopped(LOOP_NAME)
+    }
+
     /// Returns any such reason other than a pause.
     fn node_obstacle(&self) -> io::Result<Option<String>> {
+        if self.is_stopped() {
+            return Ok(Some(STOPPED_REASON.to_owned()));
+        }
         let view = self.node.view();
         if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? {
             let reason = "the upgrade is not finalized, and nodes on the previous release cannot pause garbage collection";
@@ -318,7 +327,13 @@ impl GarbageCollector {
         if start {
             passes.request();
         }
-        passes.progress(self.node.metadata.identity().boot())
+        let mut progress = passes.progress(self.node.metadata.identity().boot());
+        if self.is_stopped() {
+            // No pass will end, so `gc run` must not wait for one.
+            progress.ended = progress.awaited;
+            progress.obstacle = STOPPED_REASON.to_owned();
+        }
+        progress
     }
 
     /// Lists up to `limit` unreferenced files after `after`, each with the reason to keep it, if

@@ -12,11 +12,15 @@
 //! collection use the same age.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use anyhow::Context;
+
 use crate::consensus::Metadata;
 use crate::util::clock::Clock;
+use crate::util::loops::Loop;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two polls means that the process or machine was suspended.
@@ -115,13 +119,12 @@ impl Presence {
     }
 
     /// Polls log time until the node stops.
-    pub async fn watch(&self) {
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if let Err(error) = self.missed_since_ms(0) {
-                tracing::warn!(%error, "failed to read the log time");
-            }
-        }
+    pub fn start(self: &Arc<Self>, poll: Loop) {
+        let presence = self.clone();
+        poll.every_sync(POLL_INTERVAL, move || {
+            let missed = presence.missed_since_ms(0);
+            missed.map(drop).context("failed to read the log time")
+        });
     }
 
     /// Returns how much log time this node has missed since `created_ms`, during this boot.

@@ -76,7 +76,7 @@ fn is_alive(link: &LinkRecord, now_ms: u64, unlinked_at: u64) -> bool {
 /// Maintains this node's local links, and looks up links on other nodes.
 pub(crate) struct Links {
     pub(super) node: Arc<LocalNode>,
-    pub presence: Presence,
+    pub presence: Arc<Presence>,
     pub unfinished: UnfinishedPushes,
     /// The grace period of garbage collection, from which a link's lifetime derives.
     grace_ms: u64,
@@ -86,7 +86,7 @@ impl Links {
     pub fn new(node: &Arc<LocalNode>) -> io::Result<Arc<Self>> {
         let grace_ms = node.metadata.tuning().gc_grace_ms;
         Ok(Arc::new(Self {
-            presence: Presence::new(node.metadata.clone(), grace_ms)?,
+            presence: Arc::new(Presence::new(node.metadata.clone(), grace_ms)?),
             node: node.clone(),
             unfinished: UnfinishedPushes::default(),
             grace_ms,

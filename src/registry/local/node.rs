@@ -66,14 +66,10 @@ impl LocalNode {
     )))
     }
 
-    /// Spawns `work`, which runs from the announcement of this boot until shutdown.
-    pub fn spawn_after_boot(self: &Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
+    /// Like [`Self::wait_for_boot`], for a background loop that starts after the boot.
+    pub fn booted(self: &Arc<Self>) -> impl Future<Output = bool> + use<> {
         let node = self.clone();
-        self.tasks.spawn_until_stop(async move {
-            if node.wait_for_boot().await {
-                work.await;
-            }
-        });
+        async move { node.wait_for_boot().await }
     }
 
     pub fn region(&self) -> &RegionName {

@@ -13,6 +13,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -27,6 +29,7 @@ use crate::registry::local::replicas::HeldCursor;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{LinkedBlob, Transfer};
 use crate::registry::uploads::service::Uploads;
+use crate::util::loops::Loop;
 
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 /// After a scan of its replicas, a remote learner pauses this many times as long.
@@ -55,21 +58,24 @@ pub(crate) struct Drain {
 
 impl Drain {
     /// Periodically hands over local links while this node is draining or is a standby.
-    pub async fn run(self: Arc<Self>) {
-        let mut release_at = Instant::now();
-        loop {
-            tokio::time::sleep(HANDOVER_INTERVAL).await;
-            if let Err(error) = self.hand_over_links().await {
-                tracing::info!(%error, "failed to hand over unreferenced blobs to another region; will retry");
-            }
-            if Instant::now() >= release_at {
-                let started_at = Instant::now();
-                if let Err(error) = self.release_replicas().await {
-                    tracing::info!(%error, "failed to turn replicas into cached copies; will retry");
-                }
-                release_at = Instant::now() + started_at.elapsed() * RELEASE_PAUSE_FACTOR;
-            }
+    pub fn start(self: &Arc<Self>, drain: Loop) {
+        let state = (self.clone(), Instant::now());
+        drain.every(HANDOVER_INTERVAL, state, |(drain, release_at)| {
+            drain.run_pass(release_at).boxed()
+        });
+    }
+
+    /// `release_at` is the earliest time for the next scan of the replicas.
+    async fn run_pass(&self, release_at: &mut Instant) -> anyhow::Result<()> {
+        let handed_over = self.hand_over_links().await;
+        let mut released = Ok(());
+        let started_at = Instant::now();
+        if started_at >= *release_at {
+            released = self.release_replicas().await;
+            *release_at = Instant::now() + started_at.elapsed() * RELEASE_PAUSE_FACTOR;
         }
+        handed_over.context("failed to hand over unreferenced blobs to another region")?;
+        released.context("failed to turn replicas into cached copies")
     }
 
     /// On a remote learner, turns the replicas that other regions have taken over into cached copies.

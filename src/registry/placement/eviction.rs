@@ -16,6 +16,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use crate::model::fault::Fault;
@@ -31,6 +33,7 @@ use crate::registry::local::replicas::HeldCursor;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::pull::prefetch::Prefetcher;
 use crate::state::query::{Blob, Holder, NodeInfo};
+use crate::util::loops::Loop;
 use crate::util::worklist::Worklist;
 
 /// The number of checks to skip after one that could not evict anything.
@@ -113,32 +116,53 @@ pub(crate) struct Evictor {
     pub(in crate::registry) prefetcher: Arc<Prefetcher>,
 }
 
-impl Evictor {
-    /// Runs the eviction loop. `limit` is the maximum size of all cached copies in bytes.
-    pub async fn evict_cached_copies(self: Arc<Self>, limit: Option<u64>) {
-        let test_limit = self.node.metadata.tuning().cache_bytes;
-        let limit = test_limit.or(limit);
-        let interval = self.node.metadata.tuning().blob_eviction_interval;
-        let mut backoff_until = Instant::now();
-        let added = self
-            .node
-            .metadata
-            .worklist(&[&self.node.metadata.changes().cached_copies]);
-        loop {
-            tokio::time::sleep(interval).await;
-            self.node.blobs.volume().wait_until_writable().await;
-            if let Err(error) = self.node.blobs.evict_if_needed().await {
-                tracing::warn!(%error, "failed to evict bucket data from the disk cache");
-            }
-            if Instant::now() < backoff_until {
-                continue;
-            }
-            match self.free_space(limit, test_limit.is_some(), &added).await {
-                Ok(Some(0)) => backoff_until = Instant::now() + interval * BACKOFF_INTERVALS,
-                Ok(_) => {}
-                Err(error) => tracing::warn!(%error, "failed to evict cached blobs"),
+/// The state that the passes of the eviction loop share.
+struct EvictionLoop {
+    evictor: Arc<Evictor>,
+    limit: Option<u64>,
+    /// The cached copies that were added since the last pass.
+    added: Worklist<()>,
+    /// Set by a pass that needed space but could evict nothing.
+    backoff_until: Instant,
+}
+
+impl EvictionLoop {
+    async fn run_pass(&mut self) -> anyhow::Result<()> {
+        let (evictor, node) = (&self.evictor, &self.evictor.node);
+        node.blobs.volume().wait_until_writable().await;
+        let bucket_cache = node.blobs.evict_if_needed().await;
+        if Instant::now() >= self.backoff_until {
+            let tuning = node.metadata.tuning();
+            let (limit, is_test_limit) = (
+                tuning.cache_bytes.or(self.limit),
+                tuning.cache_bytes.is_some(),
+            );
+            let freed = evictor.free_space(limit, is_test_limit, &self.added).await;
+            if freed.context("failed to evict cached blobs")? == Some(0) {
+                self.backoff_until =
+                    Instant::now() + tuning.blob_eviction_interval * BACKOFF_INTERVALS;
             }
         }
+        bucket_cache.context("failed to evict bucket data from the disk cache")?;
+        Ok(())
+    }
+}
+
+impl Evictor {
+    /// Starts the eviction loop. `limit` is the maximum size of all cached copies in bytes.
+    pub fn start_eviction(self: &Arc<Self>, eviction: Loop, limit: Option<u64>) {
+        let evictor = self.clone();
+        let create = move || {
+            let metadata = &evictor.node.metadata;
+            EvictionLoop {
+                evictor: evictor.clone(),
+                limit,
+                added: metadata.worklist(&[&metadata.changes().cached_copies]),
+                backoff_until: Instant::now(),
+            }
+        };
+        let interval = self.node.metadata.tuning().blob_eviction_interval;
+        eviction.every_with(interval, create, |state| state.run_pass().boxed());
     }
 
     /// Runs one round of eviction. Returns the evicted bytes, or `None` if it attempted nothing.

@@ -33,6 +33,7 @@ use crate::registry::scrub::state::ScrubState;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
+use crate::util::loops::Source;
 use crate::util::telemetry::InventoryDifference;
 
 const PAGE_SIZE: usize = 500;
@@ -166,10 +167,13 @@ impl Inventory {
 
     /// Records a finding for each corrupt or missing file that a reader detects, and reports it to
     /// the cluster. The two steps run concurrently, so that recording never waits for a leader.
-    pub async fn report_bad_copies(self: Arc<Self>, bad_copies: mpsc::Receiver<BadCopy>) {
+    pub async fn report_bad_copies(
+        self: Arc<Self>,
+        mut bad_copies: Source<mpsc::Receiver<BadCopy>>,
+    ) {
         let (recorded, to_report) = mpsc::channel(PAGE_SIZE);
         tokio::join!(
-            self.record_bad_copies(bad_copies, recorded),
+            self.record_bad_copies(&mut bad_copies, recorded),
             self.report_all(to_report),
             Box::pin(self.report_missing_files())
         );
@@ -237,7 +241,7 @@ impl Inventory {
 
     async fn record_bad_copies(
         &self,
-        mut bad_copies: mpsc::Receiver<BadCopy>,
+        bad_copies: &mut mpsc::Receiver<BadCopy>,
         recorded: mpsc::Sender<Digest>,
     ) {
         while let Some(copy) = bad_copies.recv().await {

@@ -23,6 +23,7 @@ use crate::registry::placement::queue::{MAX_QUEUED_PREFETCHES, RepairQueue, Size
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::loops::Source;
 
 /// Limits concurrent repairs to 32 small blobs or 4 large ones.
 const MAX_PERMITS: u32 = 32;
@@ -66,7 +67,7 @@ impl Repairer {
     }
 
     /// Runs queued repairs concurrently. A failed repair is not retried here.
-    pub async fn run_repairs(self: Arc<Self>, mut queue: mpsc::Receiver<SizedBlob>) {
+    pub async fn run_repairs(self: Arc<Self>, mut queue: Source<mpsc::Receiver<SizedBlob>>) {
         let semaphore = Arc::new(Semaphore::new(MAX_PERMITS as usize));
         while let Some((digest, size)) = queue.recv().await {
             let Ok(permits) = semaphore.clone().acquire_many_owned(permits(size)).await else {
@@ -105,7 +106,7 @@ impl Repairer {
 
     pub async fn register_replicas_in_batches(
         self: Arc<Self>,
-        mut replicated: mpsc::Receiver<Digest>,
+        mut replicated: Source<mpsc::Receiver<Digest>>,
     ) {
         while let Some(digests) = next_batch(&mut replicated).await {
             while let Err(error) = self.inventory.register_replicas(&digests).await {
@@ -116,7 +117,10 @@ impl Repairer {
         }
     }
 
-    pub async fn register_cached_copies(self: Arc<Self>, mut cached: mpsc::Receiver<Digest>) {
+    pub async fn register_cached_copies(
+        self: Arc<Self>,
+        mut cached: Source<mpsc::Receiver<Digest>>,
+    ) {
         while let Some(digests) = next_batch(&mut cached).await {
             let digests = digests.iter().map(Digest::to_string).collect();
             let command = Body::Cached(pb::Cached { digests });
@@ -140,7 +144,10 @@ impl Repairer {
     }
 
     /// Runs prefetch requests one at a time.
-    pub async fn run_prefetches(self: Arc<Self>, mut queue: mpsc::Receiver<Vec<SizedBlob>>) {
+    pub async fn run_prefetches(
+        self: Arc<Self>,
+        mut queue: Source<mpsc::Receiver<Vec<SizedBlob>>>,
+    ) {
         while let Some(blobs) = queue.recv().await {
             stream::iter(blobs)
                 .for_each_concurrent(MAX_CONCURRENT_PREFETCHES, |blob| self.prefetch_one(blob))

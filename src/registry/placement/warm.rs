@@ -6,6 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
+use futures_util::FutureExt;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
@@ -15,6 +17,8 @@ use crate::registry::error::Error;
 use crate::registry::placement::queue::SizedBlob;
 use crate::registry::placement::repair::Repairer;
 use crate::state::View;
+use crate::util::loops::Loop;
+use crate::util::tasks::join_error;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval of passes while no report changes, which finds moved tags and retries failures.
@@ -49,26 +53,32 @@ fn cold_page(
 
 impl Repairer {
     /// Runs a pass whenever a report adds images, and periodically.
-    pub async fn keep_reported_images_warm(self: Arc<Self>) {
-        let (mut handled, mut handled_at) = (WarmReports::new(), Instant::now());
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let pass = async {
-                let reports = self.warm_reports()?;
-                if !reports.is_empty()
-                    && (reports != handled || handled_at.elapsed() > PASS_INTERVAL)
-                {
-                    handled = reports;
-                    let reading_time = self.replicate_reported(&handled).await;
-                    handled_at = Instant::now();
-                    tokio::time::sleep(reading_time? * PAUSE_FACTOR).await;
-                }
-                Ok::<(), Error>(())
-            };
-            if let Err(error) = pass.await {
-                tracing::warn!(%error, "failed to find the images in use that this region lacks");
+    pub fn start_warming(self: &Arc<Self>, warming: Loop) {
+        let state = (self.clone(), WarmReports::new(), Instant::now());
+        warming.every(POLL_INTERVAL, state, |(repairer, handled, handled_at)| {
+            let pass = repairer.warm_if_due(handled, handled_at);
+            async {
+                pass.await
+                    .context("failed to find the images in use that this region lacks")
             }
+            .boxed()
+        });
+    }
+
+    /// `handled` has the reports of the last pass, which ended at `handled_at`.
+    async fn warm_if_due(
+        &self,
+        handled: &mut WarmReports,
+        handled_at: &mut Instant,
+    ) -> Result<(), Error> {
+        let reports = self.warm_reports()?;
+        if !reports.is_empty() && (reports != *handled || handled_at.elapsed() > PASS_INTERVAL) {
+            *handled = reports;
+            let reading_time = self.replicate_reported(handled).await;
+            *handled_at = Instant::now();
+            tokio::time::sleep(reading_time? * PAUSE_FACTOR).await;
         }
+        Ok(())
     }
 
     /// Returns no reports while this node accepts no new replicas.
@@ -109,7 +119,7 @@ impl Repairer {
                 .tasks
                 .spawn_blocking(move || cold_page(&view, &reports, &region, after.as_ref()));
             let blobs;
-            (blobs, after) = page.await.map_err(io::Error::other)??;
+            (blobs, after) = page.await.map_err(join_error)??;
             reading_time += started_at.elapsed();
             let fetch = |(digest, size): SizedBlob| async move {
                 if let Err(error) = self.replicate_here(&digest, size).await {

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::registry::placement::queue::SizedBlob;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::util::loops::{Loop, Source};
 use crate::util::telemetry::FetchResult;
 
 const MAX_QUEUED_MANIFESTS: usize = 64;
@@ -88,8 +89,8 @@ impl Prefetcher {
             unread: Mutex::default(),
         });
         if is_enabled {
-            let run = prefetcher.clone().run(manifests);
-            fetcher.node.tasks.spawn_until_stop(run);
+            let prefetch = Loop::restarting(&fetcher.node.tasks, "prefetch");
+            prefetch.consume(prefetcher.clone(), manifests, Self::run);
         }
         prefetcher
     }
@@ -129,7 +130,7 @@ impl Prefetcher {
         unread.0.iter().map(|(blob, _)| blob.0.clone()).collect()
     }
 
-    async fn run(self: Arc<Self>, mut manifests: mpsc::Receiver<ManifestRead>) {
+    async fn run(self: Arc<Self>, mut manifests: Source<mpsc::Receiver<ManifestRead>>) {
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_BLOBS));
         while let Some((repository, manifest)) = manifests.recv().await {
             if let Err(error) = self.prefetch(&repository, &manifest, &permits).await {

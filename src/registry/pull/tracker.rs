@@ -17,6 +17,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use prost::Message;
 use tokio::sync::Notify;
 
@@ -33,6 +34,7 @@ use crate::state::machine::version::VERSION_WITH_PULL_COVERAGE;
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 use crate::util::last_used::LastUsed;
+use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
 
 const PREFIX: &str = "pull/";
@@ -177,19 +179,24 @@ impl PullTracker {
         self.repositories.get(name)
     }
 
-    /// Starts the journal writer and the other reporters, and then reports image pulls
-    /// periodically.
-    pub async fn report_pulls(self: Arc<Self>) {
+    /// Starts the journal writer and the reporters.
+    ///
+    /// A panic that may have lost pulls poisons the journal's lock. This node then answers no further
+    /// round, which suspends retention by last pull, so the loops are safe to restart.
+    pub fn start(self: &Arc<Self>) {
         let tasks = &self.node.tasks;
-        tasks.spawn(self.clone().journal_pulls());
-        tasks.spawn_until_stop(self.clone().answer_pull_rounds());
-        tasks.spawn_until_stop(self.clone().report_repository_pulls());
-        loop {
-            tokio::time::sleep(REPORT_INTERVAL).await;
-            if let Err(error) = self.report_image_pulls().await {
-                tracing::debug!(%error, "failed to report pulls; will retry");
-            }
-        }
+        Loop::restarting(tasks, "pull-journal")
+            .finishing_on(&tasks.stop_token())
+            .run(self.clone(), Self::journal_pulls);
+        // Until its boot is applied, the node may be replaying old entries.
+        Loop::restarting(tasks, "pull-rounds")
+            .after(self.node.booted())
+            .run(self.clone(), Self::answer_pull_rounds);
+        Loop::restarting(tasks, "repository-pulls")
+            .run(self.clone(), Self::report_repository_pulls);
+        Loop::restarting(tasks, "image-pulls").every(REPORT_INTERVAL, self.clone(), |tracker| {
+            async { Ok(tracker.report_image_pulls().await?) }.boxed()
+        });
     }
 
     async fn report_repository_pulls(self: Arc<Self>) {
@@ -274,10 +281,6 @@ impl PullTracker {
     }
 
     async fn answer_pull_rounds(self: Arc<Self>) {
-        // Until its boot is applied, the node may be replaying old entries.
-        if !self.node.wait_for_boot().await {
-            return;
-        }
         let mut applied = self.node.metadata.applied();
         loop {
             if let Err(error) = self.answer_pull_round().await {

@@ -11,6 +11,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+
 use crate::blobs::Quarantined;
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
@@ -22,6 +24,7 @@ use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::scrub::progress::{PassRequest, percent};
 use crate::registry::scrub::state::ScrubState;
 use crate::util::clock::wall_ms;
+use crate::util::loops::Loop;
 
 /// Limits the lost blobs that a report lists.
 const MAX_LISTED_BLOBS: usize = 20;
@@ -117,15 +120,15 @@ impl Scrubber {
     }
 
     /// Periodically deletes the quarantined files that have expired and are no longer needed.
-    pub async fn clean_quarantine(self: Arc<Self>) {
+    pub fn start_quarantine_cleanup(self: &Arc<Self>, cleanup: Loop) {
         let retention = self.node.metadata.tuning().quarantine_retention;
-        loop {
-            if let Err(error) = self.delete_expired(retention).await {
-                tracing::warn!(%error, "failed to clean up the quarantine");
-            }
-            let interval = (retention / 10).clamp(MIN_CLEANUP_INTERVAL, MAX_CLEANUP_INTERVAL);
-            tokio::time::sleep(interval).await;
-        }
+        let interval = (retention / 10).clamp(MIN_CLEANUP_INTERVAL, MAX_CLEANUP_INTERVAL);
+        let state = (self.clone(), retention);
+        cleanup
+            .starting_now()
+            .every(interval, state, |(scrubber, retention)| {
+                async { Ok(scrubber.delete_expired(*retention).await?) }.boxed()
+            });
     }
 
     async fn delete_expired(&self, retention: Duration) -> Result<(), Error> {

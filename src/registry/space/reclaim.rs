@@ -53,6 +53,7 @@ enum Spare {
 }
 
 /// The task that reclaims space on this node.
+#[derive(Clone)]
 pub(in crate::registry) struct Reclaimer {
     pub parts: Shared<Inner>,
     pub evictor: Arc<Evictor>,

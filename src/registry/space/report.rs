@@ -17,6 +17,7 @@ use crate::registry::uploads::table::MAX_SESSIONS;
 use crate::util::durability::{
     self, blob_reserve, is_too_full_for_blobs, is_too_full_for_manifests,
 };
+use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,6 +33,7 @@ const LARGE_LAYER_BYTES: u64 = 1 << 30;
 const COUNT_BACKOFF_FACTOR: u32 = 200;
 
 /// The last count of the cached copies. They are evicted for pushes, so they count as free space.
+#[derive(Clone)]
 struct CachedCopies {
     bytes: u64,
     next_count_at: Instant,
@@ -86,18 +88,24 @@ impl Registry {
     }
 
     /// Keeps the warnings about space and the push health check current.
-    pub(in crate::registry) async fn watch_space(self, evictor: Arc<Evictor>) {
-        let mut cached = CachedCopies {
+    pub(in crate::registry) fn start_watching_space(&self, watch: Loop, evictor: &Arc<Evictor>) {
+        let cached = CachedCopies {
             bytes: 0,
             next_count_at: Instant::now(),
         };
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let diverts = self.should_divert_pushes().await.unwrap_or(false);
-            self.inner.diverts_pushes.store(diverts, Ordering::Relaxed);
-            // A volume that cannot be measured has its own entry in the status.
-            let _ = self.update_warnings(&evictor, &mut cached).await;
-        }
+        let state = (self.clone(), evictor.clone(), cached);
+        watch.every(CHECK_INTERVAL, state, |(registry, evictor, cached)| {
+            Box::pin(async {
+                let diverts = registry.should_divert_pushes().await.unwrap_or(false);
+                registry
+                    .inner
+                    .diverts_pushes
+                    .store(diverts, Ordering::Relaxed);
+                // A volume that cannot be measured has its own entry in the status.
+                let _ = registry.update_warnings(evictor, cached).await;
+                Ok(())
+            })
+        });
     }
 
     /// Returns whether this node is full while another region has room. If none has, a failing health

@@ -12,6 +12,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use anyhow::Context;
+use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use crate::blobs::Access;
@@ -21,6 +23,7 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::scrub::state::ScrubState;
+use crate::util::loops::Loop;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,31 +95,37 @@ impl StorageBackend {
         status.lock().expect("no panic while held")
     }
 
-    /// Updates the metrics and, on a standby, the active node's report. Never returns.
-    pub async fn track_health(self: Arc<Self>) {
-        let mut reported_at = Instant::now();
-        loop {
-            let is_standby = !self.node.is_active();
-            let active = is_standby.then(|| self.node.active_node().ok()?).flatten();
-            match active.filter(|active| active.id != self.node.id()) {
-                Some(active) => {
-                    let (peers, request) = (&self.node.peers, NodeStatusRequest {});
-                    match peers.node_status(active.id, request, POLL_TIMEOUT).await {
-                        Ok(status) => {
-                            reported_at = Instant::now();
-                            *self.active_store_status() = status.object_storage;
-                        }
-                        Err(_) if reported_at.elapsed() < REPORT_TTL => {}
-                        Err(_) => *self.active_store_status() = None,
+    /// Keeps the metrics and, on a standby, the active node's report current.
+    pub fn start_health_tracking(self: &Arc<Self>, health: Loop) {
+        let state = (self.clone(), Instant::now());
+        health
+            .starting_now()
+            .every(POLL_INTERVAL, state, |(storage, reported_at)| {
+                storage.track_health(reported_at).map(Ok).boxed()
+            });
+    }
+
+    /// `reported_at` is the time of the active node's last response.
+    async fn track_health(&self, reported_at: &mut Instant) {
+        let is_standby = !self.node.is_active();
+        let active = is_standby.then(|| self.node.active_node().ok()?).flatten();
+        match active.filter(|active| active.id != self.node.id()) {
+            Some(active) => {
+                let (peers, request) = (&self.node.peers, NodeStatusRequest {});
+                match peers.node_status(active.id, request, POLL_TIMEOUT).await {
+                    Ok(status) => {
+                        *reported_at = Instant::now();
+                        *self.active_store_status() = status.object_storage;
                     }
+                    Err(_) if reported_at.elapsed() < REPORT_TTL => {}
+                    Err(_) => *self.active_store_status() = None,
                 }
-                None => *self.active_store_status() = None,
             }
-            let (region, own) = (self.region_status(), self.own_status());
-            let metrics = &self.node.metrics.store;
-            metrics.set(&region.unwrap_or_default(), &own.unwrap_or_default());
-            tokio::time::sleep(POLL_INTERVAL).await;
+            None => *self.active_store_status() = None,
         }
+        let (region, own) = (self.region_status(), self.own_status());
+        let metrics = &self.node.metrics.store;
+        metrics.set(&region.unwrap_or_default(), &own.unwrap_or_default());
     }
 
     /// Returns the node whose bucket prefix stores the blobs, or `None` if they are on disk.
@@ -132,34 +141,33 @@ impl StorageBackend {
     }
 
     /// Applies the role that the replicated state assigns to this node, until the node stops.
-    ///
+    pub fn start_following_role(self: &Arc<Self>, role: Loop) {
+        role.starting_now()
+            .every(ROLE_POLL_INTERVAL, self.clone(), |storage| {
+                storage.follow_role().boxed()
+            });
+    }
+
     /// The previous active node may not know about a failover, and can delete objects until its
     /// lease expires. The new one therefore waits a full lease before it stores blobs (A26).
-    pub async fn follow_role(self: Arc<Self>) {
-        let tuning = self.node.metadata.tuning();
-        let delay = tuning.takeover_delay.max(tuning.bucket_lease);
-        loop {
-            match self.should_be_active() {
-                Ok(true) if !self.node.is_active() => {
-                    tracing::info!("failover: this node is taking over its region's blobs");
-                    tokio::time::sleep(delay).await;
-                    if matches!(self.should_be_active(), Ok(true)) {
-                        self.node.blobs.set_active(true);
-                    }
-                }
-                Ok(false) if self.node.is_active() => {
-                    tracing::info!(
-                        "failover: another node took over this region's blobs; this node is now a standby"
-                    );
-                    self.node.blobs.set_active(false);
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to read this node's membership record")
-                }
+    async fn follow_role(&self) -> anyhow::Result<()> {
+        let should_be_active = self.should_be_active();
+        let should_be_active =
+            should_be_active.context("failed to read this node's membership record")?;
+        if should_be_active && !self.node.is_active() {
+            tracing::info!("failover: this node is taking over its region's blobs");
+            let tuning = self.node.metadata.tuning();
+            tokio::time::sleep(tuning.takeover_delay.max(tuning.bucket_lease)).await;
+            if matches!(self.should_be_active(), Ok(true)) {
+                self.node.blobs.set_active(true);
             }
-            tokio::time::sleep(ROLE_POLL_INTERVAL).await;
+        } else if !should_be_active && self.node.is_active() {
+            tracing::info!(
+                "failover: another node took over this region's blobs; this node is now a standby"
+            );
+            self.node.blobs.set_active(false);
         }
+        Ok(())
     }
 
     fn should_be_active(&self) -> io::Result<bool> {

@@ -6,10 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+
 use crate::model::oci::{Reference, children_of};
 use crate::model::upstream::Pinned;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
+use crate::util::loops::Loop;
 
 /// The time limit for one image. The next round continues an unfinished one.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -17,26 +20,26 @@ pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(1800);
 impl UpstreamCache {
     /// Refreshes all pinned images periodically. One region claims and fetches each image, which is
     /// then replicated to the others.
-    pub async fn refresh_pins(self: Arc<Self>) {
+    pub fn start_refreshing_pins(self: &Arc<Self>, pins: Loop) {
         let interval = self.node.metadata.tuning().pin_refresh_interval;
-        loop {
-            tokio::time::sleep(interval).await;
-            let upstreams = self.node.view().upstreams().unwrap_or_default();
-            for pinned in upstreams.iter().flat_map(|upstream| upstream.pins()) {
-                let image = format!("{}:{}", pinned.repository, pinned.tag);
-                let refreshed =
-                    tokio::time::timeout(REFRESH_TIMEOUT, self.refresh(&pinned, &image, interval));
-                match refreshed.await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => {
-                        tracing::info!(image, %error, "failed to refresh a pinned image")
-                    }
-                    Err(_) => {
-                        tracing::info!(image, "timed out refreshing a pinned image; will retry")
-                    }
-                }
+        pins.every(interval, self.clone(), |cache| cache.refresh_pins().boxed());
+    }
+
+    /// Refreshes each pinned image, also after the failure of another one.
+    async fn refresh_pins(self: &Arc<Self>) -> anyhow::Result<()> {
+        let interval = self.node.metadata.tuning().pin_refresh_interval;
+        let upstreams = self.node.view().upstreams()?;
+        for pinned in upstreams.iter().flat_map(|upstream| upstream.pins()) {
+            let image = format!("{}:{}", pinned.repository, pinned.tag);
+            let refreshed =
+                tokio::time::timeout(REFRESH_TIMEOUT, self.refresh(&pinned, &image, interval));
+            match refreshed.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::info!(image, %error, "failed to refresh a pinned image"),
+                Err(_) => tracing::info!(image, "timed out refreshing a pinned image; will retry"),
             }
         }
+        Ok(())
     }
 
     /// Caches the manifest of a pinned tag. Does not contact the upstream if the tag is already

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use crate::model::consumer::MAX_TEXT_CHARS;
@@ -22,6 +23,7 @@ use crate::registry::upstream::pins::REFRESH_TIMEOUT;
 use crate::state::machine::extension::Extension;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
@@ -46,18 +48,23 @@ async fn has_spare_requests(origin: &Origin, reference: &Reference) -> bool {
 }
 
 impl UpstreamCache {
-    pub async fn cache_running_images(self: Arc<Self>) {
+    /// Periodically fetches the images that clusters run, from each upstream that caches them.
+    pub fn start_caching_running_images(self: &Arc<Self>, caching: Loop) {
         let interval = self.node.metadata.tuning().pin_refresh_interval;
-        loop {
-            tokio::time::sleep(interval).await;
-            let upstreams = self.node.view().upstreams().unwrap_or_default();
-            let rounds = upstreams
-                .into_iter()
-                .map(|upstream| self.fetch_round(upstream, interval));
-            for error in join_all(rounds).await.into_iter().filter_map(Result::err) {
-                tracing::info!(%error, "failed to cache running images; will retry");
-            }
+        caching.every(interval, self.clone(), |cache| {
+            cache.cache_running_images().boxed()
+        });
+    }
+
+    /// Runs one round for each upstream concurrently, and returns the first failure.
+    async fn cache_running_images(self: &Arc<Self>) -> anyhow::Result<()> {
+        let interval = self.node.metadata.tuning().pin_refresh_interval;
+        let upstreams = self.node.view().upstreams()?.into_iter();
+        let rounds = upstreams.map(|upstream| self.fetch_round(upstream, interval));
+        for round in join_all(rounds).await {
+            round?;
         }
+        Ok(())
     }
 
     /// Fetches some of the images that the cache of `upstream` lacks, and retries failed ones last.

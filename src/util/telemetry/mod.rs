@@ -7,6 +7,7 @@ mod fields;
 mod jobs;
 pub(crate) mod log;
 mod log_filter;
+mod loops;
 mod scanners;
 mod store;
 
@@ -31,6 +32,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::model::topology::RegionName;
 use crate::util::log_writer;
+use crate::util::loop_panics::LoopPanics;
 use crate::util::terminal::escape_json;
 use crate::util::traces::Traces;
 
@@ -259,6 +261,7 @@ macro_rules! metrics {
             transfers: RegionCounters,
             savings: RegionCounters,
             pub(crate) jobs: JobRecords,
+            pub(crate) loop_panics: LoopPanics,
             pub(crate) scanners: ScannerMetrics,
             pub(crate) store: StoreMetrics,
             pub(crate) log: log::LogMetrics,
@@ -277,6 +280,8 @@ macro_rules! metrics {
                     let $private = <$private_kind>::default();
                     registry.register(stringify!($private), $help, $private.clone());
                 )*
+                let loop_panics = LoopPanics::default();
+                registry.register_collector(Box::new(loop_panics.clone()));
                 let metrics = Metrics {
                     scanners: ScannerMetrics::register(&mut registry),
                     store: StoreMetrics::register(&mut registry),
@@ -285,6 +290,7 @@ macro_rules! metrics {
                     transfers: RegionCounters::default(),
                     savings: RegionCounters::default(),
                     jobs: JobRecords::default(),
+                    loop_panics,
                     $($name,)*
                     $($private,)*
                 };

@@ -4,22 +4,23 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+
 use crate::api::admin::call::Api;
 use crate::api::admin::status::expiries::Expiries;
 use crate::api::admin::status::gather::observe;
 use crate::model::expiry::ExpiryKind;
 use crate::model::service::Availability;
+use crate::util::loops::Loop;
+use crate::util::tasks::join_error;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) async fn export_service(api: Api) {
-    let mut causes = BTreeSet::from(["quorum".to_owned()]);
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        if let Err(error) = refresh(&api, &mut causes).await {
-            tracing::warn!(%error, "failed to determine whether this node serves clients");
-        }
-    }
+pub(crate) fn export_service(api: &Api) {
+    let state = (api.clone(), BTreeSet::from(["quorum".to_owned()]));
+    Loop::restarting(&api.tasks, "service-gauges").every(INTERVAL, state, |(api, causes)| {
+        async { Ok(refresh(api, causes).await?) }.boxed()
+    });
 }
 
 /// `causes` has every cause that was exported before.
@@ -32,7 +33,7 @@ async fn refresh(api: &Api, causes: &mut BTreeSet<String>) -> io::Result<()> {
         }
         io::Result::Ok((expiries.shared, expiries.local))
     });
-    let inputs = observe(api, expiries.await??, None).await?;
+    let inputs = observe(api, expiries.await.map_err(join_error)??, None).await?;
     let (service, metrics) = (
         inputs.service(&inputs.regions(), inputs.local_id),
         api.metadata.metrics(),
