@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, Command, CommandFactory};
 use regex::Regex;
 
+use crate::api::types::PolicySpec;
 use crate::cli::command::Cli;
 use crate::cli::help::{GROUPS, REGION_GROUPS};
-use crate::model::policy::Key;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -213,7 +213,7 @@ fn policy_key_table_is_current() {
     const BEGIN: &str = "<!-- BEGIN policy keys -->\n";
     const END: &str = "<!-- END policy keys -->";
     let mut table = "| Key | Values | Default | Description |\n|---|---|---|---|\n".to_owned();
-    for (key, help) in Key::documented() {
+    for (key, help) in PolicySpec::documented_keys() {
         let (values, description) = (markdown(help.values), markdown(help.description));
         table += &format!(
             "| `{key}` | {values} | `{}` | {description} |\n",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::Value;
 
+use crate::api::types::PolicySpec;
 use crate::api::types::{
     DeletionPreview, Policies, PolicyAt, PolicyChange, PolicyValue, PolicyValues,
 };
@@ -34,7 +35,7 @@ the quotas of all its parent prefixes.";
 /// Returns the help on prefixes and keys.
 fn keys_help() -> String {
     let mut text = format!("{PREFIX_HELP}\n\nKeys:");
-    for (key, help) in Key::documented() {
+    for (key, help) in PolicySpec::documented_keys() {
         text += &format!(
             "\n  {key}\n      {}\n      Values: {} (default: {})",
             help.description, help.values, help.default

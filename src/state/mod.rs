@@ -6,6 +6,7 @@
 
 pub mod keys;
 pub mod machine;
+pub(crate) mod policy_keys;
 pub mod query;
 
 pub use machine::COMMAND_VERSION;

@@ -19,19 +19,15 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, PathParam, QueryParams, Route,
     parse_query,
 };
-use crate::api::admin::configuration::{
-    check_new_values, networks_step, parse_anonymous_from, parse_frozen, parse_key, policy_step,
-};
+use crate::api::admin::configuration::{check_new_values, policy_step};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
 use crate::model::access::Pattern;
-use crate::model::access::networks::{NO_NETWORKS, Networks};
 use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::View;
-use crate::state::machine::extension::Extension;
+use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
@@ -98,44 +94,32 @@ struct Changes {
     keys: Vec<Key>,
     /// The values of the keys that are set.
     set: Settings,
-    /// The change of `anonymous-from`, if there is one. The inner `None` unsets it.
-    networks: Option<Option<Networks>>,
-    frozen: Option<bool>,
+    /// The further keys, each with its value unless it is unset.
+    further: Vec<(&'static FurtherKey, Option<String>)>,
 }
 
 impl Changes {
     /// Sets `key` to `value`, or unsets it.
     fn add(&mut self, key: &str, value: Option<&str>) -> Result<(), ApiError> {
-        if key == Key::FROZEN {
-            self.frozen = Some(value.map_or(Ok(false), parse_frozen).map_err(invalid)?);
-            return Ok(());
+        match AnyKey::parse(key).map_err(invalid)? {
+            AnyKey::Released(key) => {
+                match value {
+                    Some(value) => self.set.set(key, value).map_err(invalid)?,
+                    None => self.set.unset(key),
+                }
+                self.keys.push(key);
+            }
+            AnyKey::Further(key) => {
+                let value = value.map_or(Ok(None), |text| key.parse_value(text));
+                self.further.retain(|(other, _)| other.name != key.name);
+                self.further.push((key, value.map_err(invalid)?));
+            }
         }
-        let Some(key) = parse_key(key).map_err(invalid)? else {
-            self.networks = Some(
-                value
-                    .map(parse_anonymous_from)
-                    .transpose()
-                    .map_err(invalid)?,
-            );
-            return Ok(());
-        };
-        match value {
-            Some(value) => self.set.set(key, value).map_err(invalid)?,
-            None => self.set.unset(key),
-        }
-        self.keys.push(key);
         Ok(())
     }
 
     fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.networks.is_none() && self.frozen.is_none()
-    }
-
-    fn freeze(&self, prefix: &Prefix) -> Option<Extension> {
-        self.frozen.map(|is_frozen| Extension::SetFrozen {
-            prefix: prefix.to_string(),
-            is_frozen,
-        })
+        self.keys.is_empty() && self.further.is_empty()
     }
 
     /// Returns the settings that result from `before`.
@@ -156,7 +140,7 @@ fn parse_settings(body: &[u8]) -> Result<Changes, ApiError> {
     })?;
     let mut changes = Changes::default();
     for (key, value) in parsed {
-        parse_key(&key).map_err(invalid)?;
+        AnyKey::parse(&key).map_err(invalid)?;
         let value = match value {
             Value::String(text) => text,
             Value::Number(_) | Value::Bool(_) => value.to_string(),
@@ -212,39 +196,27 @@ fn settings_json(settings: &Settings) -> BTreeMap<String, Value> {
 /// Returns the keys that exactly this prefix sets.
 fn own_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, Value>> {
     let mut keys = settings_json(&view.policy_set(prefix)?);
-    let networks = view.anonymous_networks(prefix.as_str())?;
-    keys.extend(networks.map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into())));
-    if view.frozen_by(prefix.as_str())? == Some(prefix.as_str()) {
-        keys.insert(Key::FROZEN.to_owned(), "true".into());
+    for key in FURTHER_KEYS {
+        let own = key.own_value(view, prefix.as_str())?;
+        keys.extend(own.map(|value| (key.name.to_owned(), value.into())));
     }
     Ok(keys)
 }
 
 fn effective_json(view: &View, prefix: &Prefix) -> io::Result<BTreeMap<String, PolicyValue>> {
-    let (policy, (networks, from)) = (view.policy(prefix)?, view.anonymous_from(prefix.as_str())?);
-    let entries = policy
-        .entries()
-        .into_iter()
-        .map(|(key, text, from)| (key.as_str(), value(key, &text), from));
-    let frozen_by = view.frozen_by(prefix.as_str())?;
-    let entries = entries.chain([
-        (Key::ANONYMOUS_FROM, networks.rule().into(), from),
-        (
-            Key::FROZEN,
-            frozen_by.is_some().to_string().into(),
-            frozen_by,
-        ),
-    ]);
-    let entry = |(key, value, from): (&str, Value, Option<&str>)| {
-        (
-            key.to_owned(),
-            PolicyValue {
-                value,
-                from: from.map(str::to_owned),
-            },
-        )
-    };
-    Ok(entries.map(entry).collect())
+    let mut values = BTreeMap::new();
+    for (key, text, from) in view.policy(prefix)?.entries() {
+        let (value, from) = (value(key, &text), from.map(str::to_owned));
+        values.insert(key.to_string(), PolicyValue { value, from });
+    }
+    for key in FURTHER_KEYS {
+        let (value, from) = match (key.effective)(view, prefix.as_str())? {
+            Some(inherited) => (inherited.value.into(), Some(inherited.from)),
+            None => (key.help.default.into(), None),
+        };
+        values.insert(key.name.to_owned(), PolicyValue { value, from });
+    }
+    Ok(values)
 }
 
 /// The source of a caller's permission to change policy keys.
@@ -261,19 +233,11 @@ fn authorize_change(
     view: &View,
     caller: &Caller,
     prefix: &Prefix,
-    Changes {
-        keys,
-        networks,
-        frozen,
-        ..
-    }: &Changes,
+    Changes { keys, further, .. }: &Changes,
     action: &str,
 ) -> Result<Permission, ApiError> {
-    if frozen.is_some() {
-        caller.require_global_admin(&format!("{action} of {}", Key::FROZEN))?;
-    }
-    if networks.is_some() {
-        caller.require_global_admin(&format!("{action} of {}", Key::ANONYMOUS_FROM))?;
+    for (key, _) in further.iter().filter(|(key, _)| key.needs_registry_admin) {
+        caller.require_global_admin(&format!("{action} of {}", key.name))?;
     }
     if caller.is_global_admin() || keys.iter().all(|key| *key == Key::Visibility) {
         return Ok(Permission::Grant);
@@ -294,8 +258,10 @@ fn editable_keys(view: &View, caller: &Caller, prefix: &Prefix) -> io::Result<Ve
             editable.push(key.to_string());
         }
     }
-    if caller.is_global_admin() {
-        editable.extend([Key::ANONYMOUS_FROM, Key::FROZEN].map(str::to_owned));
+    for key in FURTHER_KEYS {
+        if caller.is_global_admin() || !key.needs_registry_admin {
+            editable.push(key.name.to_owned());
+        }
     }
     Ok(editable)
 }
@@ -303,8 +269,11 @@ fn editable_keys(view: &View, caller: &Caller, prefix: &Prefix) -> io::Result<Ve
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
     let lookup = |view: &View| {
         let mut policies = Vec::new();
-        let names = view.policies()?.into_iter().map(|(name, _)| name);
-        for name in BTreeSet::from_iter(names.chain(view.frozen_prefixes()?)) {
+        let mut names = BTreeSet::from_iter(view.policies()?.into_iter().map(|(name, _)| name));
+        for key in FURTHER_KEYS {
+            names.extend((key.prefixes)(view)?);
+        }
+        for name in names {
             if let Ok(prefix) = name.parse::<Prefix>()
                 && caller.is_admin_of(&Pattern::from(&prefix))
             {
@@ -322,13 +291,10 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Policies> {
         .entries()
         .into_iter()
         .map(|(key, text, _)| (key.to_string(), value(key, &text)));
+    let further = FURTHER_KEYS.iter();
+    let further = further.map(|key| (key.name.to_owned(), key.help.default.into()));
     Ok(Json(Policies {
-        defaults: defaults
-            .chain([
-                (Key::ANONYMOUS_FROM.to_owned(), NO_NETWORKS.into()),
-                (Key::FROZEN.to_owned(), "false".into()),
-            ])
-            .collect(),
+        defaults: defaults.chain(further).collect(),
         policies,
         staleness_ms: result.staleness.map(milliseconds),
     }))
@@ -424,12 +390,9 @@ async fn describe_change(
     before: Settings,
 ) -> Result<PolicyChange, ApiError> {
     let mut steps = vec![policy_step(prefix, &changes.apply_to(before)?)];
-    let rule = changes
-        .networks
-        .as_ref()
-        .map(|networks| networks_step(prefix.as_str(), networks.as_ref()));
-    steps.extend(rule.map(Step::SetNetworks));
-    steps.extend(changes.freeze(prefix).map(Step::from));
+    for (key, value) in &changes.further {
+        steps.push(key.step(prefix.as_str(), value.clone()));
+    }
     let change = Transition::of_steps(api, caller, &steps).await?;
     let change = change.map_err(|refused| ApiError::from_rejection(&refused))?;
     let (before, after) = (api.metadata.view(), change.after.clone());
@@ -439,15 +402,8 @@ async fn describe_change(
         .await?;
     let own = effects.remove(&("policies", prefix.to_string()));
     let mut own = own.unwrap_or_default();
-    if changes.frozen == Some(false)
-        && let Some(shorter) = after.frozen_by(prefix.as_str())?
-    {
-        own.warnings
-            .push(format!("{prefix} stays frozen, because {shorter} is"));
-    } else if changes.frozen == Some(false)
-        && after.policies()?.iter().any(|(_, it)| it.keep.is_some())
-    {
-        own.warnings.push(format!("retention resumes in an hour; see what it deletes with `roadstead retention plan '{prefix}'`"));
+    for (key, _) in changes.further.iter().filter(|(_, value)| value.is_none()) {
+        own.warnings.extend((key.warn_of_removal)(&after, prefix)?);
     }
     Ok(PolicyChange {
         prefix: prefix.to_string(),
@@ -468,9 +424,11 @@ async fn change(
     changes: &Changes,
 ) -> ApiResult<PolicyChange> {
     let set = (!changes.set.is_empty()).then(|| pb::PolicyRecord::from(&changes.set));
-    let action = match (&set, &changes.networks) {
-        (None, None | Some(None)) if changes.frozen != Some(true) => "policy-unset",
-        _ => "policy-set",
+    let sets_further_key = changes.further.iter().any(|(_, value)| value.is_some());
+    let action = if set.is_some() || sets_further_key {
+        "policy-set"
+    } else {
+        "policy-unset"
     };
     let view = api.metadata.view();
     let permission = authorize_change(&view, caller, prefix, changes, action)?;
@@ -497,12 +455,28 @@ async fn change(
             Vec::new()
         },
     );
-    let command = match (permission, &changes.networks) {
-        (_, Some(networks)) => {
-            let rule = networks_step(&name, networks.as_ref());
-            detail.push(describe(Key::ANONYMOUS_FROM, rule.networks.clone()));
-            Command::SetNetworks(pb::SetNetworks { set, unset, ..rule })
+    let mut rule = None;
+    for (key, value) in &changes.further {
+        match key.storage {
+            Storage::WithPolicy(command) => {
+                detail.push(describe(key.name, value.clone()));
+                rule = Some(command(name.clone(), value.clone()));
+            }
+            // No released command can carry this key with the others. `describe_change` has tried
+            // all of the commands together, so none is refused for the request's content.
+            Storage::Extension(command) => {
+                let detail = format!(
+                    "{}={}",
+                    key.name,
+                    value.as_deref().unwrap_or(key.help.default)
+                );
+                let command = command(name.clone(), value.clone()).into();
+                caller.commit(action, prefix, detail, command).await?;
+            }
         }
+    }
+    let command = match (permission, rule) {
+        (_, Some(rule)) => Command::SetNetworks(pb::SetNetworks { set, unset, ..rule }),
         (Permission::Grant, _) if set.is_some() => {
             Command::SetPolicy(pb::SetPolicy { prefix: name, set })
         }
@@ -517,16 +491,6 @@ async fn change(
             authority: Some(caller.authority()),
         }),
     };
-    if let Some(freeze) = changes.freeze(prefix) {
-        caller
-            .commit(
-                action,
-                prefix,
-                format!("{}={}", Key::FROZEN, changes.frozen == Some(true)),
-                freeze.into(),
-            )
-            .await?;
-    }
     if !detail.is_empty() {
         caller
             .commit(action, prefix, detail.join(" "), command)

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::model::policy::Key;
+use crate::api::types::PolicySpec;
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -112,7 +112,7 @@ impl File {
 
 /// Returns the JavaScript module that describes the policy keys.
 fn policy_keys() -> Bytes {
-    let entries = Key::documented()
+    let entries = PolicySpec::documented_keys()
         .map(|(key, help)| serde_json::json!([key, [help.values, help.description]]));
     let entries: serde_json::Value = entries.collect();
     format!("export default Object.fromEntries({entries});\n").into()

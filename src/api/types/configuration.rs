@@ -14,7 +14,8 @@ use serde_json::{Map, Value, json};
 use crate::api::types::policies::PlannedDeletion;
 use crate::api::types::replication::ReplicationDirection;
 use crate::api::types::upstreams::UpstreamPin;
-use crate::model::policy::Key;
+use crate::model::policy::KeyHelp;
+use crate::state::policy_keys;
 
 /// The size limit of a request with a configuration. It holds the dump of 20,000 accounts.
 pub(crate) const MAX_CONFIGURATION_BYTES: usize = 16 << 20;
@@ -384,6 +385,13 @@ pub(crate) use {impl_secrets, sparse_structs};
 #[serde(transparent)]
 pub struct PolicySpec(pub BTreeMap<String, Value>);
 
+impl PolicySpec {
+    /// Returns the name and documentation of every key, for the schema, the CLI and the console.
+    pub(crate) fn documented_keys() -> impl Iterator<Item = (&'static str, KeyHelp)> {
+        policy_keys::documented()
+    }
+}
+
 impl JsonSchema for PolicySpec {
     fn schema_name() -> Cow<'static, str> {
         "PolicySpec".into()
@@ -391,7 +399,7 @@ impl JsonSchema for PolicySpec {
 
     fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
         let mut properties = Map::new();
-        for (key, help) in Key::documented() {
+        for (key, help) in PolicySpec::documented_keys() {
             let description = format!("{}. Values: {}", help.description, help.values);
             let schema =
                 json!({"type": ["string", "integer", "boolean"], "description": description});

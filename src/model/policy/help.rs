@@ -1,6 +1,6 @@
-//! Descriptions of the policy keys. The CLI help, the console and the docs all use this table.
+//! Descriptions of the released policy keys, which the CLI help, the console and the docs share.
+//! `state/policy_keys.rs` has the further keys.
 
-use crate::model::access::networks::NO_NETWORKS;
 use crate::model::policy::key::Key;
 
 /// The user documentation of one policy key.
@@ -13,27 +13,6 @@ pub struct KeyHelp {
 }
 
 impl Key {
-    /// A further key, which is stored apart from the others because this enum is released.
-    pub(crate) const ANONYMOUS_FROM: &'static str = "anonymous-from";
-    /// Another such key.
-    pub(crate) const FROZEN: &'static str = "frozen";
-
-    /// Returns the name and documentation of every key, including [`Self::ANONYMOUS_FROM`].
-    pub(crate) fn documented() -> impl Iterator<Item = (&'static str, KeyHelp)> {
-        let help = KeyHelp {
-            values: "networks such as 10.0.0.0/8,2001:db8::/32, or none",
-            default: NO_NETWORKS,
-            description: "Networks from which private repositories can be pulled without credentials",
-        };
-        let keys = Key::all().map(|key| (key.as_str(), key.help()));
-        let frozen = KeyHelp {
-            values: "true or false",
-            default: "false",
-            description: "Stop every change to the images. A longer prefix cannot lift this",
-        };
-        keys.chain([(Key::ANONYMOUS_FROM, help), (Key::FROZEN, frozen)])
-    }
-
     /// Returns the key's accepted values, default and purpose.
     pub fn help(self) -> KeyHelp {
         let (values, default, description) = match self {

@@ -9,6 +9,7 @@ use crate::api::types::{Declared, DeclaredUpstream, PolicySpec};
 use crate::model::access::networks::Networks;
 use crate::model::policy::{Key, Prefix, ancestors};
 use crate::state::keys;
+use crate::state::policy_keys::ANONYMOUS_FROM;
 use crate::state::query::access::extent::Extent;
 
 /// Keeps pins, private visibility and exceptions to `anonymous-from`.
@@ -68,7 +69,7 @@ fn keep_narrower_networks(
     let declared = |(name, spec): (&String, &PolicySpec)| {
         Some((
             name.clone(),
-            Networks::parse_rule(spec.0.get(Key::ANONYMOUS_FROM)?.as_str()?).ok()?,
+            Networks::parse_rule(spec.0.get(ANONYMOUS_FROM.name)?.as_str()?).ok()?,
         ))
     };
     let mut rules: BTreeMap<String, Networks> = policies.iter().filter_map(declared).collect();
@@ -87,7 +88,7 @@ fn keep_narrower_networks(
                 .entry(name.clone())
                 .or_default()
                 .0
-                .entry(Key::ANONYMOUS_FROM.to_owned())
+                .entry(ANONYMOUS_FROM.name.to_owned())
                 .or_insert(rule.rule().into());
         }
         rules.entry(name).or_insert(rule);

@@ -23,9 +23,7 @@ mod values;
 pub use accounts::validate_password;
 pub(crate) use ci::ci_session;
 pub use ci::parse_ci_trust;
-pub use policies::{
-    check_new_values, networks_step, parse_anonymous_from, parse_frozen, parse_key, policy_step,
-};
+pub use policies::{check_new_values, policy_step};
 pub use replication::remote;
 pub(crate) use signers::{MAX_ROOT_BYTES, signer_summary};
 pub use single::{Edit, respond};

@@ -9,12 +9,11 @@ use crate::api::admin::configuration::kind::{
     Context, Error, Kind, Object, Placeholders, invalid, is_prunable, require_version,
 };
 use crate::api::types::PolicySpec;
-use crate::model::access::networks::Networks;
-use crate::model::policy::{Delegate, Immutable, Invalid, Key, Prefix, Settings, ancestors};
+use crate::model::policy::{Delegate, Immutable, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_FREEZES;
+use crate::state::machine::version::of_command;
+use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::state::{View, keys};
 
 /// Returns the declared prefixes whose own administrators manage retention once the configuration
@@ -50,35 +49,36 @@ pub fn policy_step(prefix: &Prefix, settings: &Settings) -> Step {
     })
 }
 
-/// Returns the step that sets or removes the `anonymous-from` of `prefix`.
-pub fn networks_step(prefix: &str, networks: Option<&Networks>) -> pb::SetNetworks {
-    pb::SetNetworks {
-        prefix: prefix.to_owned(),
-        networks: networks.map(Networks::rule),
-        ..Default::default()
+/// The keys that one prefix sets.
+#[derive(Default)]
+pub struct Stored {
+    settings: Settings,
+    /// The values of the further keys, by name.
+    further: BTreeMap<&'static str, String>,
+}
+
+/// Returns the further keys whose values are part of the prefix's policy, which ends with them.
+fn keys_stored_with_policy() -> impl Iterator<Item = &'static FurtherKey> {
+    let keys = FURTHER_KEYS.iter().copied();
+    keys.filter(|key| matches!(key.storage, Storage::WithPolicy(_)))
+}
+
+/// Returns whether the removal of a policy leaves this value of `key` behind.
+fn outlives_policy(key: &FurtherKey, value: &str) -> bool {
+    matches!(key.storage, Storage::Extension(_)) && (key.is_kept_by_apply)(value)
+}
+
+/// Returns the text of a value in a file.
+fn value_text(value: &Value) -> Result<String, &'static str> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        Value::Bool(flag) => Ok(flag.to_string()),
+        // A fraction is rejected, because the tag pattern 1.10 would become 1.1.
+        Value::Number(number) if number.is_u64() => Ok(number.to_string()),
+        Value::Array(_) => Err("write a list as one string, such as \"a,b\""),
+        _ => Err("the value must be a string; put it in quotes"),
     }
 }
-
-/// Parses a policy key. Returns `None` for [`Key::ANONYMOUS_FROM`] and [`Key::FROZEN`].
-pub fn parse_key(text: &str) -> Result<Option<Key>, String> {
-    if [Key::ANONYMOUS_FROM, Key::FROZEN].contains(&text) {
-        return Ok(None);
-    }
-    let names = Vec::from_iter(Key::documented().map(|(name, _)| name));
-    let key = text.parse().map(Some);
-    key.map_err(|_| Invalid::key(text, &names).to_string())
-}
-
-pub fn parse_anonymous_from(text: &str) -> Result<Networks, String> {
-    Networks::parse_rule(text).map_err(|error| format!("{} {error}", Key::ANONYMOUS_FROM))
-}
-
-pub fn parse_frozen(text: &str) -> Result<bool, &'static str> {
-    text.parse().map_err(|_| "frozen must be true or false")
-}
-
-/// The keys that a prefix sets, its `anonymous-from`, and whether it is frozen.
-type Stored = (Settings, Option<Networks>, bool);
 
 /// Rejects the values of `new` that are valid in a stored policy, but surely a mistake in a new one.
 pub fn check_new_values(new: &Settings, old: &Settings) -> Result<(), (Key, String)> {
@@ -108,151 +108,140 @@ impl Kind for PolicySpec {
     type Record = Stored;
 
     fn stored(view: &View) -> io::Result<Vec<(String, Stored)>> {
-        let mut rules = view.network_rules(keys::ANONYMOUS_NETWORKS)?;
-        let stored = view.policies()?.into_iter().map(|(prefix, settings)| {
-            let networks = rules.remove(&prefix);
-            (prefix, (settings, networks, false))
-        });
-        let mut stored = BTreeMap::from_iter(stored);
-        for prefix in view.frozen_prefixes()? {
-            stored.entry(prefix).or_default().2 = true;
+        let mut stored = BTreeMap::<String, Stored>::new();
+        for (prefix, settings) in view.policies()? {
+            stored.entry(prefix).or_default().settings = settings;
+        }
+        for key in FURTHER_KEYS {
+            for prefix in (key.prefixes)(view)? {
+                let value = key.own_value(view, &prefix)?;
+                let further = &mut stored.entry(prefix).or_default().further;
+                further.extend(value.map(|value| (key.name, value)));
+            }
         }
         Ok(stored.into_iter().collect())
     }
 
+    /// A policy that only unsets keys, such as `frozen: false`, leaves nothing to store.
     fn is_removal(&self) -> bool {
-        self.0.len() == 1
-            && self
-                .0
-                .get(Key::FROZEN)
-                .is_some_and(|value| *value == false || *value == "false")
+        let unsets = |(name, value): (&String, &Value)| match AnyKey::parse(name) {
+            Ok(AnyKey::Further(key)) => {
+                value_text(value).is_ok_and(|text| key.parse_value(&text) == Ok(None))
+            }
+            _ => false,
+        };
+        !self.0.is_empty() && self.0.iter().all(unsets)
     }
 
     fn key(name: &str) -> Vec<u8> {
         keys::policy(name)
     }
 
-    fn describe((settings, networks, is_frozen): &Stored, _: &Placeholders) -> PolicySpec {
+    fn describe(stored: &Stored, _: &Placeholders) -> PolicySpec {
         let entry = |key: Key| {
-            let text = settings.get(key)?;
+            let text = stored.settings.get(key)?;
             let value = match text.parse::<u64>() {
                 Ok(number) if number.to_string() == text => Value::from(number),
                 _ => Value::String(text),
             };
             Some((key.to_string(), value))
         };
-        let rule = networks
-            .iter()
-            .map(|networks| (Key::ANONYMOUS_FROM.to_owned(), networks.rule().into()));
-        PolicySpec(
-            Key::all()
-                .filter_map(entry)
-                .chain(rule)
-                .chain(is_frozen.then(|| (Key::FROZEN.to_owned(), "true".into())))
-                .collect(),
-        )
+        let further = stored.further.iter();
+        let further = further.map(|(name, value)| (name.to_string(), value.as_str().into()));
+        PolicySpec(Key::all().filter_map(entry).chain(further).collect())
     }
 
-    fn put(
-        &self,
-        object: &mut Object,
-        stored: Option<&Stored>,
-    ) -> Result<(Stored, Vec<Step>), Error> {
-        let (old, old_networks) = (
-            stored.map(|stored| &stored.0),
-            stored.and_then(|stored| stored.1.clone()),
-        );
-        // Removing `none` would open the prefix to the networks of a shorter one.
-        let mut networks = old_networks.clone().filter(Networks::is_empty);
-        // A scheduled `apply` must not lift a freeze that was set by hand.
-        let was_frozen = stored.is_some_and(|stored| stored.2);
-        let mut is_frozen = was_frozen;
+    fn put(&self, object: &mut Object, old: Option<&Stored>) -> Result<(Stored, Vec<Step>), Error> {
+        let nothing = Stored::default();
+        let old = old.unwrap_or(&nothing);
         let prefix = object.name.parse::<Prefix>();
         let prefix = prefix.map_err(|error| invalid("", error))?;
-        let mut settings = Settings::default();
+        let mut new = Stored::default();
+        for key in FURTHER_KEYS {
+            let kept = old
+                .further
+                .get(key.name)
+                .filter(|it| (key.is_kept_by_apply)(it));
+            new.further
+                .extend(kept.map(|value| (key.name, value.clone())));
+        }
         for (name, value) in &self.0 {
-            let key = parse_key(name).map_err(|error| invalid(name, error))?;
-            let text = match value {
-                Value::String(text) => text.clone(),
-                Value::Bool(flag) => flag.to_string(),
-                // A fraction is rejected, because the tag pattern 1.10 would become 1.1.
-                Value::Number(number) if number.is_u64() => number.to_string(),
-                Value::Array(_) => {
-                    return Err(invalid(name, "write a list as one string, such as \"a,b\""));
-                }
-                _ => {
-                    return Err(invalid(
-                        name,
-                        "the value must be a string; put it in quotes",
-                    ));
-                }
-            };
+            let key = AnyKey::parse(name).map_err(|error| invalid(name, error))?;
+            let text = value_text(value).map_err(|error| invalid(name, error))?;
             match key {
-                Some(key) => settings
-                    .set(key, &text)
-                    .map_err(|error| invalid(name, error))?,
-                None if name == Key::FROZEN => {
-                    is_frozen = parse_frozen(&text).map_err(|error| invalid(name, error))?
+                AnyKey::Released(key) => {
+                    let result = new.settings.set(key, &text);
+                    result.map_err(|error| invalid(name, error))?;
                 }
-                None => {
-                    networks =
-                        Some(parse_anonymous_from(&text).map_err(|error| invalid(name, error))?)
+                AnyKey::Further(key) => {
+                    let value = key
+                        .parse_value(&text)
+                        .map_err(|error| invalid(name, error))?;
+                    new.further.remove(key.name);
+                    new.further.extend(value.map(|value| (key.name, value)));
                 }
             }
         }
-        if settings.is_empty() && networks.is_none() && !self.0.contains_key(Key::FROZEN) {
+        let keeps_policy = keys_stored_with_policy().any(|key| new.further.contains_key(key.name));
+        if self.0.is_empty() && !keeps_policy {
             return Err(invalid("", "a policy must set at least one key"));
         }
-        let checked = check_new_values(&settings, &old.cloned().unwrap_or_default());
+        let checked = check_new_values(&new.settings, &old.settings);
         checked.map_err(|(key, message)| invalid(key.as_str(), message))?;
         // Removing a team's rule would subject its tags to the rule of a shorter prefix.
-        if let Some(old) = old.filter(|_| object.delegated.contains(object.name)) {
+        if object.delegated.contains(object.name) {
             for key in Delegate::RETENTION_KEYS {
-                if let (None, Some(text)) = (settings.get(key), old.get(key)) {
-                    let result = settings.set(key, &text);
+                if let (None, Some(text)) = (new.settings.get(key), old.settings.get(key)) {
+                    let result = new.settings.set(key, &text);
                     result.map_err(|error| invalid("", error))?;
                 }
             }
         }
-        let mut steps = vec![policy_step(&prefix, &settings)];
-        if networks != old_networks {
-            // The policy must not be empty in between, which would end its management.
-            let position = usize::from(networks.is_none());
-            steps.insert(
-                position,
-                Step::SetNetworks(networks_step(object.name, networks.as_ref())),
-            );
-        }
-        if is_frozen != was_frozen {
-            require_version(&object.context.view, VERSION_WITH_FREEZES)?;
-            steps.push(
-                Extension::SetFrozen {
-                    prefix: prefix.to_string(),
-                    is_frozen,
+        let mut steps = vec![policy_step(&prefix, &new.settings)];
+        for key in FURTHER_KEYS {
+            let value = new.further.get(key.name).cloned();
+            if value.as_ref() == old.further.get(key.name) {
+                continue;
+            }
+            let step = key.step(prefix.as_str(), value.clone());
+            match key.storage {
+                // The policy must not be empty in between, which would end its management.
+                Storage::WithPolicy(_) if value.is_some() => steps.insert(0, step),
+                Storage::WithPolicy(_) => steps.push(step),
+                Storage::Extension(command) => {
+                    let version = of_command(&command(prefix.to_string(), value).into());
+                    require_version(&object.context.view, version)?;
+                    steps.push(step);
                 }
-                .into(),
-            );
+            }
         }
-        Ok(((settings, networks, is_frozen), steps))
+        Ok((new, steps))
     }
 
     fn dependents(view: &View, prefix: &str) -> io::Result<Option<String>> {
-        Ok((view.frozen_by(prefix)? == Some(prefix))
-            .then(|| "the freeze is not removed; lift it with `frozen: false`".to_owned()))
+        let mut remaining = Vec::new();
+        for key in FURTHER_KEYS {
+            if key
+                .own_value(view, prefix)?
+                .is_some_and(|value| outlives_policy(key, &value))
+            {
+                let (name, default) = (key.name, key.help.default);
+                remaining.push(format!(
+                    "the policy {name} is not removed; remove it with `{name}: {default}`"
+                ));
+            }
+        }
+        Ok((!remaining.is_empty()).then(|| remaining.join("; ")))
     }
 
-    fn remove(_: &Context, prefix: String, (_, networks, _): &Stored) -> io::Result<Vec<Step>> {
-        let rule = networks
-            .as_ref()
-            .map(|_| Step::SetNetworks(networks_step(&prefix, None)));
+    fn remove(_: &Context, prefix: String, stored: &Stored) -> io::Result<Vec<Step>> {
+        let is_removed = |key: &&&FurtherKey| {
+            let value = stored.further.get(key.name);
+            value.is_some_and(|value| !outlives_policy(key, value))
+        };
+        let further = FURTHER_KEYS.iter().filter(is_removed);
+        let further = Vec::from_iter(further.map(|key| key.step(&prefix, None)));
         let policy = Step::ReplacePolicy(pb::SetPolicy { prefix, set: None });
-        Ok([policy].into_iter().chain(rule).collect())
+        Ok([policy].into_iter().chain(further).collect())
     }
-}
-
-#[test]
-fn error_for_an_unknown_key_covers_anonymous_from() {
-    let error = |text| parse_key(text).unwrap_err();
-    assert!(error("retention").ends_with("delegate, anonymous-from, frozen"));
-    assert!(error("anonymous_from").ends_with("did you mean anonymous-from?"));
 }
