@@ -20,6 +20,7 @@ mod corruption;
 mod disk;
 mod disk_cache;
 mod error;
+pub(crate) mod file_tree;
 pub(crate) mod foreign;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
@@ -55,7 +56,7 @@ pub use object_storage::backend::{Access, Address, Backend};
 pub use object_storage::bucket::Bucket;
 pub use object_storage::connect::{Connected, connect};
 pub(crate) use object_storage::credentials::aws_credentials;
-pub(crate) use object_storage::store_error::{StoreError, classify};
+pub(crate) use object_storage::store_error::StoreError;
 pub use prefix_owner::claim::{Claim, recorded_bucket};
 pub(crate) use prefix_owner::claim::{RegionState, Startup, clear_unused_bucket};
 pub(crate) use prefix_owner::marker::Decision;

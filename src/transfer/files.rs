@@ -8,34 +8,28 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryStreamExt};
-use object_store::path::Path as ObjectPath;
-use object_store::{ObjectStore, ObjectStoreExt};
+use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::blobs::{Address, Connected, connect};
+use crate::blobs::Address;
+use crate::blobs::file_tree::{self, Chunks, FileTree};
 use crate::transfer::error::TransferError;
 use crate::util::input_file;
 
-pub type Bytestream = BoxStream<'static, io::Result<Bytes>>;
+pub type Bytestream = Chunks<'static>;
 
 const CHUNK_BYTES: usize = 256 << 10;
 /// The size limit for files that are read into memory: manifests, configs and indexes.
-const MAX_SMALL_FILE_BYTES: u64 = 16 << 20;
+const MAX_SMALL_FILE_BYTES: usize = 16 << 20;
 /// The longest chain of links in an archive that is guaranteed to be resolved.
 const MAX_LINK_DEPTH: usize = 10;
 
 /// A tree of files, addressed by relative, slash-separated names.
 pub enum Files {
-    Directory(PathBuf),
-    Bucket {
-        /// The bucket's address, for error messages.
-        name: String,
-        connected: Connected,
-    },
+    /// A directory or a bucket prefix.
+    Tree(FileTree),
     Archive {
         path: PathBuf,
         /// The offset and size of each file in the archive.
@@ -70,20 +64,6 @@ pub fn join(dir: &str, name: &str) -> String {
         dir if name.is_empty() => dir.to_owned(),
         dir => format!("{dir}/{name}"),
     }
-}
-
-fn object_path(prefix: &ObjectPath, name: &str) -> ObjectPath {
-    let parts = name.split('/').filter(|part| !part.is_empty());
-    parts.fold(prefix.clone(), |path, part| path.join(part))
-}
-
-async fn read_dir(dir: &Path) -> io::Result<Vec<String>> {
-    let mut entry_names = Vec::new();
-    let mut entries = tokio::fs::read_dir(dir).await?;
-    while let Some(entry) = entries.next_entry().await? {
-        entry_names.extend(entry.file_name().to_str().map(str::to_owned));
-    }
-    Ok(entry_names)
 }
 
 impl Files {
@@ -138,14 +118,13 @@ impl Files {
         Ok(Files::Archive { path, files })
     }
 
+    pub fn directory(dir: &Path) -> Files {
+        Files::Tree(FileTree::in_directory(dir))
+    }
+
     pub fn bucket(address: &Address) -> Result<Files, TransferError> {
-        let name = address.to_string();
-        let connected = connect(address);
-        let file_error = |error: io::Error| TransferError::File(name.clone(), error.to_string());
-        Ok(Files::Bucket {
-            connected: connected.map_err(file_error)?,
-            name,
-        })
+        let tree = FileTree::connect(address).map(Files::Tree);
+        tree.map_err(|error| TransferError::File(address.to_string(), error.to_string()))
     }
 
     /// Returns whether an archive contains `name`. Always `false` for directories and buckets.
@@ -156,99 +135,63 @@ impl Files {
     /// Returns the path of `name`. For buckets and archives, it is only meant for error messages.
     fn path_of(&self, name: &str) -> PathBuf {
         match self {
-            Files::Directory(root) => root.join(name),
-            Files::Bucket { name: bucket, .. } => Path::new(bucket).join(name),
+            Files::Tree(tree) => tree.path(name),
             Files::Archive { path, .. } => path.join(name),
         }
     }
 
     /// Returns a file's absolute path, or `None` if it is in a bucket or an archive.
     pub fn absolute_path(&self, name: &str) -> Option<String> {
-        let Files::Directory(root) = self else {
+        let Files::Tree(tree) = self else {
             return None;
         };
-        let path = std::path::absolute(root.join(name)).ok()?;
+        let path = std::path::absolute(tree.directory()?.join(name)).ok()?;
         path.to_str().map(str::to_owned)
     }
 
     /// Returns the sorted names of the files and subdirectories in `dir`. The list is empty if
     /// `dir` does not exist, and always for an archive.
     pub async fn list_dir(&self, dir: &str) -> Result<Vec<String>, TransferError> {
-        let full_path = self.path_of(dir);
-        let mut entry_names = match self {
-            Files::Archive { .. } => Vec::new(),
-            Files::Directory(_) => match tokio::fs::metadata(&full_path).await {
-                Ok(metadata) if metadata.is_dir() => {
-                    let read = read_dir(&full_path).await;
-                    read.map_err(|error| TransferError::file(&full_path, &error))?
-                }
-                _ => Vec::new(),
-            },
-            Files::Bucket { connected, .. } => {
-                let dir = object_path(&connected.prefix, dir);
-                let listed = connected.objects.list_with_delimiter(Some(&dir)).await;
-                let listed = listed.map_err(|error| self.error("", error.to_string()))?;
-                let files = listed.objects.into_iter().map(|object| object.location);
-                let paths = listed.common_prefixes.into_iter().chain(files);
-                paths
-                    .filter_map(|path| path.filename().map(str::to_owned))
-                    .collect()
-            }
+        let Files::Tree(tree) = self else {
+            return Ok(Vec::new());
         };
-        entry_names.sort();
-        Ok(entry_names)
+        let mut names = match tree.children(dir).await {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Vec::new(),
+            names => names.map_err(|error| self.io_error(dir, &error))?,
+        };
+        names.sort();
+        Ok(names)
     }
 
     /// Returns the subdirectories of `dir` that contain `file`, ordered by that file's modification
     /// time, oldest first.
     pub async fn list_by_age(&self, dir: &str, file: &str) -> Result<Vec<String>, TransferError> {
-        let mut dated = Vec::new();
-        if let Files::Bucket { connected, .. } = self {
-            let listed = connected
-                .objects
-                .list(Some(&object_path(&connected.prefix, dir)));
-            let listed: Result<Vec<_>, _> = listed.try_collect().await;
-            for object in listed.map_err(|error| self.error(dir, error.to_string()))? {
-                let parts: Vec<_> = object.location.parts().collect();
-                if let [.., name, last] = &parts[..]
-                    && last.as_ref() == file
-                {
-                    dated.push((object.last_modified.into(), name.as_ref().to_owned()));
-                }
-            }
-        } else {
-            for name in self.list_dir(dir).await? {
-                let full_path = self.path_of(&join(dir, &name)).join(file);
-                if let Ok(metadata) = tokio::fs::metadata(&full_path).await {
-                    let modified = metadata.modified();
-                    let modified =
-                        modified.map_err(|error| TransferError::file(&full_path, &error))?;
-                    dated.push((modified, name));
-                }
-            }
-        }
+        let Files::Tree(tree) = self else {
+            return Ok(Vec::new());
+        };
+        let files = tree.files(dir).await;
+        let files = files.map_err(|error| self.io_error(dir, &error))?;
+        let mut dated = Vec::from_iter(files.iter().filter_map(|(path, info)| {
+            let (subdirectory, name) = path.split_once('/')?;
+            (name == file).then_some((info.modified, subdirectory))
+        }));
         dated.sort();
-        Ok(dated.into_iter().map(|(_, name)| name).collect())
+        Ok(dated.into_iter().map(|(_, name)| name.to_owned()).collect())
     }
 
     /// Returns the time at which a file was last written, or `None` inside an archive.
     pub async fn modified(&self, name: &str) -> Result<Option<SystemTime>, TransferError> {
-        let modified = match self {
-            Files::Archive { .. } => return Ok(None),
-            Files::Directory(root) => tokio::fs::metadata(root.join(name))
-                .await
-                .and_then(|file| file.modified()),
-            Files::Bucket { connected, .. } => {
-                let path = object_path(&connected.prefix, name);
-                let object = connected.objects.head(&path).await;
-                object
-                    .map(|object| SystemTime::from(object.last_modified))
-                    .map_err(io::Error::from)
-            }
+        let Files::Tree(tree) = self else {
+            return Ok(None);
         };
-        modified
-            .map(Some)
-            .map_err(|error| TransferError::file(&self.path_of(name), &error))
+        let info = tree.info(name).await;
+        Ok(Some(
+            info.map_err(|error| self.io_error(name, &error))?.modified,
+        ))
+    }
+
+    fn io_error(&self, name: &str, error: &io::Error) -> TransferError {
+        TransferError::file(&self.path_of(name), error)
     }
 
     /// Builds an error about the file `name`.
@@ -256,49 +199,23 @@ impl Files {
         TransferError::File(self.path_of(name).display().to_string(), reason.into())
     }
 
-    async fn object(
-        &self,
-        connected: &Connected,
-        name: &str,
-    ) -> Result<(u64, Bytestream), TransferError> {
-        let path = object_path(&connected.prefix, name);
-        let object = connected.objects.get(&path).await;
-        let object = object.map_err(|error| match error {
-            object_store::Error::NotFound { .. } => {
-                TransferError::NotThere(self.path_of(name).display().to_string())
-            }
-            error => self.error(name, error.to_string()),
-        })?;
-        let size = object.meta.size;
-        Ok((size, object.into_stream().map_err(io::Error::other).boxed()))
-    }
-
     /// Returns a file's size and a stream of its content.
     pub async fn open(&self, name: &str) -> Result<(u64, Bytestream), TransferError> {
-        let full_path = self.path_of(name);
-        let file_error = |error: io::Error| TransferError::file(&full_path, &error);
-        let (size, file) = match self {
-            Files::Bucket { connected, .. } => return self.object(connected, name).await,
-            Files::Directory(_) => {
-                let file = tokio::fs::File::open(&full_path)
-                    .await
-                    .map_err(file_error)?;
-                let size = file.metadata().await.map_err(file_error)?.len();
-                (size, file)
-            }
-            Files::Archive { path, files } => {
-                let extent = normalize(name.as_ref()).and_then(|name| files.get(&name).copied());
-                let not_found = || TransferError::NotThere(full_path.display().to_string());
-                let (offset, size) = extent.ok_or_else(not_found)?;
-                let mut file = tokio::fs::File::open(path).await.map_err(file_error)?;
-                file.seek(SeekFrom::Start(offset))
-                    .await
-                    .map_err(file_error)?;
-                (size, file)
-            }
+        let open = async {
+            let (path, files) = match self {
+                Files::Tree(tree) => return tree.open(name).await,
+                Files::Archive { path, files } => (path, files),
+            };
+            let extent = normalize(name.as_ref()).and_then(|name| files.get(&name).copied());
+            let (offset, size) = extent.ok_or(io::ErrorKind::NotFound)?;
+            let mut file = tokio::fs::File::open(path).await?;
+            file.seek(SeekFrom::Start(offset)).await?;
+            Ok((
+                size,
+                ReaderStream::with_capacity(file.take(size), CHUNK_BYTES).boxed(),
+            ))
         };
-        let chunks = ReaderStream::with_capacity(file.take(size), CHUNK_BYTES);
-        Ok((size, chunks.boxed()))
+        open.await.map_err(|error| self.io_error(name, &error))
     }
 
     pub async fn size(&self, name: &str) -> Result<u64, TransferError> {
@@ -315,16 +232,8 @@ impl Files {
 
     /// Reads a small file into memory.
     pub async fn read(&self, name: &str) -> Result<Bytes, TransferError> {
-        let (size, mut chunks) = self.open(name).await?;
-        if size > MAX_SMALL_FILE_BYTES {
-            return Err(self.error(name, format!("the file is too large ({size} bytes)")));
-        }
-        let mut bytes = Vec::new();
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| TransferError::file(&self.path_of(name), &error))?;
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes.into())
+        let content = file_tree::collect(self.open(name).await?, MAX_SMALL_FILE_BYTES).await;
+        Ok(content.map_err(|error| self.io_error(name, &error))?.into())
     }
 }
 

@@ -133,7 +133,7 @@ impl Layouts {
         if found.is_empty() {
             return Ok(None);
         }
-        let mut layouts = Layouts::new(Files::Directory(root.to_owned()));
+        let mut layouts = Layouts::new(Files::directory(root));
         for dir in found {
             let entries = layouts.read_index(&dir).await?;
             layouts.add(&dir, entries).await?;

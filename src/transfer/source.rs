@@ -115,7 +115,7 @@ impl Source {
             .canonicalize()
             .map_err(|error| TransferError::file(path, &error))?;
         let location = location.display().to_string();
-        let files = Files::Directory(path.to_owned());
+        let files = Files::directory(path);
         if let Some(store) = DistributionStorage::find(files).await? {
             return Ok(Source::with_location(location, Kind::Storage(store)));
         }

@@ -13,12 +13,13 @@ use reqwest::Response;
 
 use crate::api::admin::STALENESS;
 use crate::api::types::BLOB_IS_LOST;
+use crate::blobs::file_tree::Chunks;
 use crate::cli::backup::report::location_failure;
 use crate::cli::connection::{Client, no_response};
 use crate::cli::output;
 use crate::cli::output::Failure;
 use crate::model::oci::Digest;
-use crate::node::backup::{Chunks, Draft, Error, Writer};
+use crate::node::backup::{Draft, Error, Writer};
 
 /// The server writes the snapshot before it responds.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3660);

@@ -1,14 +1,13 @@
-//! File operations for a backup location that is a directory.
+//! Writes the files of a backup location that is a directory.
 
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, TryStreamExt};
 use tokio::io::AsyncWriteExt;
-use tokio_util::io::ReaderStream;
 
 use crate::util::durability;
 use crate::util::tasks::blocking;
@@ -51,52 +50,6 @@ impl Drop for TempFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
-}
-
-/// Maps a `NotFound` error to `None`.
-pub(super) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Returns the names in `dir`, or none if it is missing or not a directory.
-pub(super) fn children(dir: &Path) -> io::Result<Vec<String>> {
-    if if_exists(fs::metadata(dir))?.is_none_or(|metadata| !metadata.is_dir()) {
-        return Ok(Vec::new());
-    }
-    let entries = if_exists(fs::read_dir(dir))?.into_iter().flatten();
-    entries
-        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-        .collect()
-}
-
-/// Returns the relative path, size and modification time (in Unix seconds) of every file below
-/// `dir`.
-pub(super) fn files(dir: &Path) -> io::Result<Vec<(String, u64, i64)>> {
-    let mut entries = Vec::new();
-    for name in children(dir)? {
-        let path = dir.join(&name);
-        match if_exists(fs::metadata(&path))? {
-            Some(metadata) if metadata.is_file() => {
-                entries.push((name, metadata.len(), metadata.mtime()))
-            }
-            // Pruning must not follow a link out of the backup.
-            Some(_) if !path.is_symlink() => {
-                for (below, size, modified) in files(&path)? {
-                    entries.push((format!("{name}/{below}"), size, modified));
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(entries)
-}
-
-pub(super) async fn read(path: &Path) -> io::Result<BoxStream<'static, io::Result<Bytes>>> {
-    let file = tokio::fs::File::open(path).await?;
-    Ok(ReaderStream::with_capacity(file, CHUNK_BYTES).boxed())
 }
 
 /// Writes `chunks` to `path` atomically and durably. `root` is the backup directory.

@@ -14,10 +14,11 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::process::Pid;
 
+use crate::blobs::file_tree::REQUEST_TIMEOUT;
 use crate::model::oci::{Algorithm, Digest};
 use crate::node::backup::error::Error;
 use crate::node::backup::layout::LOCKS;
-use crate::node::backup::store::{REQUEST_TIMEOUT, Store};
+use crate::node::backup::store::Store;
 use crate::util::clock::Clock;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);

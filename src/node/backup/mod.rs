@@ -35,7 +35,7 @@ pub(crate) use prune::Pruned;
 pub(crate) use restore::{Keys, restore_generation, use_blob_dir};
 pub use restore::{Restore, Restored, restore};
 pub use snapshot::{checksum, list_blobs};
-pub(crate) use store::{Chunks, Store};
+pub(crate) use store::Store;
 pub(crate) use verify::verify_generation;
 pub use verify::{Verified, verify};
 pub(crate) use writer::{Draft, Writer};

@@ -15,6 +15,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::memory::InMemory;
 use tempfile::TempDir;
 
+use crate::blobs::file_tree::FileTree;
 use crate::blobs::{Access, Backend};
 use crate::model::oci::{Algorithm, Digest};
 use crate::node::backup::generations::{Generation, list_generations, next_id, select_generation};
@@ -36,7 +37,7 @@ fn stores(dir: &TempDir) -> [Store; 2] {
     let memory = Arc::new(InMemory::new());
     [
         Store::in_directory(&dir.path().join("a/b")),
-        Store::in_bucket("s3://bucket/a/b", memory, "a/b".into()),
+        Store(FileTree::in_bucket("s3://bucket/a/b", memory, "a/b".into())),
     ]
 }
 
@@ -148,7 +149,7 @@ async fn a_location_inside_another_one_is_refused() {
         let url = format!("s3://bucket/{path}");
         [
             Store::in_directory(&dir.path().join(path)),
-            Store::in_bucket(&url, memory.clone(), path.into()),
+            Store(FileTree::in_bucket(&url, memory.clone(), path.into())),
         ]
     };
     for store in stores("a") {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use crate::blobs::file_tree::Chunks;
 use crate::model::oci::{Digest, Digester};
 use crate::node::backup::directory::TempFile;
 use crate::node::backup::error::Error;
@@ -26,7 +27,7 @@ use crate::node::backup::location::refuse_nested_location;
 use crate::node::backup::lock::Lock;
 use crate::node::backup::manifest::{BLOB_LIST_FILE, MANIFEST_FILE, Manifest, Snapshot};
 use crate::node::backup::prune::Pruned;
-use crate::node::backup::store::{Chunks, Store};
+use crate::node::backup::store::Store;
 use crate::node::backup::{directory, inventory, layout, lock, prune, snapshot};
 use crate::util::clock::Clock;
 

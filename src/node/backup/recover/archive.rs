@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::blobs::file_tree;
+use crate::node::backup::data_dir;
 use crate::node::backup::error::Error;
-use crate::node::backup::{data_dir, directory};
 
 /// The directories that belong to a lineage. `meta` is moved last, because it tells a repeated
 /// operation which lineage is in place.
@@ -24,7 +25,7 @@ impl LineageArchive<'_> {
 
     /// Returns the IDs of the lineages whose metadata is saved in `data_dir`.
     pub fn list(data_dir: &Path) -> Result<Vec<String>, Error> {
-        let names = directory::children(data_dir).map_err(Error::io("read", data_dir))?;
+        let names = file_tree::local_children(data_dir).map_err(Error::io("read", data_dir))?;
         let ids = names
             .iter()
             .filter_map(|name| name.strip_prefix("meta.of-lineage-"));

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 
+use crate::blobs::file_tree;
 use crate::blobs::relative_path;
 use crate::model::oci::Digest;
 use crate::node::backup::error::Error;
@@ -13,7 +14,7 @@ use crate::node::backup::recover::collect::open_offline_store;
 use crate::node::backup::recover::files::refused;
 use crate::node::backup::store::Store;
 use crate::node::backup::writer::Writer;
-use crate::node::backup::{data_dir, directory, snapshot};
+use crate::node::backup::{data_dir, snapshot};
 
 /// Adds a generation to the backup in `out`, and returns its manifest. The generation has the
 /// newest metadata of this node and `out`. The caller must hold the data directory lock.
@@ -53,7 +54,7 @@ pub(crate) async fn export(data_dir: &Path, out: &Path) -> Result<Manifest, Erro
                 )
             }
         };
-        let copy = async { metadata.fill(directory::read(&source).await?).await };
+        let copy = async { metadata.fill(file_tree::open_local(&source).await?.1).await };
         copy.await
             .map_err(Error::io("export the metadata in", data_dir))?;
         data_dir::delete_store(kv, &work).await?;
@@ -76,8 +77,8 @@ pub(crate) async fn export(data_dir: &Path, out: &Path) -> Result<Manifest, Erro
 /// Returns false if the node has no intact file of the blob.
 async fn copy_blob(data_dir: &Path, digest: &Digest, writer: &Writer<'_>) -> Result<bool, Error> {
     let path = data_dir.join(BLOBS_DIR).join(relative_path(digest));
-    match directory::read(&path).await {
-        Ok(chunks) => writer.write_blob(digest, 0, chunks).await,
+    match file_tree::open_local(&path).await {
+        Ok((_, chunks)) => writer.write_blob(digest, 0, chunks).await,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(Error::io("read", &path)(error)),
     }
