@@ -2,6 +2,7 @@
 //! guessing, single sign-on, tenant isolation and secret leaks.
 
 mod accounts;
+mod bucket_errors;
 mod ci;
 mod clocks;
 mod cves;

@@ -20,6 +20,7 @@ use reqwest::Url;
 use crate::blobs::object_storage::backend::Address;
 use crate::blobs::object_storage::credentials;
 use crate::blobs::object_storage::credentials::Environment;
+use crate::blobs::object_storage::echo_filter::FilteringConnector;
 use crate::util::input_file;
 
 /// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
@@ -129,6 +130,7 @@ pub(super) fn s3_client_builder(
     Ok(builder
         .with_url(address.url.as_str())
         .with_client_options(client_options(address, env, "AWS_")?)
+        .with_http_connector(FilteringConnector)
         .with_retry(retry_config()))
 }
 
@@ -161,7 +163,7 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
                 google = google.with_config(GoogleConfigKey::BaseUrl, endpoint);
             }
             let google = google.with_client_options(options).with_retry(retry);
-            into_handles(google.build()?)
+            into_handles(google.with_http_connector(FilteringConnector).build()?)
         }
         ObjectStoreScheme::MicrosoftAzure => {
             let options = client_options(address, &env, "AZURE_")?;
@@ -173,6 +175,7 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
                 azure
                     .with_client_options(options)
                     .with_retry(retry)
+                    .with_http_connector(FilteringConnector)
                     .build()?,
             )
         }

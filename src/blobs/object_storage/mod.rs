@@ -8,6 +8,7 @@ pub(super) mod connect;
 #[cfg(test)]
 mod connect_tests;
 pub(super) mod credentials;
+mod echo_filter;
 mod failure_domain;
 pub(super) mod health;
 #[cfg(test)]

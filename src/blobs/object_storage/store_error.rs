@@ -14,6 +14,8 @@ use std::io;
 const STATUS_PREFIX: &str = "Server returned non-2xx status code: ";
 /// Precedes the method and the URL.
 const REQUEST_PREFIX: &str = "Error performing ";
+/// Precedes the error of the parser of a response.
+const MALFORMED_PREFIX: &str = "Got invalid ";
 /// The error codes with which S3, Google and Azure report a missing object or upload.
 const MISSING_CODES: [&str; 3] = ["NoSuchKey", "NoSuchUpload", "BlobNotFound"];
 const MAX_MESSAGE_CHARS: usize = 400;
@@ -23,7 +25,8 @@ const MAX_CODE_CHARS: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bucket is unavailable: {message}")]
 pub(crate) struct StoreError {
-    /// The store's error code, the HTTP status, `Timeout` or `RequestFailed`. Always alphanumeric.
+    /// The store's error code, the HTTP status, `Timeout`, `RequestFailed` or `MalformedResponse`.
+    /// Always alphanumeric.
     pub code: String,
     pub message: String,
 }
@@ -99,6 +102,13 @@ fn is_valid_code(code: &&str) -> bool {
 /// Extracts an error code and a redacted message from `error`, whose display text is `text`.
 fn describe(error: &object_store::Error, text: &str) -> StoreError {
     let response = parse_response(text);
+    // A parser's error quotes the successful response that it could not read.
+    if response.is_none() && text.contains(MALFORMED_PREFIX) {
+        return StoreError::new(
+            "MalformedResponse",
+            "the store's response is malformed; check the endpoint",
+        );
+    }
     let status = response.map(|(status, _)| status);
     if let Some(code) = xml_element(text, "Code").filter(is_valid_code) {
         let message = xml_element(text, "Message").and_then(|message| message.lines().next());
