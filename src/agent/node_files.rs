@@ -3,15 +3,14 @@
 //! Each file is replaced atomically, because the kubelet or containerd may be reading it. A
 //! `hosts.toml` that the agent did not write is never changed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use serde_json::json;
 
 use crate::agent::host::Host;
-use crate::util::durability::sync_parent;
+use crate::util::atomic_file::{self, OnSyncFailure};
 
 /// The first line of every `hosts.toml` that the agent writes.
 const MARKER: &str =
@@ -32,14 +31,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     }
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let temporary = path.with_file_name(".roadstead-new");
-    let mut file = File::create(&temporary)?;
-    file.write_all(content)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.sync_all()?;
-    // A program that is open for writing cannot be executed.
-    drop(file);
-    fs::rename(&temporary, path)?;
-    sync_parent(path)?;
+    atomic_file::replace(path, &temporary, content, Some(mode), OnSyncFailure::Fail)?;
     // A closed stderr must not stop the agent.
     let _ = writeln!(io::stderr(), "wrote {}", path.display());
     Ok(())

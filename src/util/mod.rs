@@ -1,5 +1,6 @@
 //! Process-wide utilities: task ownership, clocks, durable file operations, logging and metrics.
 
+pub(crate) mod atomic_file;
 pub mod audit;
 pub(crate) mod backoff;
 pub mod budget;

@@ -5,7 +5,6 @@
 //! the ID of the node that owns the directory.
 
 use std::fs::{File, TryLockError};
-use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -14,6 +13,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::topology::NodeId;
+use crate::util::atomic_file::{self, OnSyncFailure};
 use crate::util::durability;
 use crate::util::durability::sync_parent;
 
@@ -97,17 +97,9 @@ pub fn set_owner(root: &Path, node: NodeId) -> io::Result<()> {
 
 /// Atomically and durably replaces the file at `path` with one line of text.
 pub fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = File::create(&new)?;
-    writeln!(file, "{text}")?;
-    if let Err(error) = file.sync_all() {
-        durability::abort_on_sync_failure("blob store marker file", &error);
-    }
-    fs::rename(&new, path)?;
-    if let Err(error) = sync_parent(path) {
-        durability::abort_on_sync_failure("blob directory", &error);
-    }
-    Ok(())
+    let (temporary, line) = (path.with_extension("new"), format!("{text}\n"));
+    let on_failure = OnSyncFailure::Abort("blob store marker file");
+    atomic_file::replace(path, &temporary, line.as_bytes(), None, on_failure)
 }
 
 /// Creates the store's directories, records `node` as the owner of a new store, and syncs the file

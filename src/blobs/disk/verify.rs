@@ -9,7 +9,7 @@
 //! - Data is read from the disk rather than the page cache, which could hide corruption.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -29,7 +29,7 @@ use crate::blobs::disk_cache::repair::ObjectState;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
 use crate::model::oci::{Digest, Digester};
-use crate::util::durability;
+use crate::util::atomic_file::{self, OnSyncFailure};
 use crate::util::tasks::blocking;
 use crate::util::volume::Volume;
 
@@ -137,16 +137,14 @@ impl Verification {
 
 /// Atomically and durably replaces the checksum file of the blob at `path`.
 fn write_checksums(path: &Path, temporary: &Path, encoded: &[u8]) -> io::Result<()> {
-    let mut file = File::create(temporary)?;
-    file.write_all(encoded)?;
-    if let Err(error) = file.sync_all() {
-        durability::abort_on_sync_failure("block checksums", &error);
-    }
-    fs::rename(temporary, files::checksums_path(path))?;
-    if let Err(error) = durability::sync_parent(path) {
-        durability::abort_on_sync_failure("blob directory", &error);
-    }
-    Ok(())
+    let on_failure = OnSyncFailure::Abort("block checksums");
+    atomic_file::replace(
+        &files::checksums_path(path),
+        temporary,
+        encoded,
+        None,
+        on_failure,
+    )
 }
 
 impl BlobStore {

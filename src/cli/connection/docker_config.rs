@@ -8,7 +8,6 @@
 //! overwritten.
 
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -19,6 +18,7 @@ use serde_json::{Map, Value, json};
 
 use crate::cli::connection::credential::Credential;
 use crate::cli::output::Failure;
+use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
 
 /// The legacy key under which Docker stores the credentials for Docker Hub.
@@ -206,18 +206,8 @@ fn write_config(path: &PathBuf, config: &Map<String, Value>) -> Result<(), Failu
     }
     let text = serde_json::to_vec_pretty(config).map_err(|e| Failure::failed("write JSON", &e))?;
     let temp_path = path.with_extension(format!("json.{}", std::process::id()));
-    let created = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temp_path);
-    let written = created.and_then(|mut file| {
-        file.write_all(&text)?;
-        file.sync_all()
-    });
-    written
-        .and_then(|()| std::fs::rename(&temp_path, path))
-        .map_err(failed)
+    let (mode, on_failure) = (Some(PRIVATE_MODE), OnSyncFailure::FailForContent);
+    atomic_file::replace(path, &temp_path, &text, mode, on_failure).map_err(failed)
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Reads, writes and watches PEM files with certificates and keys.
 
 use std::io;
-use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::net::certs::tls::provider;
-use crate::util::durability::sync_parent;
+use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
@@ -122,24 +121,12 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 
 /// Atomically and durably writes a file that only its owner can read.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let write_error = |source| FileError::Write {
+    let (temporary, mode) = (path.with_extension("new"), Some(PRIVATE_MODE));
+    let written = atomic_file::replace(path, &temporary, content, mode, OnSyncFailure::Fail);
+    written.map_err(|source| FileError::Write {
         path: path.to_owned(),
         source,
-    };
-    let temp_path = path.with_extension("new");
-    let write = || {
-        let mut file = std::fs::File::options()
-            .create(true)
-            .write(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temp_path)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&temp_path, path)?;
-        sync_parent(path)
-    };
-    write().map_err(write_error)
+    })
 }
 
 /// A file's mtime (seconds, nanoseconds), inode and length, or `None` if `stat` fails.
