@@ -3,23 +3,29 @@
 //! Excess requests are queued instead of rejected, because most clients do not retry after a 429.
 //! See `docs/reference/limits.md`.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::auth::error::Denied;
 use crate::model::access::{AccountName, Principal};
 use crate::util::budget::Budget;
+use crate::util::per_client::PerKey;
 
 /// The limit per account, which is high because a whole company's machines may share one account.
 /// Streaming a response body does not count, and uploads have their own limit.
 const MAX_CONCURRENT_REQUESTS: usize = 512;
 
-/// One semaphore for each recently active account.
-#[derive(Default)]
+/// One semaphore for each account that holds or awaits a permit.
 pub struct RequestLimits {
-    semaphores: Mutex<HashMap<AccountName, Arc<Semaphore>>>,
+    semaphores: PerKey<AccountName, Semaphore>,
+}
+
+impl Default for RequestLimits {
+    fn default() -> RequestLimits {
+        let semaphores = PerKey::new();
+        RequestLimits { semaphores }
+    }
 }
 
 /// Counts a request toward its account's limit until dropped.
@@ -29,15 +35,8 @@ pub struct RequestPermit {
 
 impl RequestLimits {
     fn semaphore_for(&self, name: &AccountName) -> Arc<Semaphore> {
-        let mut semaphores = self.semaphores.lock().expect("no panic while held");
-        // Drop idle semaphores to bound the map. They are recreated on demand.
-        if semaphores.len() > 1000 {
-            semaphores.retain(|_, permits| Arc::strong_count(permits) > 1);
-        }
-        semaphores
-            .entry(name.clone())
-            .or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS)))
-            .clone()
+        let create = || Semaphore::new(MAX_CONCURRENT_REQUESTS);
+        self.semaphores.get_or(name.clone(), create)
     }
 
     /// Waits until the principal's account is below its limit, and fails if the request's time
