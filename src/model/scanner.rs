@@ -13,7 +13,7 @@ use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
 use crate::model::oci::RepositoryName;
-use crate::model::policy::{MAX_EXCEPTIONS, Prefix, Severity, ancestors};
+use crate::model::policy::{MAX_EXCEPTIONS, Prefix, Severity, is_under};
 use crate::model::proto::state::v1::{Finding, FindingsRecord, ScannerRecord};
 use crate::model::secret::is_encrypted;
 use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
@@ -97,7 +97,7 @@ impl Scanner {
 
     /// Returns whether the scanner covers the repository.
     pub fn covers(&self, repository: &RepositoryName) -> bool {
-        ancestors(repository.as_str()).any(|prefix| prefix == self.prefix.as_str())
+        is_under(repository.as_str(), self.prefix.as_str())
     }
 }
 

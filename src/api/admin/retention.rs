@@ -21,7 +21,7 @@ use crate::jobs::retention::tags::{RunError, delete_tags};
 use crate::jobs::retention::{traffic, untagged};
 use crate::model::access::Effect;
 use crate::model::oci::{Digest, RepositoryName, Tag};
-use crate::model::policy::{Prefix, RetentionDecision, ancestors};
+use crate::model::policy::{Prefix, RetentionDecision, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::util::audit::Outcome;
 
@@ -94,8 +94,7 @@ fn describe_plan(plan: Plan) -> RetentionOf {
 fn needs_pulls(api: &Api, prefix: &Prefix) -> Result<bool, ApiError> {
     let view = api.metadata.view();
     let is_set_below = view.policies()?.into_iter().any(|(other, set)| {
-        set.keep.is_some_and(|keep| keep.has_pull_rule())
-            && ancestors(&other).any(|parent| parent == prefix.as_str())
+        set.keep.is_some_and(|keep| keep.has_pull_rule()) && is_under(&other, prefix.as_str())
     });
     Ok(is_set_below || view.policy(prefix)?.keep.value.has_pull_rule())
 }

@@ -19,7 +19,7 @@ use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::jobs::retention::traffic::{self, Conditions};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::Immutable;
-use crate::model::policy::{Keep, PullCoverage, ancestors};
+use crate::model::policy::{Keep, PullCoverage, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
@@ -215,10 +215,6 @@ pub(super) enum Pass {
     All,
     /// Only those under these prefixes, given with their quota usage in percent.
     NearlyFull(Vec<(String, u64)>),
-}
-
-fn is_under(name: &str, prefix: &str) -> bool {
-    ancestors(name).any(|parent| parent == prefix)
 }
 
 impl Pass {

@@ -58,6 +58,11 @@ pub fn ancestors(name: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(own, parent).chain([ALL])
 }
 
+/// Returns whether `name` equals `prefix` or is nested under it. Every name is under [`ALL`].
+pub(crate) fn is_under(name: &str, prefix: &str) -> bool {
+    ancestors(name).any(|parent| parent == prefix)
+}
+
 impl fmt::Display for Prefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())

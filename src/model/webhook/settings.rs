@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::model::origin;
-use crate::model::policy::{Prefix, ancestors};
+use crate::model::policy::{Prefix, ancestors, is_under};
 use crate::model::proto::state::v1::{EventRecord, WebhookRecord};
 use crate::model::secret::is_encrypted;
 use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
@@ -141,8 +141,7 @@ pub(crate) fn subscribes_to_pullable(settings: &WebhookRecord) -> bool {
 
 /// Returns whether the webhook receives `pullable` events for the repository.
 pub(crate) fn awaits_pullable(settings: &WebhookRecord, repository: &str) -> bool {
-    subscribes_to_pullable(settings)
-        && ancestors(repository).any(|prefix| prefix == settings.prefix)
+    subscribes_to_pullable(settings) && is_under(repository, &settings.prefix)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::blobs::{HEADROOM_BYTES, SpaceRequest};
 use crate::model::lineage::Origin;
-use crate::model::policy::{ALL, ancestors};
+use crate::model::policy::{ALL, is_under};
 use crate::net::peers::PeerError;
 use crate::net::peers::extension::ActivityQuery;
 use crate::registry::error::Error;
@@ -209,15 +209,14 @@ impl Reclaimer {
         if bytes == 0 || links.unfinished.bytes_under(prefix) == 0 || gc.obstacle()?.is_some() {
             return Ok(bytes);
         }
-        let is_under = |name: &str| ancestors(name).any(|parent| parent == prefix);
         // Without a response from every reachable node, a running push could look abandoned.
         let Some(mut spared) = self.active_repositories().await else {
             return Ok(bytes);
         };
-        spared.retain(|name| spare == Spare::AllActive || !is_under(name));
+        spared.retain(|name| spare == Spare::AllActive || !is_under(name, prefix));
         for (digest, blob) in links.unfinished.oldest_first() {
             if bytes > 0
-                && is_under(blob.repository.as_str())
+                && is_under(blob.repository.as_str(), prefix)
                 && !links
                     .locally_linked_to(&digest, usize::MAX)?
                     .iter()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::blobs::SpaceNeed;
 use crate::model::oci::RepositoryName;
-use crate::model::policy::ancestors;
+use crate::model::policy::is_under;
 use crate::model::space::{UploadOwner, UploadUse};
 use crate::model::units;
 use crate::registry::error::Error;
@@ -24,10 +24,6 @@ const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 /// An upload without a request for this long is idle.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
-fn is_under(session: &Session, prefix: &str) -> bool {
-    ancestors(&session.owner.repository).any(|parent| parent == prefix)
-}
-
 impl Uploads {
     /// Returns by how many bytes the unfinished pushes under `prefix` exceed their limit on this node.
     pub fn excess(&self, prefix: &str, quota: u64) -> u64 {
@@ -35,7 +31,7 @@ impl Uploads {
             .sessions
             .all()
             .into_iter()
-            .filter(|it| is_under(it, prefix));
+            .filter(|it| is_under(&it.owner.repository, prefix));
         let uploading: u64 = sessions.map(|it| it.length.load(Ordering::Relaxed)).sum();
         // A prefix that exceeds its quota may still push its existing layers again, so the limit
         // grows with its usage.
@@ -116,7 +112,10 @@ impl Uploads {
     pub async fn end_idle(&self, prefix: &str, mut bytes: u64, is_waiting: bool) -> io::Result<()> {
         let mut sessions = self.sessions.all();
         sessions.sort_by_cached_key(|it| std::cmp::Reverse(it.idle_time()));
-        for session in sessions.iter().filter(|it| is_under(it, prefix)) {
+        for session in sessions
+            .iter()
+            .filter(|it| is_under(&it.owner.repository, prefix))
+        {
             let length = session.length.load(Ordering::Relaxed);
             let is_idle = session.idle_time() >= IDLE_TIME
                 || is_waiting && session.is_interrupted.load(Ordering::Relaxed);

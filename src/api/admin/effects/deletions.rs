@@ -10,7 +10,7 @@ use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::plan::{Plan, Planner, Totals};
 use crate::jobs::retention::untagged::remaining_ms_with;
-use crate::model::policy::{Keep, Key, Prefix, ancestors};
+use crate::model::policy::{Keep, Key, Prefix, is_under};
 use crate::model::upstream::Upstream;
 use crate::state::{Cause, Deletion};
 use crate::util::clock::milliseconds;
@@ -56,7 +56,7 @@ pub(super) async fn preview(
     if change.after.collection_pause()?.is_some() {
         warnings.push("nothing is deleted until you run `roadstead gc resume`".to_owned());
     }
-    let is_below = |frozen: &String| ancestors(frozen).any(|it| it == prefix.as_str());
+    let is_below = |frozen: &String| is_under(frozen, prefix.as_str());
     if change.after.frozen_by(prefix.as_str())?.is_some()
         || change.after.frozen_prefixes()?.iter().any(is_below)
     {

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::model::policy::{
-    ALL, Effective, Immutable, Key, KeylessSigner, Prefix, Unsigned, ancestors,
+    ALL, Effective, Immutable, Key, KeylessSigner, Prefix, Unsigned, is_under,
 };
 use crate::model::scanner::Scanner;
 use crate::state::View;
@@ -197,7 +197,7 @@ pub(super) fn signer_warnings(view: &View, signer: &KeylessSigner) -> io::Result
         let cached = upstream.prefix.as_str();
         if cached.is_empty()
             || prefix.ancestors().any(|up| up == cached)
-            || ancestors(cached).any(|up| up == prefix.as_str())
+            || is_under(cached, prefix.as_str())
         {
             warnings.push(format!(
                 "under {prefix}, the upstream {} caches only images with a trusted signature",

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::model::oci::{Digest, RepositoryName};
-use crate::model::policy::{Key, Prefix, ancestors, quota_exceeded_message};
+use crate::model::policy::{Key, Prefix, ancestors, is_under, quota_exceeded_message};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::query::view::View;
@@ -174,10 +174,8 @@ impl View {
 
     /// Returns whether a repository under `prefix` links the blob. Recycle bins do not count.
     fn is_counted(&self, prefix: &str, blob: &Digest) -> io::Result<bool> {
-        let counts = |name: &String| {
-            keys::repository_of_bin(name).is_none()
-                && ancestors(name).any(|parent| parent == prefix)
-        };
+        let counts =
+            |name: &String| keys::repository_of_bin(name).is_none() && is_under(name, prefix);
         let mut after: Option<String> = None;
         loop {
             let mut names = self.names(&keys::links(blob), after.as_deref(), LINK_PAGE_SIZE)?;

@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::db::decode::{decode, invalid};
 use crate::model::oci::{Digest, Inspection, RepositoryName};
-use crate::model::policy::{Prefix, Severity, Signers, ancestors};
+use crate::model::policy::{Prefix, Severity, Signers, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
@@ -179,7 +179,7 @@ impl View {
         let mut scans = self.scans(digest)?;
         let (mut results, mut covers_from) = (Vec::new(), Vec::new());
         for (scanner, coverage) in self.records::<Coverage>(keys::SCANNERS, "scanner")? {
-            if !ancestors(repository.as_str()).any(|prefix| prefix == coverage.prefix) {
+            if !is_under(repository.as_str(), &coverage.prefix) {
                 continue;
             }
             let position = scans.iter().position(|scan| scan.scanner == scanner);
