@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -106,30 +106,69 @@ impl Peers {
         call: &C,
         timeout: Duration,
     ) -> Result<C::Response, PeerError> {
+        let response = self.call_json_if_served(node, call, timeout).await?;
+        response.ok_or_else(|| {
+            let reason = "it sent no valid response; its release may be too old";
+            PeerError::Refused(node, reason.to_owned())
+        })
+    }
+
+    /// Like [`Self::call_json`], but returns `None` if the node does not serve the call, because it is
+    /// a witness or runs an earlier release.
+    pub(crate) async fn call_json_if_served<C: JsonCall>(
+        &self,
+        node: NodeId,
+        call: &C,
+        timeout: Duration,
+    ) -> Result<Option<C::Response>, PeerError> {
         let request = self
             .http_request(node, Method::POST, C::PATH)?
             .header("content-type", "application/json");
-        let response = request
-            .body(serde_json::json!(call).to_string())
-            .timeout(timeout)
-            .send()
-            .await?;
-        if !response.status().is_success() {
-            return Err(response_error(node, response).await);
-        }
-        // An earlier release answers unknown paths like unknown gRPC calls, with 200 and no body.
-        response.json().await.map_err(|_| {
-            PeerError::Refused(
-                node,
-                "it sent no valid response; its release may be too old".to_owned(),
-            )
-        })
+        let body = serde_json::json!(call).to_string();
+        read_response(node, request.body(body).timeout(timeout).send().await?).await
     }
+}
+
+/// Returns `None` only for an unknown path. Any other failure says nothing about the node.
+async fn read_response<T: DeserializeOwned>(
+    node: NodeId,
+    response: reqwest::Response,
+) -> Result<Option<T>, PeerError> {
+    if response.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    if !response.status().is_success() {
+        return Err(response_error(node, response).await);
+    }
+    let body = response.bytes().await;
+    let body = body.map_err(|error| PeerError::Unclear(node, error.to_string()))?;
+    // The gRPC router answers an unknown path with 200 and no body.
+    if body.is_empty() {
+        return Ok(None);
+    }
+    let invalid = |error| PeerError::Refused(node, format!("its response is invalid: {error}"));
+    serde_json::from_slice(&body).map(Some).map_err(invalid)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn failed_call_differs_from_an_unknown_one() {
+        for (case, status, body, expected) in [
+            ("a response", 200, "[1]", Some(Some(vec![1]))),
+            ("an unknown gRPC path", 200, "", Some(None)),
+            ("an unknown path", 404, "", Some(None)),
+            ("a failed handler", 503, "busy", None),
+            ("a refused caller", 403, "not a member", None),
+            ("a truncated body", 200, "[1", None),
+        ] {
+            let response = http::Response::builder().status(status).body(body).unwrap();
+            let read = read_response::<Vec<u8>>(NodeId(1), response.into()).await;
+            assert_eq!(read.ok(), expected, "{case}");
+        }
+    }
 
     #[test]
     fn extras_are_compatible_with_earlier_and_later_releases() {

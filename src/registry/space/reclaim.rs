@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::blobs::{HEADROOM_BYTES, SpaceRequest};
 use crate::model::lineage::Origin;
 use crate::model::policy::{ALL, is_under};
-use crate::net::peers::PeerError;
 use crate::net::peers::extension::ActivityQuery;
 use crate::registry::error::Error;
 use crate::registry::gc::decision::Periods;
@@ -239,14 +238,12 @@ impl Reclaimer {
             .into_iter()
             .filter(|node| peers.is_reachable(*node));
         let calls = Vec::from_iter(
-            reachable.map(|node| peers.call_json(node, &ActivityQuery {}, PEER_TIMEOUT)),
+            reachable.map(|node| peers.call_json_if_served(node, &ActivityQuery {}, PEER_TIMEOUT)),
         );
         let mut active = HashSet::new();
         for response in join_all(calls).await {
-            // A witness or an earlier release refuses the call, which counts as no activity.
-            if !matches!(response, Err(PeerError::Refused(..))) {
-                active.extend(response.ok()?);
-            }
+            // A witness or an earlier release does not serve the call, which counts as no activity.
+            active.extend(response.ok()?.unwrap_or_default());
         }
         active.extend(self.parts.links.active_repositories());
         Some(active)
