@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use crate::model::rollout::NodeReport;
+use crate::util::locks::Locked;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::Volume;
 
@@ -65,16 +66,12 @@ impl Health {
 
     /// Sets the volumes that startup waits for, each with the reason to report while it is stalled.
     pub(crate) fn set_startup_volumes(&self, volumes: Vec<(Volume, &'static str)>) {
-        *self
-            .inner
-            .startup_volumes
-            .lock()
-            .expect("no panic while held") = volumes;
+        *self.inner.startup_volumes.locked() = volumes;
     }
 
     /// Sets what a node without a cluster is waiting for.
     pub(crate) fn set_waiting(&self, reason: Option<String>) {
-        *self.inner.waiting.lock().expect("no panic while held") = reason;
+        *self.inner.waiting.locked() = reason;
     }
 
     pub(crate) fn set_rollout(
@@ -85,13 +82,9 @@ impl Health {
     }
 
     fn not_started_reason(&self) -> String {
-        let volumes = self
-            .inner
-            .startup_volumes
-            .lock()
-            .expect("no panic while held");
+        let volumes = self.inner.startup_volumes.locked();
         let stalled = volumes.iter().find(|(volume, _)| volume.is_stalled());
-        let waiting = self.inner.waiting.lock().expect("no panic while held");
+        let waiting = self.inner.waiting.locked();
         let reason = stalled.map(|(_, reason)| *reason).or(waiting.as_deref());
         reason.unwrap_or(NOT_STARTED).to_owned()
     }

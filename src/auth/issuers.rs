@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::auth::error::Denied;
 use crate::util::http_client;
+use crate::util::locks::Locked;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an issuer's endpoints and keys are cached.
@@ -131,7 +132,7 @@ impl Issuers {
     }
 
     fn slot(&self, issuer: &str) -> Slot {
-        let mut cache = self.cache.lock().expect("no panic while held");
+        let mut cache = self.cache.locked();
         cache.entry(issuer.to_owned()).or_default().clone()
     }
 
@@ -252,12 +253,7 @@ impl Issuers {
 
     /// Returns the issuers that this node has contacted, in order.
     pub(super) fn contacted(&self) -> BTreeSet<String> {
-        self.cache
-            .lock()
-            .expect("no panic while held")
-            .keys()
-            .cloned()
-            .collect()
+        self.cache.locked().keys().cloned().collect()
     }
 
     /// Returns whether the latest request for the keys of `issuer` failed.

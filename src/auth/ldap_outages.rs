@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::model::access::ProviderName;
+use crate::util::locks::Locked;
 
 /// How long a directory is assumed to be down after a failed request.
 const OUTAGE_DURATION: Duration = Duration::from_secs(30);
@@ -19,14 +20,14 @@ pub struct LdapOutages(Mutex<HashMap<ProviderName, Instant>>);
 impl LdapOutages {
     /// Returns whether a request to `provider` has failed recently.
     pub fn is_down(&self, provider: &ProviderName) -> bool {
-        let failures = self.0.lock().expect("no panic while held");
+        let failures = self.0.locked();
         failures
             .get(provider)
             .is_some_and(|failed_at| failed_at.elapsed() < OUTAGE_DURATION)
     }
 
     pub fn record_failure(&self, provider: &ProviderName) {
-        let mut failures = self.0.lock().expect("no panic while held");
+        let mut failures = self.0.locked();
         failures.insert(provider.clone(), Instant::now());
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use crate::util::expiring::make_room;
+use crate::util::locks::Locked;
 use crate::util::per_client::PerKey;
 use crate::util::tasks::Tasks;
 
@@ -171,7 +172,7 @@ impl Passwords {
     /// Returns whether `password` was recently verified against the hash `stored`.
     pub fn is_cached(&self, stored: &str, password: &SecretString) -> bool {
         let cache_key = self.cache_key(stored, password);
-        let cache = self.cache.lock().expect("no panic while held");
+        let cache = self.cache.locked();
         cache
             .get(&cache_key)
             .is_some_and(|verified_at| verified_at.elapsed() < CACHE_TTL)
@@ -190,7 +191,7 @@ impl Passwords {
         let is_correct = checked.map_err(io::Error::other)? && stored.is_some();
         if is_correct {
             let cache_key = self.cache_key(&expected_hash, password);
-            let mut cache = self.cache.lock().expect("no panic while held");
+            let mut cache = self.cache.locked();
             if make_room(&mut cache, MAX_CACHE_ENTRIES, |verified_at| {
                 verified_at.elapsed() < CACHE_TTL
             }) {

@@ -11,6 +11,7 @@ use crate::auth::secret::{SECRET_PREFIX, secret_hash};
 use crate::auth::state::{Login, RecentLogins};
 use crate::model::access::{AccountName, Principal};
 use crate::util::expiring::make_room;
+use crate::util::locks::Locked;
 
 const RECENT_USE_MS: u64 = 7 * 24 * 3600 * 1000;
 const REJECTION_WARNING_MS: u64 = 30 * 60 * 1000;
@@ -49,11 +50,7 @@ impl Login {
                 fingerprint,
                 (account.clone(), self.inner.metadata.wall_ms()),
             );
-            recent
-                .rejected
-                .lock()
-                .expect("no panic while held")
-                .remove(&fingerprint);
+            recent.rejected.locked().remove(&fingerprint);
         }
     }
 
@@ -86,12 +83,7 @@ impl Login {
     pub(crate) fn record_rejection(&self, lapsed: &Lapsed) {
         self.inner.metadata.metrics().credentials_rejected.inc();
         let now_ms = self.inner.metadata.wall_ms();
-        let mut rejected = self
-            .inner
-            .recent_logins
-            .rejected
-            .lock()
-            .expect("no panic while held");
+        let mut rejected = self.inner.recent_logins.rejected.locked();
         if make_room(&mut rejected, MAX_REJECTIONS, |(_, at_ms)| {
             at_ms + REJECTION_WARNING_MS > now_ms
         }) {
@@ -102,12 +94,7 @@ impl Login {
     /// Returns the accounts with a credential that was just rejected, and has not worked since.
     pub(crate) fn rejected_accounts(&self) -> BTreeSet<String> {
         let now_ms = self.inner.metadata.wall_ms();
-        let rejected = self
-            .inner
-            .recent_logins
-            .rejected
-            .lock()
-            .expect("no panic while held");
+        let rejected = self.inner.recent_logins.rejected.locked();
         let recent = rejected
             .values()
             .filter(|(_, at_ms)| at_ms + REJECTION_WARNING_MS > now_ms);

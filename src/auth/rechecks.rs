@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use crate::model::access::AccountName;
+use crate::util::locks::Locked;
 
 /// The cache size. It equals the account limit, so the cache overflows only if it holds deleted
 /// accounts.
@@ -32,7 +33,7 @@ pub struct Rechecks(Mutex<HashMap<AccountName, Slot>>);
 impl Rechecks {
     /// Returns the lock that holds the account's latest result, creating it if necessary.
     pub fn slot(&self, account: &AccountName) -> Slot {
-        let mut slots = self.0.lock().expect("no panic while held");
+        let mut slots = self.0.locked();
         if slots.len() > MAX_ENTRIES {
             slots.clear();
         }

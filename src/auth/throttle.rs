@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::util::backoff::Backoff;
+use crate::util::locks::Locked;
 use crate::util::per_client::{PerClient, network_of};
 
 /// The number of failures for one account from one network before delays start.
@@ -97,7 +98,7 @@ impl Throttle {
     }
 
     fn delay(&self, account: &str, client: Option<IpAddr>) -> Duration {
-        let failures = self.failures.lock().expect("no panic while held");
+        let failures = self.failures.locked();
         let delay_for = |(key, free_attempts): (FailureKey, u32)| match failures.get(&key) {
             Some(failures) if failures.last.elapsed() < FAILURE_TTL => {
                 delay_after(failures.count, free_attempts)
@@ -112,7 +113,7 @@ impl Throttle {
     }
 
     pub fn record_failure(&self, account: &str, client: Option<IpAddr>) {
-        let mut failures = self.failures.lock().expect("no panic while held");
+        let mut failures = self.failures.locked();
         if failures.len() >= MAX_TRACKED_KEYS {
             failures.retain(|_, failures| failures.last.elapsed() < FAILURE_TTL);
         }
@@ -140,10 +141,7 @@ impl Throttle {
     /// that network may still be guessing.
     pub fn record_success(&self, account: &str, client: Option<IpAddr>) {
         let [(account_key, _), _] = failure_keys(account, client);
-        self.failures
-            .lock()
-            .expect("no panic while held")
-            .remove(&account_key);
+        self.failures.locked().remove(&account_key);
     }
 }
 

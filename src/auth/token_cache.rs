@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::model::access::Principal;
 use crate::util::expiring::make_room;
+use crate::util::locks::Locked;
 
 const MAX_ENTRIES: usize = 2000;
 
@@ -26,7 +27,7 @@ pub struct TokenCache(Mutex<HashMap<Vec<u8>, CachedToken>>);
 impl TokenCache {
     /// Returns the cached token unless it has expired.
     pub fn get(&self, hash: &[u8], now_s: u64) -> Option<CachedToken> {
-        let cached = self.0.lock().expect("no panic while held");
+        let cached = self.0.locked();
         cached
             .get(hash)
             .filter(|cached| cached.expires_s > now_s)
@@ -35,7 +36,7 @@ impl TokenCache {
 
     /// Caches a token, unless the cache is full of unexpired tokens.
     pub fn put(&self, hash: Vec<u8>, token: CachedToken, now_s: u64) {
-        let mut cached = self.0.lock().expect("no panic while held");
+        let mut cached = self.0.locked();
         if make_room(&mut cached, MAX_ENTRIES, |cached| cached.expires_s > now_s) {
             cached.insert(hash, token);
         }

@@ -41,6 +41,7 @@ use crate::state::machine::deletion::deletion_plan::DeletionPlan;
 use crate::state::query::LostBlobs;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, Metrics, ScannerMetrics};
 use crate::util::tuning::Tuning;
@@ -300,7 +301,7 @@ impl Metadata {
 
     /// Continues the search for lost blobs by at most `max_pages` pages. May block.
     pub(crate) fn lost_blobs(&self, max_pages: usize) -> io::Result<LostBlobs> {
-        let known = || self.inner.lost_blobs.lock().expect("no panic while held");
+        let known = || self.inner.lost_blobs.locked();
         let search = known().clone();
         let found = search.refresh(&self.view(), max_pages)?;
         known().clone_from(&found);

@@ -34,6 +34,7 @@ use crate::model::topology::NodeId;
 use crate::state::query::view::View;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 use crate::util::loops::Source;
 use crate::util::telemetry::LeaderQueryKind;
 
@@ -156,11 +157,11 @@ impl ReadPath {
     }
 
     pub fn lease(&self) -> MutexGuard<'_, HeldLease> {
-        self.lease.lock().expect("no panic while held")
+        self.lease.locked()
     }
 
     fn confirmations(&self) -> MutexGuard<'_, Confirmations> {
-        self.confirmations.lock().expect("no panic while held")
+        self.confirmations.locked()
     }
 
     fn has_outlasted_failover(&self) -> bool {

@@ -30,6 +30,7 @@ use crate::state::machine::secrets::may_have_secrets;
 use crate::state::machine::version;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
 
@@ -139,7 +140,7 @@ impl WritePath {
     }
 
     fn in_flight(&self) -> MutexGuard<'_, InFlight> {
-        self.in_flight.lock().expect("no panic while held")
+        self.in_flight.locked()
     }
 
     /// Proposes a command to the leader, retrying across elections until `budget` is spent.
@@ -359,7 +360,7 @@ impl WritePath {
     /// Records abandoned requests in the log, so that they cannot take effect much later. Each
     /// command lists all of them, so at most one such background task runs at a time.
     fn propose_abandoned(self: &Arc<Self>) {
-        let mut running = self.is_abandoning.lock().expect("no panic while held");
+        let mut running = self.is_abandoning.locked();
         if std::mem::replace(&mut *running, true) {
             return;
         }
@@ -372,7 +373,7 @@ impl WritePath {
             let _ = this
                 .propose(&mut request, body, Budget::new(ABANDON_TIMEOUT))
                 .await;
-            *this.is_abandoning.lock().expect("no panic while held") = false;
+            *this.is_abandoning.locked() = false;
         });
     }
 }

@@ -29,6 +29,7 @@ use crate::node::config::{Config, Draft, Extended, JoinMode, JoinTokenSource, Li
 use crate::node::error::NodeError;
 use crate::util::disk_io::may_block;
 use crate::util::input_file;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
@@ -175,11 +176,11 @@ struct WaitingRoom<'a> {
 
 impl WaitingRoom<'_> {
     fn nodes(&self) -> Vec<ListedNode> {
-        self.nodes.lock().expect("no panic while held").clone()
+        self.nodes.locked().clone()
     }
 
     fn is_called(&self) -> bool {
-        let called_at = *self.called_at.lock().expect("no panic while held");
+        let called_at = *self.called_at.locked();
         called_at.is_some_and(|at| at.elapsed() < CALL_MEMORY)
     }
 
@@ -205,7 +206,7 @@ impl WaitingRoom<'_> {
                 }
                 // The caller is not authenticated, so its call can only prevent a new cluster.
                 Some((_, region)) if region == self.introducer.region => {
-                    *self.called_at.lock().expect("no panic while held") = Some(Instant::now());
+                    *self.called_at.locked() = Some(Instant::now());
                 }
                 _ => {}
             }
@@ -233,7 +234,7 @@ impl WaitingRoom<'_> {
         loop {
             let round = async {
                 // A corrected list needs no restart.
-                *self.nodes.lock().expect("no panic while held") = reread_nodes(extended)?;
+                *self.nodes.locked() = reread_nodes(extended)?;
                 self.round().await
             };
             match round.await {

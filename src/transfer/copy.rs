@@ -26,6 +26,7 @@ use crate::transfer::ledger::Ledger;
 use crate::transfer::referrers::ReferrersIndex;
 use crate::transfer::source::Source;
 use crate::transfer::target::{TagMove, Target};
+use crate::util::locks::Locked;
 use crate::util::rate_limit::RateLimit;
 
 /// The number of blobs per manifest that are copied concurrently.
@@ -80,7 +81,7 @@ type BlobSlot = Arc<tokio::sync::Mutex<Option<RepositoryName>>>;
 
 impl SentBlobs {
     fn slot(&self, digest: &Digest) -> BlobSlot {
-        let mut slots = self.0.lock().expect("no panic while held");
+        let mut slots = self.0.locked();
         slots.entry(digest.clone()).or_default().clone()
     }
 }
@@ -105,7 +106,7 @@ impl BlobMeter {
                     meter.counts.record_sent(chunk.len() as u64);
                 }
                 Err(error) => {
-                    let mut source_error = meter.source_error.lock().expect("no panic while held");
+                    let mut source_error = meter.source_error.locked();
                     *source_error = Some(error.to_string());
                 }
             }
@@ -162,7 +163,7 @@ impl Copier {
         let (target, repo) = (&self.target, &mapping.target_repo);
         let exists = target.addresses().is_some() && target.has_manifest(repo, digest).await?;
         let key = (repo.clone(), digest.clone());
-        let mut preexisting = self.preexisting.lock().expect("no panic while held");
+        let mut preexisting = self.preexisting.locked();
         Ok(*preexisting.entry(key).or_insert(exists))
     }
 
@@ -475,7 +476,7 @@ impl Copier {
             .put_blob(repo, (digest, size), upload, bytes)
             .await;
         // Prefer the source's error, because the target only sees a truncated upload.
-        let mut source_error = meter.source_error.lock().expect("no panic while held");
+        let mut source_error = meter.source_error.locked();
         source_error.take().map_or(put, |reason| {
             Err(TransferError::Broken(digest.to_string(), reason))
         })

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 use crate::model::oci::Digest;
 use crate::transfer::selection::Selection;
 use crate::transfer::selector::Rule;
+use crate::util::locks::Locked;
 
 /// The most differences and skipped tags that are listed. Further ones are only counted.
 const MAX_LISTED: usize = 1000;
@@ -61,7 +62,7 @@ pub struct Difference {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while held")
+    mutex.locked()
 }
 
 impl Counts {

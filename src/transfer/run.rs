@@ -28,6 +28,7 @@ use crate::transfer::source::Source;
 use crate::transfer::tag::{Options, TagSync};
 use crate::transfer::target::Target;
 use crate::util::backoff::Backoff;
+use crate::util::locks::Locked;
 use crate::util::rate_limit::RateLimit;
 
 /// The number of images that are compared and copied concurrently.
@@ -352,7 +353,7 @@ impl Transfer {
     ) -> Result<(), TransferError> {
         let (source_repo, target_repo) = (&mapping.source_repo, mapping.target_repo.as_str());
         let source = &self.copier.source;
-        let copied = || self.copied_attachments.lock().expect("no panic while held");
+        let copied = || self.copied_attachments.locked();
         for tag in attached_tags(subject) {
             if !self.selector.is_unspecified(source_repo, &tag)
                 || source.find_tag(source_repo, &tag).await?.is_none()

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::model::oci::Digest;
 use crate::transfer::selector::Rule;
+use crate::util::locks::Locked;
 
 /// The first image that a run mapped to a target tag.
 pub(super) struct Claim {
@@ -32,18 +33,18 @@ pub(super) struct Selection {
 impl Selection {
     /// Returns the lock that holds the claim on the image name `target`.
     pub fn slot(&self, target: String) -> Slot {
-        let mut claims = self.claims.lock().expect("no panic while held");
+        let mut claims = self.claims.locked();
         claims.entry(target).or_default().clone()
     }
 
     /// Records which of the literal `filters` match this tag.
     pub fn record_matches(&self, filters: &[Rule], repository: &str, tag: &str) {
         let matching = filters.iter().filter(|rule| rule.matches(repository, tag));
-        let mut matched = self.matched.lock().expect("no panic while held");
+        let mut matched = self.matched.locked();
         matched.extend(matching.filter_map(Rule::literal));
     }
 
     pub fn matched(&self) -> HashSet<String> {
-        self.matched.lock().expect("no panic while held").clone()
+        self.matched.locked().clone()
     }
 }

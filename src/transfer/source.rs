@@ -18,6 +18,7 @@ use crate::transfer::files::{Bytestream, Files};
 use crate::transfer::layouts::Layouts;
 use crate::transfer::reference::Aliases;
 use crate::transfer::resume;
+use crate::util::locks::Locked;
 
 /// Maps a subject's digest to the digests of its referrers.
 type Referrers = HashMap<Digest, Vec<Digest>>;
@@ -322,7 +323,7 @@ impl Source {
         repository: &str,
         digest: &Digest,
     ) -> Result<Vec<Digest>, TransferError> {
-        let cached = self.referrers.lock().expect("no panic while held").clone();
+        let cached = self.referrers.locked().clone();
         let cached = cached.filter(|(name, _)| name == repository);
         let by_subject = match (cached, &self.kind) {
             (Some((_, cached)), _) => cached,
@@ -342,7 +343,7 @@ impl Source {
     fn cache_referrers(&self, repository: &str, referrers: Referrers) -> Arc<Referrers> {
         let referrers = Arc::new(referrers);
         let cached = Some((repository.to_owned(), referrers.clone()));
-        *self.referrers.lock().expect("no panic while held") = cached;
+        *self.referrers.locked() = cached;
         referrers
     }
 

@@ -22,6 +22,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::model::access::Principal;
 use crate::util::disk_io::WriterThread;
+use crate::util::locks::Locked;
 use crate::util::terminal::escape_json;
 
 const FILE: &str = "audit.log";
@@ -223,7 +224,7 @@ impl Log {
     fn append(&self, entry: &Entry, max_file_bytes: u64) -> io::Result<()> {
         let json = serde_json::to_string(entry).map_err(io::Error::other)?;
         let line = format!("{}\n", escape_json(&json));
-        let mut open = self.open.lock().expect("no panic while held");
+        let mut open = self.open.locked();
         if open.size > 0 && open.size + line.len() as u64 > max_file_bytes {
             *open = self.rotate()?;
         }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::util::locks::Locked;
 use crate::util::volume::Stalled;
 
 /// The number of threads that may wait for one resource. The blocking pool has 512.
@@ -100,9 +101,9 @@ impl WriterThread {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
             for job in queue {
-                *published.lock().expect("no panic while held") = Some(Instant::now());
+                *published.locked() = Some(Instant::now());
                 job();
-                *published.lock().expect("no panic while held") = None;
+                *published.locked() = None;
             }
         })?;
         Ok(WriterThread {
@@ -114,7 +115,7 @@ impl WriterThread {
     }
 
     fn busy_for(&self) -> Duration {
-        let since = *self.busy_since.lock().expect("no panic while held");
+        let since = *self.busy_since.locked();
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 

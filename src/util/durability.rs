@@ -14,6 +14,7 @@ use std::sync::{Mutex, OnceLock};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::util::locks::Locked;
 use crate::util::log_writer;
 
 /// The most free space that manifest writes must leave, so that deletes can still run. It comes on
@@ -41,7 +42,7 @@ pub enum WriteKind {
 /// metadata snapshot is not free, so that nothing else uses it.
 pub fn volume_space(path: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(path)?;
-    let (volume, bytes) = *SNAPSHOT_RESERVATION.lock().expect("no panic while held");
+    let (volume, bytes) = *SNAPSHOT_RESERVATION.locked();
     let reserved = if volume == stat.f_fsid { bytes } else { 0 };
     let free = (stat.f_bavail * stat.f_frsize).saturating_sub(reserved);
     // No space can be used without inodes. A file system without a limit reports a total of 0.
@@ -62,7 +63,7 @@ pub(crate) fn free_inode_percent(path: &Path) -> io::Result<Option<u64>> {
 /// reservation. Returns the volume's total bytes, and its free bytes including the reserved ones.
 pub(crate) fn reserve_for_snapshot(dir: &Path, bytes: u64) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(dir)?;
-    *SNAPSHOT_RESERVATION.lock().expect("no panic while held") = (stat.f_fsid, bytes);
+    *SNAPSHOT_RESERVATION.locked() = (stat.f_fsid, bytes);
     Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
 }
 

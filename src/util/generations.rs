@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Mutex;
 
+use crate::util::locks::Locked;
+
 /// Each cache has two generations of this size.
 const GENERATION_ENTRIES: usize = 10_000;
 
@@ -35,7 +37,7 @@ impl<K: Eq + Hash, V> Generations<K, V> {
 
 impl<K: Eq + Hash, V: Clone> Cache<K, V> {
     pub fn get(&self, key: &K) -> Option<V> {
-        let mut generations = self.0.lock().expect("no panic while held");
+        let mut generations = self.0.locked();
         if let Some(value) = generations.current.get(key) {
             return Some(value.clone());
         }
@@ -45,7 +47,7 @@ impl<K: Eq + Hash, V: Clone> Cache<K, V> {
     }
 
     pub fn insert(&self, key: K, value: V) {
-        let mut generations = self.0.lock().expect("no panic while held");
+        let mut generations = self.0.locked();
         generations.insert(key, value);
     }
 }

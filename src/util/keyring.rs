@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::model::secret::{CIPHERTEXT_PREFIX, Secret, split_ciphertext};
 use crate::util::input_file;
+use crate::util::locks::RwLocked;
 
 const MAX_FILE_BYTES: u64 = 8 << 10;
 const KEY_ID_BYTES: usize = 8;
@@ -90,7 +91,7 @@ impl Keyring {
             return Ok(());
         };
         let read = read_keys(path);
-        let mut keys = keys.write().expect("no panic while held");
+        let mut keys = keys.write_locked();
         keys.in_file.clear();
         let unusable = |reason| {
             KeyError(format!(
@@ -106,7 +107,7 @@ impl Keyring {
     }
 
     fn keys(&self) -> Option<RwLockReadGuard<'_, Keys>> {
-        Some(self.0.as_ref()?.1.read().expect("no panic while held"))
+        Some(self.0.as_ref()?.1.read_locked())
     }
 
     pub fn has_file(&self) -> bool {

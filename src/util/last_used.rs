@@ -8,6 +8,8 @@ use std::hash::Hash;
 use std::io;
 use std::sync::Mutex;
 
+use crate::util::locks::Locked;
+
 /// How long an unused key stays in memory.
 const RETENTION_MS: u64 = 24 * 3600 * 1000;
 const MAX_BATCH_SIZE: usize = 500;
@@ -27,7 +29,7 @@ impl<K> Default for LastUsed<K> {
 impl<K: Clone + Eq + Hash> LastUsed<K> {
     /// Records that `key` was used at `at_ms`.
     pub fn record(&self, key: &K, at_ms: u64) {
-        let mut times = self.at_ms.lock().expect("no panic while held");
+        let mut times = self.at_ms.locked();
         match times.get_mut(key) {
             Some(previous) => *previous = at_ms,
             None => drop(times.insert(key.clone(), at_ms)),
@@ -36,7 +38,7 @@ impl<K: Clone + Eq + Hash> LastUsed<K> {
 
     /// Returns the last use of `key` that this process remembers.
     pub fn get(&self, key: &K) -> Option<u64> {
-        let times = self.at_ms.lock().expect("no panic while held");
+        let times = self.at_ms.locked();
         times.get(key).copied()
     }
 
@@ -52,7 +54,7 @@ impl<K: Clone + Eq + Hash> LastUsed<K> {
     ) -> io::Result<Vec<(K, u64)>> {
         let cutoff_ms = now_ms.saturating_sub(RETENTION_MS);
         let recorded: Vec<(K, u64)> = {
-            let mut times = self.at_ms.lock().expect("no panic while held");
+            let mut times = self.at_ms.locked();
             times.retain(|_, at| *at > cutoff_ms);
             times.iter().map(|(key, at)| (key.clone(), *at)).collect()
         };

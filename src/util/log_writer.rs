@@ -11,6 +11,8 @@ use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use crate::util::locks::{Locked, unpoisoned};
+
 /// The buffer's capacity. The writer thread may hold as many bytes again.
 const MAX_BUFFERED_BYTES: usize = 1 << 20;
 /// How long the writer thread waits for more lines, so that it wakes once per batch, not per line.
@@ -111,7 +113,7 @@ impl LogWriter {
     }
 
     fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.queue.buffer.lock().expect("no panic while held")
+        self.queue.buffer.locked()
     }
 
     /// Blocks until there is output, and returns it with the number of dropped lines.
@@ -120,10 +122,10 @@ impl LogWriter {
         buffer.is_writing = false;
         changed.notify_all();
         let woken = changed.wait_while(buffer, |buffer| buffer.bytes.is_empty());
-        let buffer = woken.expect("no panic while held");
+        let buffer = unpoisoned(woken);
         let keep_batching = |buffer: &mut Buffer| !buffer.flush_requested;
         let batched = changed.wait_timeout_while(buffer, BATCH_DELAY, keep_batching);
-        let mut buffer = batched.expect("no panic while held").0;
+        let mut buffer = unpoisoned(batched).0;
         buffer.is_writing = true;
         buffer.flush_requested = false;
         (take(&mut buffer.bytes), take(&mut buffer.dropped))

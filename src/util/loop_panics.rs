@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::util::locks::Locked;
+
 /// How long a restarted loop is reported after its last panic. Exceeds the longest restart delay, so
 /// a loop that keeps panicking is reported without a gap.
 pub(crate) const REPORT_PERIOD: Duration = Duration::from_secs(15 * 60);
@@ -63,16 +65,12 @@ struct Records {
 impl LoopPanics {
     /// Reports the loops of `other` too.
     pub fn include(&self, other: &LoopPanics) {
-        self.0
-            .lock()
-            .expect("no panic while held")
-            .included
-            .push(other.clone());
+        self.0.locked().included.push(other.clone());
     }
 
     /// Records a panic, and returns the loop's [`PanickedLoop::panics`].
     pub fn record(&self, name: &str, state: AfterPanic) -> u32 {
-        let loops = &mut self.0.lock().expect("no panic while held").loops;
+        let loops = &mut self.0.locked().loops;
         let earlier = loops.get(name).filter(|it| it.is_current());
         let panics = earlier.map_or(0, |it| it.panics).saturating_add(1);
         let record = PanickedLoop {
@@ -87,26 +85,26 @@ impl LoopPanics {
 
     /// Returns the loops that are stopped, or that panicked within [`REPORT_PERIOD`].
     pub fn current(&self) -> Vec<PanickedLoop> {
-        let records = self.0.lock().expect("no panic while held");
+        let records = self.0.locked();
         let own = records.loops.values().filter(|it| it.is_current()).cloned();
         own.chain(records.included.iter().flat_map(LoopPanics::current))
             .collect()
     }
 
     pub fn is_stopped(&self, name: &str) -> bool {
-        let records = self.0.lock().expect("no panic while held");
+        let records = self.0.locked();
         let record = records.loops.get(name);
         record.is_some_and(|it| it.state == AfterPanic::Stopped)
     }
 
     /// Makes the named loops panic once, when they start.
     pub fn inject(&self, names: &[String]) {
-        self.0.lock().expect("no panic while held").injected = names.to_vec();
+        self.0.locked().injected = names.to_vec();
     }
 
     /// Returns whether [`Self::inject`] named the loop, and it has not panicked yet.
     pub fn is_injected(&self, name: &str, state: AfterPanic) -> bool {
-        let records = self.0.lock().expect("no panic while held");
+        let records = self.0.locked();
         let matches = |injected: &String| {
             injected == name || injected == EVERY_RESTARTING_LOOP && state == AfterPanic::Restarted
         };

@@ -14,6 +14,7 @@ pub(crate) mod http_client;
 pub(crate) mod input_file;
 pub(crate) mod keyring;
 pub mod last_used;
+pub(crate) mod locks;
 pub mod log_writer;
 pub(crate) mod loop_panics;
 pub(crate) mod loops;

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::Semaphore;
 
+use crate::util::locks::Locked;
+
 /// Returns what counts as one client: an IPv4 address, or an IPv6 /64, which one customer usually has.
 pub(crate) fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -27,7 +29,7 @@ impl<K: Eq + Hash, V> PerKey<K, V> {
     }
 
     pub fn get_or(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
-        let mut values = self.0.lock().expect("no panic while held");
+        let mut values = self.0.locked();
         if values.len() == values.capacity() {
             values.retain(|_, value| value.strong_count() > 0);
         }

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::util::locks::Locked;
+
 /// How much unused time carries over as burst capacity after an idle period.
 const BURST: Duration = Duration::from_millis(50);
 
@@ -32,7 +34,7 @@ impl RateLimit {
         let nanos = u128::from(bytes) * 1_000_000_000;
         let nanos = nanos.checked_div(u128::from(self.bytes_per_second))?;
         let duration = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let mut busy_until = self.busy_until.lock().expect("no panic while held");
+        let mut busy_until = self.busy_until.locked();
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let free_at = busy_until.map_or(earliest, |at| at.max(earliest));
         *busy_until = Some(free_at + duration);

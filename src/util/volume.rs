@@ -27,6 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::util::durability;
+use crate::util::locks::{Locked, unpoisoned};
 use crate::util::loops::spawn_thread;
 use crate::util::tasks::{Tasks, join_error};
 
@@ -293,12 +294,12 @@ impl Volume {
     /// Returns the total and free bytes of the volume as of the last probe, without a system call.
     /// Returns `None` if the volume is not monitored, or if they could not be read.
     pub fn space(&self) -> Option<(u64, u64)> {
-        *self.shared.space.lock().expect("no panic while held")
+        *self.shared.space.locked()
     }
 
     fn measure_space(&self) {
         let space = durability::volume_space(self.path()).ok();
-        *self.shared.space.lock().expect("no panic while held") = space;
+        *self.shared.space.locked() = space;
     }
 
     /// Runs `work`, such as deleting a temporary file, on the volume's cleanup thread. If the volume
@@ -330,7 +331,7 @@ impl Volume {
                 .shared
                 .simulation_changed
                 .wait_timeout(until, remaining);
-            until = waited.expect("no panic while held").0;
+            until = unpoisoned(waited).0;
         }
     }
 
@@ -341,7 +342,7 @@ impl Volume {
 
     fn simulated_until(&self) -> MutexGuard<'_, Option<Instant>> {
         let until = &self.shared.simulated_until;
-        until.lock().expect("no panic while held")
+        until.locked()
     }
 }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::util::locks::Locked;
+
 const MAX_ITEMS: usize = 50_000;
 
 /// The items to visit, or `None` for all.
@@ -47,14 +49,8 @@ impl<T: Ord + Clone> Feed<T> {
     }
 
     fn update(&self, change: impl Fn(&mut State<T>)) {
-        for state in self
-            .0
-            .lock()
-            .expect("no panic while held")
-            .iter()
-            .filter_map(Weak::upgrade)
-        {
-            change(&mut state.lock().expect("no panic while held"));
+        for state in self.0.locked().iter().filter_map(Weak::upgrade) {
+            change(&mut state.locked());
         }
     }
 }
@@ -74,10 +70,7 @@ impl<T: Ord> Worklist<T> {
             is_unfinished: false,
         }));
         for feed in feeds {
-            feed.0
-                .lock()
-                .expect("no panic while held")
-                .push(Arc::downgrade(&state));
+            feed.0.locked().push(Arc::downgrade(&state));
         }
         Worklist {
             state,
@@ -86,7 +79,7 @@ impl<T: Ord> Worklist<T> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     /// Starts a pass. Unless [`Self::finish`] follows, the next pass is a full one.

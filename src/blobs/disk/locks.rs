@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 
 type Lock = tokio::sync::Mutex<()>;
 
@@ -16,7 +17,7 @@ pub(crate) struct DigestLocks(Mutex<HashMap<Digest, Weak<Lock>>>);
 
 impl DigestLocks {
     fn locks(&self) -> MutexGuard<'_, HashMap<Digest, Weak<Lock>>> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     fn get(&self, digest: &Digest) -> Arc<Lock> {

@@ -17,6 +17,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use crate::blobs::disk::checksums;
 use crate::blobs::disk::files::{checksums_path, if_exists};
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 
 /// Opens a file without blocking. Fails if its path is not cached, and before Linux 5.12.
@@ -100,7 +101,7 @@ impl RecentFiles {
             version: version(file),
             checked_at: Instant::now(),
         };
-        let mut files = self.0.lock().expect("no panic while held");
+        let mut files = self.0.locked();
         if files.len() == Self::MAX_FILES {
             files.clear();
         }
@@ -109,12 +110,7 @@ impl RecentFiles {
 
     /// Returns the file at `path` if it is recent, still exists and is unchanged.
     pub fn get(&self, digest: &Digest, path: &Path) -> Option<RecentFile> {
-        let recent = self
-            .0
-            .lock()
-            .expect("no panic while held")
-            .get(digest)
-            .cloned();
+        let recent = self.0.locked().get(digest).cloned();
         recent.filter(|recent| {
             recent.checked_at.elapsed() < Self::MAX_AGE
                 && fs::metadata(path).is_ok_and(|file| version(&file) == recent.version)

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 use crate::util::tuning::Tuning;
 
 /// The log time until which each blob is pinned. Clones share their state.
@@ -29,7 +30,7 @@ impl Pins {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, u64>> {
-        self.until.lock().expect("no panic while held")
+        self.until.locked()
     }
 
     /// Returns how long a receipt is valid, in milliseconds of log time.

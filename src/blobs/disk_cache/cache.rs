@@ -24,6 +24,7 @@ use crate::blobs::store::{BlobStore, ByteStream};
 use crate::model::oci::{Digest, Digester};
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 use crate::util::transfer_budget::TRANSFERS;
 use crate::util::volume::Stalled;
@@ -244,7 +245,7 @@ fn slice_range(bytes: &Bytes, start: u64, range: &Range<u64>) -> io::Result<Byte
 
 impl Reader {
     fn read_ahead(&self) -> MutexGuard<'_, ReadAhead> {
-        self.read_ahead.lock().expect("no panic while held")
+        self.read_ahead.locked()
     }
 
     async fn read_chunk(&self, chunk: Range<u64>, is_hole: bool) -> io::Result<Bytes> {

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::blobs::disk_cache::failure::Failure;
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 
 /// Further suspects are left to the next inventory.
 const MAX_QUEUED: usize = 1024;
@@ -42,11 +43,11 @@ impl Suspects {
     }
 
     fn queued(&self) -> MutexGuard<'_, HashSet<(Digest, Failure)>> {
-        self.queued.lock().expect("no panic while held")
+        self.queued.locked()
     }
 
     fn rejected(&self) -> MutexGuard<'_, HashMap<Digest, Rejection>> {
-        self.rejected.lock().expect("no panic while held")
+        self.rejected.locked()
     }
 
     /// Returns false if the suspect is already queued, or if the queue is full.

@@ -23,6 +23,7 @@ use crate::blobs::incoming::range_set::RangeSet;
 use crate::blobs::incoming::upload::{Hashers, SYNC_INTERVAL_BYTES, Upload, sync_data};
 use crate::blobs::incoming::upload_reader::UploadReader;
 use crate::model::oci::Algorithm;
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 
 /// Free space is checked, and the prefix is hashed, in steps of this size.
@@ -69,7 +70,7 @@ impl Shared {
     /// Writes the parts of `chunks` that the file lacks. Returns whether the prefix has grown into
     /// another step.
     fn write(&self, mut offset: u64, chunks: &[Bytes]) -> io::Result<bool> {
-        let is_sealed = self.is_sealed.lock().expect("no panic while held");
+        let is_sealed = self.is_sealed.locked();
         if *is_sealed {
             return Ok(false);
         }
@@ -113,9 +114,9 @@ impl Shared {
 
     /// Ends all writing, and returns the hash state of the file, which must have `size` bytes.
     fn seal(&self, size: u64) -> io::Result<Hashers> {
-        *self.is_sealed.lock().expect("no panic while held") = true;
+        *self.is_sealed.locked() = true;
         let bytes = self.written.borrow().bytes();
-        let state = self.hashed.lock().expect("no panic while held").take();
+        let state = self.hashed.locked().take();
         match state.filter(|_| bytes == size && self.prefix_len() == size) {
             Some((mut hashers, mut hashed)) => {
                 self.hash_prefix(&mut hashers, &mut hashed)?;
@@ -153,7 +154,7 @@ impl Assembly {
     }
 
     fn upload(&self) -> MutexGuard<'_, Option<Upload>> {
-        self.upload.lock().expect("no panic while held")
+        self.upload.locked()
     }
 
     /// Returns a reader of the file. Its progress reports only the outcome, and [`Self::written`]

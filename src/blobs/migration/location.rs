@@ -11,6 +11,7 @@ use tokio::sync::{Notify, watch};
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
+use crate::util::locks::{Locked, RwLocked};
 
 /// The direction of a migration between the disk and a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,14 +109,14 @@ impl StorageLocation {
 
     /// Returns the bucket's store ID, or `None` if the blobs are on disk or migrating.
     pub fn bucket_of(&self) -> Option<NodeId> {
-        let bucket = self.bucket.read().expect("no panic while held");
+        let bucket = self.bucket.read_locked();
         let owner = bucket.as_ref().map(|(_, owner)| *owner);
         owner.filter(|_| self.moving().is_none())
     }
 
     /// Returns the bucket that new blobs are written to, including during a migration.
     pub(in crate::blobs) fn bucket(&self) -> Option<Arc<Bucket>> {
-        let bucket = self.bucket.read().expect("no panic while held");
+        let bucket = self.bucket.read_locked();
         bucket.as_ref().map(|(bucket, _)| bucket.clone())
     }
 
@@ -128,7 +129,7 @@ impl StorageLocation {
     }
 
     fn lock_migration(&self) -> MutexGuard<'_, Option<Migration>> {
-        self.migration.lock().expect("no panic while held")
+        self.migration.locked()
     }
 
     /// Returns the migration in progress, if any.
@@ -164,7 +165,7 @@ impl StorageLocation {
     }
 
     pub(super) fn downloads(&self) -> MutexGuard<'_, Downloads> {
-        self.downloads.lock().expect("no panic while held")
+        self.downloads.locked()
     }
 
     /// Ends the backoff of a blocked migration. With `force`, a migration to disk may finish
@@ -206,7 +207,7 @@ impl StorageLocation {
     pub(super) fn begin_migration(&self, direction: MigrationDirection, into: Option<OwnedBucket>) {
         *self.lock_migration() = Some(Migration::new(direction));
         if into.is_some() {
-            *self.bucket.write().expect("no panic while held") = into;
+            *self.bucket.write_locked() = into;
         }
     }
 
@@ -214,7 +215,7 @@ impl StorageLocation {
     /// migration, pass the opposite direction.
     pub(super) fn end_migration(&self, direction: MigrationDirection) {
         if direction == MigrationDirection::ToDisk {
-            *self.bucket.write().expect("no panic while held") = None;
+            *self.bucket.write_locked() = None;
         }
         *self.lock_migration() = None;
         *self.downloads() = Downloads::default();

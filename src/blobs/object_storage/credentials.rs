@@ -18,6 +18,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCr
 use tokio::time::Instant;
 
 use crate::util::input_file;
+use crate::util::locks::Locked;
 
 /// How often the shared files are read again, to pick up rotated keys and session tokens.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -178,7 +179,7 @@ struct ProfileProvider {
 
 impl ProfileProvider {
     fn current(&self) -> Arc<AwsCredential> {
-        let mut loaded = self.loaded.lock().expect("no panic while held");
+        let mut loaded = self.loaded.locked();
         if loaded.1.elapsed() >= RELOAD_INTERVAL {
             loaded.1 = Instant::now();
             // The previous key stays in use while another program rewrites the file.

@@ -18,6 +18,7 @@ use crate::blobs::object_storage::store_error::StoreError;
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1::{StoreOperationStatus, StoreStatus};
 use crate::util::clock::wall_ms;
+use crate::util::locks::Locked;
 
 /// Failures must continue for this long before an operation counts as failing.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(3);
@@ -145,7 +146,7 @@ pub(in crate::blobs) struct Health {
 
 impl Health {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     pub fn status(&self) -> StoreStatus {

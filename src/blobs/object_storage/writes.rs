@@ -13,6 +13,7 @@ use crate::blobs::incoming::upload::Staged;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::object_storage::verify::verify_object;
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 
 /// If a write or a verification takes this long, verifying the object at the next retry could time
 /// out too. Its ETag is then remembered as proof that it is intact.
@@ -41,7 +42,7 @@ impl ObjectWrites {
         if started_at.elapsed() >= SLOW_TRANSFER
             && let Some((_, Some(etag))) = bucket.version(digest).await
         {
-            let mut intact = self.intact.lock().expect("no panic while held");
+            let mut intact = self.intact.locked();
             intact.push_front((digest.clone(), etag, Instant::now()));
             intact.truncate(MAX_ETAGS);
         }
@@ -57,13 +58,7 @@ impl ObjectWrites {
         let is_unchanged = |(known, tag, at): &(Digest, String, Instant)| {
             known == digest && Some(tag) == etag.as_ref() && at.elapsed() < MAX_ETAG_AGE
         };
-        if self
-            .intact
-            .lock()
-            .expect("no panic while held")
-            .iter()
-            .any(is_unchanged)
-        {
+        if self.intact.locked().iter().any(is_unchanged) {
             return Some(());
         }
         verify_object(bucket, digest, size).await.ok()?.map(drop)

@@ -15,6 +15,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1::BucketClaim;
 use crate::model::topology::NodeId;
 use crate::util::clock::Clock;
+use crate::util::locks::Locked;
 
 /// Beyond this limit, only the daily inventory finds the effects of a delete with an unknown
 /// outcome.
@@ -98,7 +99,7 @@ impl Fence {
     }
 
     pub fn state(&self) -> MutexGuard<'_, FenceState> {
-        self.state.lock().expect("no panic while held")
+        self.state.locked()
     }
 
     /// Returns the time by which a delete request that starts now must end, or fails if none may

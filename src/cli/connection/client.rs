@@ -22,6 +22,7 @@ use crate::api::types::{ErrorBody, NODE_STALLED, STILL_FETCHING};
 use crate::cli::connection::credential::Credential;
 use crate::cli::output::{Failure, error_chain, with_elapsed_time};
 use crate::net::remote::Remote;
+use crate::util::locks::Locked;
 use crate::util::terminal::escape_line;
 
 /// The default request timeout. Allows for a server that holds a write during a leader election.
@@ -102,10 +103,7 @@ impl Client {
 
     /// Returns the servers in the order in which to try them.
     pub fn responsive_first(&self) -> Vec<&String> {
-        let (mut servers, responder) = (
-            Vec::from_iter(&self.servers),
-            self.responder.lock().expect("no panic while held"),
-        );
+        let (mut servers, responder) = (Vec::from_iter(&self.servers), self.responder.locked());
         servers.sort_by_key(|server| **server != *responder);
         servers
     }
@@ -297,10 +295,7 @@ impl Client {
                             })?,
                     };
                     if !response.allows_failover(&method) {
-                        self.responder
-                            .lock()
-                            .expect("no panic while held")
-                            .clone_from(server);
+                        self.responder.locked().clone_from(server);
                         if !method.is_safe() {
                             response.print_effects();
                         }

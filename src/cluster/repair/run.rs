@@ -11,6 +11,7 @@ use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::RepairProgress;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
+use crate::util::locks::Locked;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -39,11 +40,11 @@ impl Repair {
     }
 
     fn report(&self) -> Option<Report> {
-        *self.report.lock().expect("no panic while held")
+        *self.report.locked()
     }
 
     fn set_report(&self, report: Option<Report>) {
-        *self.report.lock().expect("no panic while held") = report;
+        *self.report.locked() = report;
     }
 
     /// Repairs blobs whenever this node leads. `registry` is `None` on a witness, which can lead

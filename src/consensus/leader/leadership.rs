@@ -30,6 +30,7 @@ use crate::model::proto::peer::v1::commit_index_response::Result as Answer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::util::backoff::Backoff;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 
 /// How long the leader waits for a quorum before it fails a commit index request.
@@ -66,7 +67,7 @@ impl Leader {
     /// Locks the record of when this node last accepted an append or granted a lease, which bounds
     /// how long the leases of earlier leaders can last.
     pub fn inherited_leases(&self) -> MutexGuard<'_, InheritedLeases> {
-        self.inherited.lock().expect("no panic while held")
+        self.inherited.locked()
     }
 
     /// Returns the state of the current term, or `None` if this node is not the leader. A leader
@@ -78,7 +79,7 @@ impl Leader {
         if self.node.is_withdrawn() {
             return None;
         }
-        let mut current = self.leadership.lock().expect("no panic while held");
+        let mut current = self.leadership.locked();
         let term = {
             let metrics = self.node.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -292,7 +293,7 @@ impl Leadership {
     }
 
     pub fn grants(&self) -> MutexGuard<'_, Grants> {
-        self.grants.lock().expect("no panic while held")
+        self.grants.locked()
     }
 
     /// Records that `node` has stopped serving reads, so that writes no longer wait for it.
@@ -310,7 +311,7 @@ impl Leadership {
 
     /// Records whether the disk of `node` is too full for pushes.
     pub fn set_full(&self, node: NodeId, is_full: bool) {
-        let mut full_nodes = self.full_nodes.lock().expect("no panic while held");
+        let mut full_nodes = self.full_nodes.locked();
         if is_full {
             full_nodes.insert(node)
         } else {
@@ -319,7 +320,7 @@ impl Leadership {
     }
 
     pub fn is_full(&self, node: NodeId) -> bool {
-        let full_nodes = self.full_nodes.lock().expect("no panic while held");
+        let full_nodes = self.full_nodes.locked();
         full_nodes.contains(&node)
     }
 }

@@ -30,6 +30,7 @@ use crate::model::topology::{NodeId, RegionName, Role};
 use crate::net::peers::Peers;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::backoff::Backoff;
+use crate::util::locks::Locked;
 
 /// Short, so that a draining leader steps down promptly and pushes are delayed only once.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -257,8 +258,7 @@ impl LeaderPlacement {
     }
 
     fn last_full_disk_transfer(&self) -> MutexGuard<'_, Option<Instant>> {
-        let last = self.last_full_disk_transfer.lock();
-        last.expect("no panic while held")
+        self.last_full_disk_transfer.locked()
     }
 
     fn may_transfer_when_full(&self) -> bool {

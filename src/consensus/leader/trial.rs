@@ -11,6 +11,7 @@ use crate::model::halt::{HALT_REMEDY, Halt};
 use crate::model::proto::state::v1 as pb;
 use crate::state::machine::transaction::Pending;
 use crate::util::disk_io::may_block;
+use crate::util::locks::Locked;
 
 /// How long the status reports a refusal. It exceeds the interval of the hourly jobs, so the
 /// warning stays while such a job keeps retrying.
@@ -46,13 +47,13 @@ impl Trials {
         if self.warning().is_none() {
             tracing::warn!("{message}");
         }
-        *self.0.lock().expect("no panic while held") = Some((message.clone(), Instant::now()));
+        *self.0.locked() = Some((message.clone(), Instant::now()));
         Some(message)
     }
 
     /// Returns the last refusal, if it is recent.
     pub fn warning(&self) -> Option<String> {
-        let (message, at) = self.0.lock().expect("no panic while held").clone()?;
+        let (message, at) = self.0.locked().clone()?;
         (at.elapsed() < WARNING_TIME).then_some(message)
     }
 }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::may_block;
+use crate::util::locks::Locked;
 
 const FILE_NAME: &str = "committed";
 /// The entry's term, node and index, and a CRC-32 of all three, in little-endian order.
@@ -76,7 +77,7 @@ impl CommittedFile {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        let wait = |_| may_block(|| self.state.lock().expect("no panic while held"));
+        let wait = |_| may_block(|| self.state.locked());
         self.state.try_lock().unwrap_or_else(wait)
     }
 

@@ -22,6 +22,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::may_block;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 use crate::util::telemetry::log::LogStatus;
 
@@ -168,7 +169,7 @@ impl Compactor {
 
     /// Returns the recent samples of the applied index.
     pub fn apply_rate(&self) -> MutexGuard<'_, RecentRate> {
-        self.apply_rate.lock().expect("no panic while held")
+        self.apply_rate.locked()
     }
 
     /// Compacts the Raft log and the local journal periodically, until the node stops.

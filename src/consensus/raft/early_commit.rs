@@ -20,6 +20,7 @@ use crate::consensus::node::RaftNode;
 use crate::consensus::raft::core_state::{inspect, is_quorum};
 use crate::consensus::raft::types::{LogId, TypeConfig, Vote};
 use crate::model::fault::Fault;
+use crate::util::locks::Locked;
 
 /// With more voters, two nodes are not a quorum.
 const MAX_VOTERS: usize = 3;
@@ -64,7 +65,7 @@ impl Offers {
         }
         let is_synced = *synced.borrow() >= Some(entry);
         if is_synced {
-            let mut last = self.last.lock().expect("no panic while held");
+            let mut last = self.last.locked();
             *last = (*last).max(Some(entry));
         }
         is_synced
@@ -72,7 +73,7 @@ impl Offers {
 
     /// Returns the index of the last entry of `term` that was offered, or 0 if there is none.
     pub fn last_index(&self, term: u64) -> u64 {
-        let last = *self.last.lock().expect("no panic while held");
+        let last = *self.last.locked();
         let last = last.filter(|entry| entry.leader_id.term == term);
         last.map_or(0, |entry| entry.index)
     }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::consensus::raft::log_matching::SyncedLog;
 use crate::consensus::raft::types::{LogId, Vote};
+use crate::util::locks::Locked;
 
 /// How long to wait for an outstanding vote response if the round-trip time is unknown.
 pub const DEFAULT_VOTE_WAIT: Duration = Duration::from_millis(100);
@@ -60,7 +61,7 @@ impl FollowerState {
         let Some(last) = last else {
             return;
         };
-        let mut synced = self.0.synced.lock().expect("no panic while held");
+        let mut synced = self.0.synced.locked();
         let is_older = |known: &SyncedLog| {
             let (known_term, term) = (known.vote.leader_id.term, vote.leader_id.term);
             known_term > term || (known_term == term && known.last >= last)
@@ -71,7 +72,7 @@ impl FollowerState {
     }
 
     pub fn synced(&self) -> Option<SyncedLog> {
-        *self.0.synced.lock().expect("no panic while held")
+        *self.0.synced.locked()
     }
 
     pub fn begin_vote_request(&self) -> PendingVote<'_> {

@@ -23,6 +23,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::locks::Locked;
 use crate::util::telemetry::Metrics;
 
 /// A partial file that has been idle this long belongs to a snapshot that no sender has any more.
@@ -96,11 +97,11 @@ impl SnapshotReceiver {
     }
 
     fn stop(&self) -> MutexGuard<'_, CancellationToken> {
-        self.stop.lock().expect("no panic while held")
+        self.stop.locked()
     }
 
     fn progress(&self) -> MutexGuard<'_, Option<Progress>> {
-        self.progress.lock().expect("no panic while held")
+        self.progress.locked()
     }
 
     /// Returns the path of the partial file for a snapshot.

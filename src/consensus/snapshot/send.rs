@@ -23,6 +23,7 @@ use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::snapshot_piece::Piece;
 use crate::model::topology::NodeId;
 use crate::net::peers::{PeerError, Peers};
+use crate::util::locks::Locked;
 use crate::util::rate_limit::RateLimit;
 use crate::util::telemetry::Metrics;
 
@@ -93,7 +94,7 @@ impl SnapshotSender {
     }
 
     fn transfers(&self) -> MutexGuard<'_, HashMap<NodeId, Transfer>> {
-        self.transfers.lock().expect("no panic while held")
+        self.transfers.locked()
     }
 
     /// Returns whether a receiver has rejected a snapshot since the last call, which suggests that

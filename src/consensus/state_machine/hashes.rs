@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use crate::model::proto::peer::v1::StateHashAt;
+use crate::util::locks::Locked;
 
 /// The number of hashes to retain. A node that lags further is compared once it has caught up.
 const MAX_HASHES: usize = 32;
@@ -37,7 +38,7 @@ impl RecentHashes {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<StateHashAt>> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::util::locks::Locked;
 
 const MAX_MANIFESTS: usize = 4096;
 
@@ -36,7 +37,7 @@ struct Recent {
 
 impl RecentManifests {
     fn lock(&self) -> MutexGuard<'_, Recent> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     /// Records the manifests of an entry whose writes are already visible.

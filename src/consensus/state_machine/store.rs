@@ -21,6 +21,7 @@ use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::applied::last_applied;
+use crate::util::locks::Locked;
 
 /// Key-value pairs per read. Small, because a value can be a 4 MiB manifest.
 const MEASURE_PAGE_SIZE: usize = 16;
@@ -124,7 +125,7 @@ impl StateStore {
 
     /// Returns the snapshot that the state is based on, and its last entry, without reading it.
     pub fn current(&self) -> Option<(pb::Applied, SnapshotFile)> {
-        self.current.lock().expect("no panic while held").clone()
+        self.current.locked().clone()
     }
 
     /// Returns the index of the last entry that the snapshot covers.
@@ -135,7 +136,7 @@ impl StateStore {
     /// Records that `file` has become the base, and deletes the previous snapshot.
     fn set_current(&self, applied: pb::Applied, file: SnapshotFile) -> io::Result<()> {
         self.size.set(std::fs::metadata(&file.path)?.len(), 0);
-        *self.current.lock().expect("no panic while held") = Some((applied, file));
+        *self.current.locked() = Some((applied, file));
         file::keep_newest(&self.snapshots, false)
     }
 
@@ -184,7 +185,7 @@ impl StateStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, LayeredTree> {
-        self.layered.lock().expect("no panic while held")
+        self.layered.locked()
     }
 
     fn is_canceled(&self) -> bool {

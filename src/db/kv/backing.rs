@@ -10,6 +10,7 @@ use crate::db::kv::batch::{MergedWrites, Pair};
 use crate::db::kv::engine;
 use crate::db::kv::layered::layers::Layers;
 use crate::db::kv::scan::{KeyRange, Scan, overlay, scan_pages, scan_tree, scan_writes};
+use crate::util::locks::Locked;
 
 /// The tree below an overlay, which is only read.
 pub(super) trait Base: Send + Sync {
@@ -93,7 +94,7 @@ pub(super) struct Readers {
 impl Readers {
     /// Runs `read`, which must take its [`Flushed`] after it has begun.
     pub fn run<T>(&self, read: impl FnOnce() -> T) -> T {
-        let current = self.generation.lock().expect("no panic while held");
+        let current = self.generation.locked();
         let generation = current.clone();
         let _reading = generation.read();
         drop(current);
@@ -101,8 +102,8 @@ impl Readers {
     }
 
     pub fn wait_for_running(&self) {
-        let _waiting = self.waiting.lock().expect("no panic while held");
-        let ended = std::mem::take(&mut *self.generation.lock().expect("no panic while held"));
+        let _waiting = self.waiting.locked();
+        let ended = std::mem::take(&mut *self.generation.locked());
         drop(ended.write());
     }
 }

@@ -42,6 +42,7 @@ use crate::db::wal::survey::Survey;
 use crate::model::proto::state::v1 as pb;
 use crate::util::disk_io::{Waiters, WriterThread};
 use crate::util::durability;
+use crate::util::locks::Locked;
 
 /// The names of the journaled trees.
 pub const JOURNALED_TREES: [&str; 2] = ["raft_meta", "local"];
@@ -345,15 +346,15 @@ impl Journal {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().expect("no panic while held")
+        self.writer.locked()
     }
 
     fn unloaded(&self) -> MutexGuard<'_, Unloaded> {
-        self.unloaded.lock().expect("no panic while held")
+        self.unloaded.locked()
     }
 
     fn skipped(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.skipped.lock().expect("no panic while held")
+        self.skipped.locked()
     }
 
     pub(super) fn has_unread_segments(&self) -> bool {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use crate::db::kv::batch::{MergedWrites, Pair, is_inverted_range};
+use crate::util::locks::Locked;
 
 /// Name prefix of the trees that hold a copy of the replicated state.
 pub const STATE_TREE_PREFIX: &str = "state-";
@@ -53,7 +54,7 @@ fn write(trees: &mut BTreeMap<String, Map>, name: &str, writes: &MergedWrites) {
 
 impl Store {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no panic while held")
+        self.inner.locked()
     }
 
     pub fn tree(&self, name: &str) -> Tree {

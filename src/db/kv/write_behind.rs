@@ -30,6 +30,7 @@ use crate::db::kv::gaps::Gaps;
 use crate::db::kv::layered::layers::Layers;
 use crate::db::kv::scan::{Change, KeyRange, overlay, scan_writes, successor};
 use crate::util::disk_io::{Waiters, may_block};
+use crate::util::locks::{Locked, RwLocked};
 
 /// A flush starts once the buffer exceeds its capacity by this much.
 const FLUSH_THRESHOLD_BYTES: usize = 256 << 10;
@@ -157,20 +158,11 @@ impl Flusher {
 /// Writes `group` to the engine. Readers are not blocked, because they see `group` on top of the
 /// engine until it is fully written.
 fn flush_group(buffer: &RwLock<Buffer>, readers: &Readers, group: &MergedWrites) -> io::Result<()> {
-    let backing = buffer
-        .read()
-        .expect("no panic while held")
-        .flushed
-        .backing
-        .clone();
+    let backing = buffer.read_locked().flushed.backing.clone();
     // An earlier read does not know `group`, and must not see a part of it.
     readers.wait_for_running();
     backing.apply(group)?;
-    buffer
-        .write()
-        .expect("no panic while held")
-        .flushed
-        .flushing = None;
+    buffer.write_locked().flushed.flushing = None;
     Ok(())
 }
 
@@ -290,15 +282,15 @@ impl Tree {
     }
 
     fn buffer(&self) -> RwLockReadGuard<'_, Buffer> {
-        self.buffer.read().expect("no panic while held")
+        self.buffer.read_locked()
     }
 
     fn buffer_mut(&self) -> RwLockWriteGuard<'_, Buffer> {
-        self.buffer.write().expect("no panic while held")
+        self.buffer.write_locked()
     }
 
     fn flusher(&self) -> MutexGuard<'_, Flusher> {
-        self.flusher.lock().expect("no panic while held")
+        self.flusher.locked()
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -507,7 +499,7 @@ impl Buffer {
 
     fn add(&mut self, key: Vec<u8>, write: Write) {
         if write.value.is_some() {
-            self.gaps.lock().expect("no panic while held").fill(&key);
+            self.gaps.locked().fill(&key);
         }
         let key_len = key.len();
         self.bytes += footprint(key_len, write.value_len());
@@ -540,7 +532,7 @@ impl Buffer {
 
     /// Copies the start of `range`, up to its first `max_writes` buffered writes.
     fn excerpt(&self, mut range: KeyRange, max_writes: usize) -> Excerpt {
-        let gaps = self.gaps.lock().expect("no panic while held");
+        let gaps = self.gaps.locked();
         let (after_gap, fills) = (gaps.skip(&range.start).to_vec(), gaps.fills);
         drop(gaps);
         let start = std::mem::replace(&mut range.start, after_gap);
@@ -606,7 +598,7 @@ impl Excerpt {
             }
         }
         if tombstones >= MIN_GAP_TOMBSTONES {
-            let mut gaps = self.gaps.lock().expect("no panic while held");
+            let mut gaps = self.gaps.locked();
             if gaps.fills == self.fills {
                 gaps.record(self.start..successor(&last_tombstone));
             }

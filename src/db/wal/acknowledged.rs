@@ -17,6 +17,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::util::disk_io::may_block;
 use crate::util::durability;
+use crate::util::locks::Locked;
 
 const FILE_NAME: &str = "acknowledged";
 /// The last index, the vote term and a CRC-32 of both, in little-endian order.
@@ -94,7 +95,7 @@ impl AcknowledgedFile {
 
     /// Locks the record. The lock is held while the file is written, which can hang.
     fn state(&self) -> MutexGuard<'_, (Acknowledged, Epoch)> {
-        let wait = |_| may_block(|| self.state.lock().expect("no panic while held"));
+        let wait = |_| may_block(|| self.state.locked());
         self.state.try_lock().unwrap_or_else(wait)
     }
 

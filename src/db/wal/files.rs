@@ -17,6 +17,7 @@ use crate::db::wal::segment::Segment;
 use crate::db::wal::survey::Survey;
 use crate::util::disk_io::may_block;
 use crate::util::durability;
+use crate::util::locks::RwLocked;
 
 /// Purging deletes whole segments, so this trades wasted space against the number of files.
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -84,7 +85,7 @@ impl SegmentedLog {
     }
 
     fn retained_mut(&self) -> RwLockWriteGuard<'_, Retained> {
-        self.retained.write().expect("no panic while held")
+        self.retained.write_locked()
     }
 
     /// Returns the last entry, or `None` if the log is empty.
@@ -269,7 +270,7 @@ fn truncate_segments(segments: &mut Vec<Segment>, from: u64) -> io::Result<()> {
 
 /// Locks the segments for reading. A writer holds the lock during its write, which can hang.
 fn read(retained: &RwLock<Retained>) -> RwLockReadGuard<'_, Retained> {
-    let wait = |_| may_block(|| retained.read().expect("no panic while held"));
+    let wait = |_| may_block(|| retained.read_locked());
     retained.try_read().unwrap_or_else(wait)
 }
 

@@ -16,6 +16,7 @@ use crate::consensus::Metadata;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{Settings, ancestors};
 use crate::state::View;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
@@ -79,7 +80,7 @@ impl<T: PartialEq + Send + 'static> RuleDelay<T> {
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules<T>> {
-        self.rules.lock().expect("no panic while held")
+        self.rules.locked()
     }
 
     /// Starts the delay of every rule that changed since the last call.

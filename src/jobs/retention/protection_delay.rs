@@ -16,6 +16,7 @@ use crate::jobs::retention::delay::watch_changes;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::ancestors;
 use crate::state::View;
+use crate::util::locks::Locked;
 use crate::util::tasks::Tasks;
 
 /// The images that a protection belongs to.
@@ -100,7 +101,7 @@ impl ProtectionDelay {
 
     /// Records the changes up to `view`, and returns the owners whose delay is running.
     fn delayed(&self, view: &View) -> io::Result<Vec<Owner>> {
-        let mut observed = self.observed.lock().expect("no panic while held");
+        let mut observed = self.observed.locked();
         let index = view.applied_index()?;
         if index > observed.index {
             let current = protections(view)?;

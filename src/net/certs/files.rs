@@ -15,6 +15,7 @@ use rustls::sign::CertifiedKey;
 use crate::net::certs::tls::provider;
 use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
@@ -146,7 +147,7 @@ pub(crate) struct ReloadError(Arc<Mutex<Option<String>>>);
 
 impl ReloadError {
     pub fn get(&self) -> Option<String> {
-        self.0.lock().expect("no panic while held").clone()
+        self.0.locked().clone()
     }
 }
 
@@ -177,7 +178,7 @@ pub(super) fn watch(
         if error.is_none() {
             tracing::info!(what = listener, "reloaded the certificate files");
         }
-        last_error.0.lock().expect("no panic while held").clone_from(&error);
+        last_error.0.locked().clone_from(&error);
         if let Some(error) = error {
             bail!("failed to reload the certificate files; still using the previous certificate: {error}");
         }

@@ -18,6 +18,7 @@ use crate::net::certs::files;
 use crate::net::certs::files::{CertFiles, FileError};
 use crate::net::certs::tls::{HANDSHAKE_TIMEOUT, provider};
 use crate::util::clock::wall_ms;
+use crate::util::locks::RwLocked;
 use crate::util::tasks::Tasks;
 
 /// The TLS acceptor for client connections. Cheap to clone.
@@ -34,7 +35,7 @@ struct CertResolver(RwLock<(Arc<CertifiedKey>, Option<String>)>);
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().expect("no panic while held").0.clone())
+        Some(self.0.read_locked().0.clone())
     }
 }
 
@@ -92,7 +93,7 @@ impl ListenerTls {
         {
             return Err(unusable(&fault));
         }
-        let mut active = self.resolver.0.write().expect("no panic while held");
+        let mut active = self.resolver.0.write_locked();
         // Writing the same files again must not clear their warning.
         if active.0.cert != key.cert {
             *active = (key, new.warning(names, old.as_ref()));
@@ -102,17 +103,12 @@ impl ListenerTls {
 
     /// Returns the chain in use, or `None` if it cannot be parsed.
     pub(crate) fn chain(&self) -> Option<Chain> {
-        Chain::parse(&self.resolver.0.read().expect("no panic while held").0.cert)
+        Chain::parse(&self.resolver.0.read_locked().0.cert)
     }
 
     /// Returns why some clients may reject the certificate in use.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.resolver
-            .0
-            .read()
-            .expect("no panic while held")
-            .1
-            .clone()
+        self.resolver.0.read_locked().1.clone()
     }
 
     pub(crate) fn status(&self) -> Option<CertificateStatus> {

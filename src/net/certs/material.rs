@@ -15,6 +15,7 @@ use crate::net::certs::files;
 use crate::net::certs::files::{FileError, PeerFiles};
 use crate::net::certs::leaf::{PeerCertificate, Report};
 use crate::net::certs::tls::provider;
+use crate::util::locks::RwLocked;
 
 /// The CAs that a node trusts, and its own certificate and key. The latter are absent until a
 /// joining node has enrolled, that is, exchanged its join token for a certificate.
@@ -143,11 +144,11 @@ impl SharedMaterial {
     }
 
     pub fn set(&self, material: Material) {
-        *self.0.write().expect("no panic while held") = Arc::new(material);
+        *self.0.write_locked() = Arc::new(material);
     }
 
     pub fn get(&self) -> Arc<Material> {
-        self.0.read().expect("no panic while held").clone()
+        self.0.read_locked().clone()
     }
 }
 

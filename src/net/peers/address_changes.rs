@@ -18,6 +18,7 @@ use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::connect;
 use crate::net::peers::identity::AdvertisedAddress;
+use crate::util::locks::RwLocked;
 
 impl Peers {
     /// Stores the address that `node` advertised as a candidate to probe.
@@ -59,7 +60,7 @@ impl Peers {
             return;
         };
         let node = NodeId(hello.node);
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         if let Some(link) = links.get_mut(&node)
             && link.address() != address
         {
@@ -73,7 +74,7 @@ impl Peers {
 
     /// Returns the confirmed address changes that the membership does not have yet.
     pub fn moves(&self) -> Vec<pb::NodePlace> {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let moved = links.iter().filter_map(|(node, link)| {
             let AdvertisedAddress { boot, address } = link.moved()?.clone();
             Some(pb::NodePlace {

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
+use crate::util::locks::Locked;
 
 /// How long a claim counts. A rival repeats it about twice a second.
 const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
@@ -36,7 +37,7 @@ pub(super) struct Claims {
 impl Claims {
     /// Returns the claims that have not expired.
     pub fn current(&self) -> MutexGuard<'_, BTreeMap<NodeId, Claim>> {
-        let mut received = self.received.lock().expect("no panic while held");
+        let mut received = self.received.locked();
         received.retain(|_, Claim { at, rival, .. }| {
             at.elapsed() < CLAIM_LIFETIME
                 || (rival.is_excluded && at.elapsed() < EXCLUSION_LIFETIME)

@@ -19,6 +19,7 @@ use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::{Link, Links};
 use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::route::Route;
+use crate::util::locks::RwLocked;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 
@@ -80,7 +81,7 @@ impl Peers {
         if self.inner.isolation.is_active() {
             return Err(unreachable("this node is isolated by a drill"));
         }
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let first = links.get(route.relays.first().unwrap_or(&to));
         let nodes = route.relays.iter().chain([&to]);
         let hops = nodes.map(|node| Some((*node, links.get(node)?.region.clone())));
@@ -98,7 +99,7 @@ impl Peers {
 
     /// Drops the addresses and connections of all nodes that are not in `members`.
     pub fn retain_members(&self, members: &BTreeSet<NodeId>) {
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         links.retain(|node, _| members.contains(node));
     }
 
@@ -117,7 +118,7 @@ impl Peers {
         if node == self.identity().node() {
             return;
         }
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         let link = links.entry(node);
         link.and_modify(|link| link.set_recorded_address(region, address))
             .or_insert_with(|| {
@@ -134,14 +135,14 @@ impl Peers {
 
     /// Calls `read` on the link to `node`. Returns `None` if the node is unknown.
     pub(super) fn link<T>(&self, node: NodeId, read: impl FnOnce(&Link) -> T) -> Option<T> {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         links.get(&node).map(read)
     }
 
     /// Replaces all connections to peers. A peer knows this node only by the certificate that it
     /// presented when the connection was opened.
     pub(crate) fn reconnect(&self) {
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         links.values_mut().for_each(Link::reconnect);
     }
 
@@ -151,7 +152,7 @@ impl Peers {
         node: NodeId,
         update: impl FnOnce(&mut Link) -> T,
     ) -> Option<T> {
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         links.get_mut(&node).map(update)
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::util::clock::{Clock, wall_ms};
+use crate::util::locks::RwLocked;
 
 fn saturating_i64(ms: impl TryInto<i64>) -> i64 {
     ms.try_into().unwrap_or(i64::MAX)
@@ -38,7 +39,7 @@ impl Peers {
         }
         let now =
             saturating_i64(reported_ms).saturating_add(saturating_i64(round_trip.as_millis()) / 2);
-        let mut links = self.inner.links.write().expect("no panic while held");
+        let mut links = self.inner.links.write_locked();
         if let Some(link) = links.get_mut(&node) {
             link.clock_offset_ms = Some(now.saturating_sub(monotonic_ms()));
         }
@@ -48,7 +49,7 @@ impl Peers {
     /// nodes keep their last reported offset.
     fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
         let own = saturating_i64(wall_ms()).saturating_sub(monotonic_ms());
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let others = links.iter();
         let others = others.filter_map(|(node, link)| Some((*node, link.clock_offset_ms?)));
         others.chain([(self.identity().node(), own)]).collect()
@@ -56,7 +57,7 @@ impl Peers {
 
     /// Warns about the nodes whose clocks cannot be compared, because TLS fails on a date.
     pub(super) fn report_date_errors(&self) {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let failing = links.values().filter(|link| link.has_date_error);
         let regions = Vec::from_iter(failing.map(|link| link.region.as_str())).join(", ");
         let warning = (!regions.is_empty()).then(|| format!(

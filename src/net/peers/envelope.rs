@@ -23,6 +23,7 @@ use crate::model::proto::state::v1::Vote;
 use crate::model::topology::NodeId;
 use crate::net::certs::JoinToken;
 use crate::net::peers::identity::{AdvertisedAddress, Identity};
+use crate::util::locks::Locked;
 use crate::util::request_id::RequestId;
 use crate::util::traces;
 
@@ -256,7 +257,7 @@ impl Guard {
             .parse()
             .map_err(|_| Mismatch::From)?;
         if !pre_join {
-            let mut boots = self.boots.lock().expect("no panic while held");
+            let mut boots = self.boots.locked();
             let latest = boots.entry(node).or_default();
             if boot < *latest {
                 return Err(Mismatch::Boot { node, boot });

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
+use crate::util::locks::RwLocked;
 
 /// Returns a text that identifies the content of a report.
 pub(crate) fn fingerprint(health: &pb::Health) -> String {
@@ -26,7 +27,7 @@ impl Peers {
     /// Returns this node's storage health and its route to each reachable peer.
     pub fn own_health(&self) -> pb::Health {
         let storage = Some(self.storage_health(self.identity().node()));
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let reachable = links.iter().filter(|(_, link)| link.is_reachable());
         let routes = reachable.map(|(node, link)| pb::PeerRoute {
             node: node.0,

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use crate::model::lineage::Decisions;
 use crate::model::topology::{NodeId, RegionName, Role};
+use crate::util::locks::{Locked, RwLocked};
 
 /// This node's ID, region, role, boot number, address and cluster. Cheap to clone.
 #[derive(Clone)]
@@ -77,7 +78,7 @@ impl Identity {
     }
 
     pub(crate) fn decisions(&self) -> MutexGuard<'_, Decisions> {
-        self.inner.decisions.lock().expect("no panic while held")
+        self.inner.decisions.locked()
     }
 
     /// Returns whether the node is configured with `cluster.regions`.
@@ -111,11 +112,11 @@ impl Identity {
 
     /// Returns the node's cluster, or `None` until it has bootstrapped or joined one.
     pub fn cluster(&self) -> Option<ClusterIdentity> {
-        let cluster = self.inner.cluster.read().expect("no panic while held");
+        let cluster = self.inner.cluster.read_locked();
         cluster.clone()
     }
 
     pub fn set_cluster(&self, cluster: ClusterIdentity) {
-        *self.inner.cluster.write().expect("no panic while held") = Some(cluster);
+        *self.inner.cluster.write_locked() = Some(cluster);
     }
 }

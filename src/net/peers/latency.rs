@@ -8,6 +8,7 @@ use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::link::Link;
+use crate::util::locks::RwLocked;
 
 const RESPONSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -26,7 +27,7 @@ impl Peers {
 
     /// Returns the smoothed round-trip time to every reachable node.
     pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let reachable = links.iter().filter(|(_, link)| link.is_reachable());
         reachable
             .filter_map(|(node, link)| Some((*node, link.round_trip?)))
@@ -93,7 +94,7 @@ impl Peers {
 
     /// Returns all other nodes, nearest first, with unresponsive nodes last.
     pub fn by_distance(&self) -> Vec<NodeId> {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let mut nodes: Vec<NodeId> = links.keys().copied().collect();
         nodes.sort_by_cached_key(|node| {
             let link = &links[node];

@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::model::topology::NodeId;
 use crate::net::peers::connect::Io;
+use crate::util::locks::Locked;
 
 /// How often a blocked connection checks whether its link is still broken.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -53,7 +54,7 @@ enum Direction {
 impl LinkFaults {
     /// Applies `fault` to the links to `peers` until the given time. Replaces their earlier faults.
     pub fn set(&self, peers: &[NodeId], fault: LinkFault, until: Instant) {
-        let mut faults = self.faults.lock().expect("no panic while held");
+        let mut faults = self.faults.locked();
         faults.retain(|_, active| Instant::now() < active.until);
         for peer in peers {
             // A renewal keeps the backlog of a slow link.
@@ -70,7 +71,7 @@ impl LinkFaults {
 
     /// Ends all faults.
     pub fn clear(&self) {
-        self.faults.lock().expect("no panic while held").clear();
+        self.faults.locked().clear();
     }
 
     /// Runs `connect` once the link to `peer` is not broken, and subjects the stream to that link's
@@ -92,14 +93,14 @@ impl LinkFaults {
     }
 
     fn fault(&self, peer: NodeId) -> Option<LinkFault> {
-        let faults = self.faults.lock().expect("no panic while held");
+        let faults = self.faults.locked();
         let active = faults.get(&peer)?;
         (Instant::now() < active.until).then_some(active.fault)
     }
 
     /// Charges `bytes` to a slow link. Returns the time until which the connection must pause.
     fn charge(&self, peer: NodeId, direction: Direction, bytes: usize) -> Option<Instant> {
-        let mut faults = self.faults.lock().expect("no panic while held");
+        let mut faults = self.faults.locked();
         let active = faults.get_mut(&peer)?;
         let LinkFault::Slow { bytes_per_second } = active.fault else {
             return None;

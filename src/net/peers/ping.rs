@@ -29,6 +29,7 @@ use crate::net::peers::link_faults::LinkFaults;
 use crate::net::peers::relay::MAX_TUNNELS;
 use crate::net::peers::route::Channel;
 use crate::util::http_client;
+use crate::util::locks::RwLocked;
 use crate::util::loops::Loop;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
@@ -125,7 +126,7 @@ impl Peers {
 
     /// Logs each peer whose reachability has changed since the last call.
     fn log_reachability_changes(&self, was_reachable: &mut BTreeMap<NodeId, bool>) {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         for (node, link) in links.iter() {
             let is_reachable = link.is_reachable();
             let (region, address) = (&link.region, link.address());

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::net::peers::connect::{CONNECT_TIMEOUT, DEAD_PEER_TIMEOUT, Io};
+use crate::util::locks::Locked;
 
 /// Maximum concurrent tunnels through one node.
 pub const MAX_TUNNELS: usize = 1024;
@@ -91,7 +92,7 @@ impl Peers {
             } else {
                 IDLE_TIMEOUT
             };
-            if active_at.lock().expect("no panic while held").elapsed() >= timeout {
+            if active_at.locked().elapsed() >= timeout {
                 return;
             }
             tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
@@ -110,7 +111,7 @@ async fn forward(
         to.write_all(&buffer).await?;
         to.flush().await?;
         buffer.clear();
-        *active_at.lock().expect("no panic while held") = Instant::now();
+        *active_at.locked() = Instant::now();
     }
     to.shutdown().await
 }

@@ -17,6 +17,7 @@ use crate::net::peers::client::Peers;
 use crate::net::peers::error::PeerError;
 use crate::net::peers::route::{Channel, Route};
 use crate::net::peers::route_selection::{Neighbor, relay_paths};
+use crate::util::locks::RwLocked;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The head start of each candidate route over the next best one.
@@ -61,7 +62,7 @@ impl Peers {
 
     /// Returns the routes to probe, each with the delay that reflects its rank.
     fn due_probes(&self) -> Vec<(Probe, Duration)> {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let neighbors = links.iter().filter(|(_, link)| link.is_neighbor());
         let neighbors = neighbors.filter_map(|(node, link)| {
             Some(Neighbor {

@@ -16,6 +16,7 @@ use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::net::peers::claims::Claim;
 use crate::net::peers::client::Peers;
+use crate::util::locks::RwLocked;
 
 /// How long a running rival needs to notice this node and to send its first claim.
 const FIRST_CLAIM_DELAY: Duration = Duration::from_secs(3);
@@ -39,7 +40,7 @@ impl Peers {
 
     /// Returns whether a member responds at `address`.
     pub(crate) fn reaches(&self, address: &str) -> bool {
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         links
             .values()
             .any(|link| link.address() == address && link.is_reachable() && !link.is_rejecting)
@@ -120,7 +121,7 @@ impl Peers {
     /// Returns whether this node or a peer must yield to a rival.
     pub(crate) fn is_displaced(&self) -> bool {
         let has_quorum = |rivals: &[pb::Rival]| rivals.iter().any(|rival| rival.has_quorum);
-        let links = self.inner.links.read().expect("no panic while held");
+        let links = self.inner.links.read_locked();
         let mut reports = links.values().filter_map(|link| link.reported_health());
         reports.any(|health| has_quorum(&health.rivals)) || has_quorum(&self.rivals())
     }

@@ -22,6 +22,7 @@ use tonic::transport::Endpoint;
 use crate::model::topology::NodeId;
 use crate::net::peers::connect::Io;
 use crate::net::peers::dial::{Dialer, Path};
+use crate::util::locks::Locked;
 
 /// Maximum idle HTTP connections per node. Proxied reads that take turns reuse this many.
 const MAX_IDLE_CONNECTIONS: usize = 128;
@@ -81,8 +82,7 @@ impl Route {
 
     /// Returns whether any connection of this route has received data within `window`.
     pub fn received_within(&self, window: Duration) -> bool {
-        let received_at = self.activity.last_received_at.lock();
-        let received_at = received_at.expect("no panic while held");
+        let received_at = self.activity.last_received_at.locked();
         received_at.is_some_and(|at| at.elapsed() < window)
     }
 
@@ -99,7 +99,7 @@ impl Route {
         dialer: &Dialer,
         path: Path,
     ) -> Result<tonic::transport::Channel, String> {
-        let mut channels = self.channels.lock().expect("no panic while held");
+        let mut channels = self.channels.locked();
         if let Some(connection) = channels.get(&channel) {
             return Ok(connection.clone());
         }
@@ -117,7 +117,7 @@ impl Route {
 
     /// Returns the connection pool for blob transfers.
     pub fn pool(&self, dialer: &Dialer, path: Path) -> Pool {
-        let mut http = self.http.lock().expect("no panic while held");
+        let mut http = self.http.locked();
         let pool = http.get_or_insert_with(|| {
             let connector = self.connector(dialer, path);
             Pool {
@@ -134,7 +134,7 @@ impl Route {
 
     /// Makes later requests use new connections, unless `pool` has been replaced already.
     pub fn discard(&self, pool: &Pool) {
-        let mut http = self.http.lock().expect("no panic while held");
+        let mut http = self.http.locked();
         http.take_if(|current| Arc::ptr_eq(&current.reads, &pool.reads));
     }
 
@@ -226,8 +226,7 @@ impl AsyncRead for RouteStream {
         ready!(self.open(cx)?.poll_read(cx, buf))?;
         if buf.filled().len() > before {
             self.reads.fetch_add(1, Ordering::Relaxed);
-            let received_at = self.activity.last_received_at.lock();
-            *received_at.expect("no panic while held") = Some(Instant::now());
+            *self.activity.last_received_at.locked() = Some(Instant::now());
         }
         Poll::Ready(Ok(()))
     }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::net::remote::error::RemoteError;
 use crate::util::backoff::Backoff;
+use crate::util::locks::Locked;
 
 /// The first backoff after a request gets no response. It doubles with each further failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
@@ -81,7 +82,7 @@ fn quota(headers: &HeaderMap) -> Option<RateLimitQuota> {
 
 impl CircuitBreaker {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     pub fn quota(&self) -> Option<RateLimitQuota> {

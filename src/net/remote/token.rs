@@ -16,6 +16,7 @@ use crate::net::remote::challenge::{Challenge, merge_scopes};
 use crate::net::remote::error::{RemoteError, error_chain};
 use crate::net::remote::redirects;
 use crate::util::expiring::make_room;
+use crate::util::locks::Locked;
 
 /// Token lifetime to assume if the token server does not state one.
 const DEFAULT_LIFETIME_SECS: u64 = 60;
@@ -110,14 +111,14 @@ fn token_request(
 impl TokenCache {
     /// Returns the cached `Authorization` header for `host` and `scope`, unless it has expired.
     pub fn cached(&self, host: &str, scope: &str) -> Option<SecretString> {
-        let tokens = self.0.lock().expect("no panic while held");
+        let tokens = self.0.locked();
         let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
         (token.expires_at > Instant::now()).then(|| token.header.clone())
     }
 
     /// Returns the challenge with which a token can be renewed, even after it has expired.
     pub fn challenge(&self, host: &str, scope: &str) -> Option<Challenge> {
-        let tokens = self.0.lock().expect("no panic while held");
+        let tokens = self.0.locked();
         let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
         Some(token.challenge.clone())
     }
@@ -211,7 +212,7 @@ impl TokenCache {
         header: SecretString,
         lifetime: Duration,
     ) -> SecretString {
-        let mut tokens = self.0.lock().expect("no panic while held");
+        let mut tokens = self.0.locked();
         let now = Instant::now();
         if make_room(&mut tokens, MAX_CACHED_TOKENS, |token| {
             token.expires_at > now
@@ -228,7 +229,7 @@ impl TokenCache {
 
     /// Forces a new login for this scope.
     pub fn invalidate(&self, host: &str, scope: &str) {
-        let mut tokens = self.0.lock().expect("no panic while held");
+        let mut tokens = self.0.locked();
         tokens.remove(&(host.to_owned(), scope.to_owned()));
     }
 }

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::net::server::min_rate;
 use crate::net::server::min_rate::MinRate;
+use crate::util::locks::Locked;
 use crate::util::tasks::Tasks;
 
 /// Size of the chunks passed to HTTP/2, which buffers a whole chunk as soon as the window has room
@@ -50,7 +51,7 @@ struct Progress {
 
 impl Delivery {
     fn update(&self, bytes: usize, awaiting_client: bool) {
-        let mut progress = self.0.lock().expect("no panic while held");
+        let mut progress = self.0.locked();
         progress.rate.transferred(bytes);
         progress.awaiting_client = awaiting_client;
     }
@@ -58,7 +59,7 @@ impl Delivery {
     /// Completes when the client falls below the minimum rate.
     async fn stalled(&self) {
         poll_fn(|cx| {
-            let mut progress = self.0.lock().expect("no panic while held");
+            let mut progress = self.0.locked();
             if progress.awaiting_client {
                 progress.rate.poll_too_slow(cx)
             } else {
@@ -161,7 +162,7 @@ impl SharedBody {
     }
 
     fn body(&self) -> MutexGuard<'_, RequestBody> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     /// Reads and discards the rest of the body, within limits. Do not call this for a client that

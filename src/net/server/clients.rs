@@ -12,6 +12,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::util::locks::Locked;
 use crate::util::per_client::network_of;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -140,7 +141,7 @@ impl Clients {
         limit: usize,
     ) -> Option<ClientPermit> {
         let key = network_of(address);
-        let mut table = self.table.lock().expect("no panic while held");
+        let mut table = self.table.locked();
         let client = table.by_address.entry(key).or_insert_with(|| Client {
             connections: 0,
             requests: Arc::new(Semaphore::new(limit)),
@@ -173,7 +174,7 @@ impl Clients {
 
 impl Drop for ClientPermit {
     fn drop(&mut self) {
-        let mut table = self.clients.table.lock().expect("no panic while held");
+        let mut table = self.clients.table.locked();
         if let Some(client) = table.by_address.get_mut(&self.key) {
             client.connections -= 1;
             if client.connections == 0 {

@@ -17,6 +17,7 @@ use crate::net::server::connection::Connection;
 use crate::net::server::frontend::Frontend;
 use crate::net::server::routes::Routes;
 use crate::net::server::serve;
+use crate::util::locks::Locked;
 use crate::util::loop_panics::LoopPanics;
 use crate::util::loops::{Loop, Source};
 use crate::util::tasks::Tasks;
@@ -187,7 +188,7 @@ impl Server {
     /// Closes the open connections once their requests have finished, but keeps accepting new ones.
     /// Returns whether any of those are open by then.
     pub(crate) async fn close_open_connections(&self) -> bool {
-        let open = || self.open.lock().expect("no panic while held");
+        let open = || self.open.locked();
         let closing = std::mem::replace(&mut *open(), Generation::new(&self.tasks));
         closing.stop.cancel();
         closing.connections.close();
@@ -262,7 +263,7 @@ impl AcceptLoop {
                 continue;
             }
             let (stop, tracked) = {
-                let open = self.open.lock().expect("no panic while held");
+                let open = self.open.locked();
                 (open.stop.clone(), open.connections.token())
             };
             let connection = Connection {

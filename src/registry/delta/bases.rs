@@ -20,6 +20,7 @@ use crate::model::topology::NodeId;
 use crate::registry::delta::codec::{SKETCH_INPUT_BYTES, Sketch};
 use crate::registry::delta::service::{Conditions, Deltas, MIN_BLOB_BYTES};
 use crate::state::View;
+use crate::util::locks::Locked;
 
 pub const MAX_CANDIDATES: usize = 24;
 /// The number of a repository's newest manifests whose blobs are considered. Those with only small
@@ -237,7 +238,7 @@ impl Deltas {
     /// Returns `None` if the blob cannot be read here.
     async fn sketch(&self, digest: &Digest) -> Option<(Base, Arc<Sketch>)> {
         let size = self.node.blobs.stat(digest).await.ok()??;
-        let cache = || self.sketches.lock().expect("no panic while held");
+        let cache = || self.sketches.locked();
         let cached = cache().get(digest).cloned();
         let sketch = match cached {
             Some(sketch) => sketch,

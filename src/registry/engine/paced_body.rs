@@ -11,6 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::blobs::ByteStream;
 use crate::registry::engine::pacer::{Flow, OpenFlow, Ticket};
+use crate::util::locks::Locked;
 
 /// The tickets of one body. Dropping this releases them, and ends the body with an error.
 #[derive(Default)]
@@ -20,7 +21,7 @@ pub(crate) struct PacedBody {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while held")
+    mutex.locked()
 }
 
 impl PacedBody {

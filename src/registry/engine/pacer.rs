@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use crate::blobs::Progress;
 use crate::model::topology::NodeId;
 use crate::net::server::Limits;
+use crate::util::locks::Locked;
 
 /// The target delay of a confirmation is this plus two round trips.
 const TARGET_QUEUE_DELAY: Duration = Duration::from_millis(200);
@@ -101,7 +102,7 @@ impl Pacers {
             link: watch::Sender::new(Link::new(self.initial_window)),
             extra_requests: self.extra_requests.clone(),
         };
-        let mut pacers = self.by_peer.lock().expect("no panic while held");
+        let mut pacers = self.by_peer.locked();
         pacers.entry(peer).or_insert_with(new).clone()
     }
 }

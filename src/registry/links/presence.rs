@@ -20,6 +20,7 @@ use anyhow::Context;
 
 use crate::consensus::Metadata;
 use crate::util::clock::Clock;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,7 +130,7 @@ impl Presence {
 
     /// Returns how much log time this node has missed since `created_ms`, during this boot.
     pub fn missed_since_ms(&self, created_ms: u64) -> io::Result<u64> {
-        let mut observed = self.observed.lock().expect("no panic while held");
+        let mut observed = self.observed.locked();
         let log_ms = self.metadata.view().log_time_ms()?;
         // Checked after the read: a node that is fresh now has applied everything up to that time.
         let is_fresh = self.metadata.is_current();
@@ -140,11 +141,7 @@ impl Presence {
     /// Returns whether this start of the node is recorded in the log, and log time has advanced
     /// recently.
     pub fn can_promise(&self) -> bool {
-        let advanced_at = self
-            .observed
-            .lock()
-            .expect("no panic while held")
-            .advanced_at;
+        let advanced_at = self.observed.locked().advanced_at;
         let stalled_for = Clock::System.now().saturating_sub(advanced_at);
         *self.metadata.boot_applied().borrow() && stalled_for < self.stall_limit
     }

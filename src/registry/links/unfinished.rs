@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::ancestors;
+use crate::util::locks::Locked;
 
 /// The maximum number of blobs, and also of active repositories. Further ones are not recorded.
 const MAX_ENTRIES: usize = 200_000;
@@ -50,7 +51,7 @@ pub(crate) struct UnfinishedPushes(Mutex<Table>);
 
 impl UnfinishedPushes {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     /// Lists a pushed blob. A blob that is pushed again counts only toward its latest repository.

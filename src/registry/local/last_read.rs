@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use crate::model::oci::Digest;
 use crate::util::clock::wall_ms;
+use crate::util::locks::Locked;
 
 /// At this size the older half is dropped. Eviction then uses the timestamps of those files.
 const MAX_ENTRIES: usize = 1 << 16;
@@ -16,7 +17,7 @@ pub(crate) struct LastRead(Mutex<HashMap<Digest, u64>>);
 
 impl LastRead {
     fn entries(&self) -> MutexGuard<'_, HashMap<Digest, u64>> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     pub fn record(&self, digest: &Digest) {

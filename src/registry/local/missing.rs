@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 
 /// Further replicas are queued by a later request, or found by the next inventory.
 const MAX_QUEUED: usize = 500;
@@ -20,7 +21,7 @@ pub(crate) struct MissingFiles {
 
 impl MissingFiles {
     fn queued(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.queued.lock().expect("no panic while held")
+        self.queued.locked()
     }
 
     pub fn add(&self, digest: &Digest) {

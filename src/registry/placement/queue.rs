@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use crate::model::oci::Digest;
+use crate::util::locks::Locked;
 
 /// Larger than the number of repairs that the leader requests at once.
 const MAX_QUEUED_REPAIRS: usize = 4096;
@@ -61,7 +62,7 @@ impl RepairQueue {
     }
 
     fn requested(&self) -> MutexGuard<'_, HashSet<Digest>> {
-        self.requested.lock().expect("no panic while held")
+        self.requested.locked()
     }
 
     /// Queues repairs until the queue is full, and returns how many of `blobs` were accepted.

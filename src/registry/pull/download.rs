@@ -16,6 +16,7 @@ use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
 use crate::registry::pull::fetcher::{BlobFetcher, Fetch};
 use crate::registry::types::Source;
+use crate::util::locks::Locked;
 
 /// The state that the requests of one fetch share.
 pub(super) struct Download {
@@ -40,7 +41,7 @@ impl Download {
     }
 
     pub fn senders(&self) -> Vec<NodeId> {
-        let senders = self.senders.lock().expect("no panic while held");
+        let senders = self.senders.locked();
         senders.iter().copied().collect()
     }
 
@@ -62,7 +63,7 @@ impl Download {
     /// Records that node `from` has responded with `bytes`, and counts them as they arrive.
     pub fn accept(&self, from: NodeId, region: RegionName, bytes: ByteStream) -> ByteStream {
         let node = &self.fetcher.node;
-        let mut senders = self.senders.lock().expect("no panic while held");
+        let mut senders = self.senders.locked();
         senders.insert(from);
         let bytes = node.count_received(bytes, &region, self.kind);
         self.source.send_replace(Some(Source::Peer(region)));

@@ -32,6 +32,7 @@ use crate::registry::types::Source;
 use crate::registry::upstream::claims::Claims;
 use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 use crate::util::rate_limit::RateLimit;
 use crate::util::telemetry::FetchResult;
 use crate::util::volume::Stalled;
@@ -342,7 +343,7 @@ pub(super) fn not_cached(digest: &Digest, origin: &Origin) -> Error {
 
 impl Fetches {
     fn running(&self) -> MutexGuard<'_, HashMap<Digest, Arc<Fetch>>> {
-        self.running.lock().expect("no panic while held")
+        self.running.locked()
     }
 
     pub(super) fn get(&self, digest: &Digest) -> Option<Arc<Fetch>> {
@@ -360,7 +361,7 @@ impl Fetches {
 
     /// Records a failed fetch. Returns whether to report it, which is once per blob and interval.
     pub(super) fn record_failure(&self, digest: &Digest) -> bool {
-        let mut failures = self.failures.lock().expect("no panic while held");
+        let mut failures = self.failures.locked();
         let reported_at = failures.get(digest);
         if reported_at.is_some_and(|at| at.elapsed() < FAILURE_REPORT_INTERVAL) {
             return false;
@@ -373,26 +374,26 @@ impl Fetches {
     }
 
     pub(super) fn mark_suspect(&self, node: NodeId, digest: &Digest) {
-        let mut suspects = self.suspects.lock().expect("no panic while held");
+        let mut suspects = self.suspects.locked();
         suspects.retain(|_, since| since.elapsed() < SUSPECT_TTL);
         suspects.insert((node, digest.clone()), Instant::now());
     }
 
     pub(super) fn clear_suspect(&self, node: NodeId, digest: &Digest) {
-        let mut suspects = self.suspects.lock().expect("no panic while held");
+        let mut suspects = self.suspects.locked();
         suspects.remove(&(node, digest.clone()));
     }
 
     /// Returns since when `node` has been suspect, or `None` if it is not.
     pub(super) fn suspected_at(&self, node: NodeId, digest: &Digest) -> Option<Instant> {
-        let suspects = self.suspects.lock().expect("no panic while held");
+        let suspects = self.suspects.locked();
         let since = suspects.get(&(node, digest.clone())).copied();
         since.filter(|since| since.elapsed() < SUSPECT_TTL)
     }
 
     /// Returns whether a node may have sent corrupt data for the blob, and has not been cleared.
     pub(super) fn has_suspect(&self, digest: &Digest) -> bool {
-        let suspects = self.suspects.lock().expect("no panic while held");
+        let suspects = self.suspects.locked();
         let mut entries = suspects.iter();
         entries.any(|((_, blob), since)| blob == digest && since.elapsed() < SUSPECT_TTL)
     }

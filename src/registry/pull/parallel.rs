@@ -24,6 +24,7 @@ use crate::registry::engine::pacer::{Flow, OpenFlow, Ticket};
 use crate::registry::engine::schedule::Schedule;
 use crate::registry::error::Error;
 use crate::registry::pull::download::Download;
+use crate::util::locks::Locked;
 
 pub(super) const MAX_CONCURRENT_HOLDERS: usize = 3;
 const MAX_URGENT_REQUESTS: usize = 8;
@@ -403,7 +404,7 @@ fn confirming(
     Box::pin(bytes.inspect(move |chunk| {
         let len = chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         let total = received.fetch_add(len, Ordering::Relaxed) + len;
-        ticket.lock().expect("no panic while held").confirm(total);
+        ticket.locked().confirm(total);
     }))
 }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::blobs::Assembly;
 use crate::model::oci::Digest;
 use crate::model::topology::NodeId;
+use crate::util::locks::Locked;
 
 const TTL: Duration = Duration::from_secs(3600);
 const MAX_FILES: usize = 64;
@@ -31,7 +32,7 @@ pub(crate) struct Partials(Mutex<VecDeque<Partial>>);
 
 impl Partials {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Partial>> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     /// Keeps the file of a failed fetch if it has some, but not all, of the blob's `size`.

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::registry::placement::queue::SizedBlob;
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::util::locks::Locked;
 use crate::util::loops::{Loop, Source};
 use crate::util::telemetry::FetchResult;
 
@@ -100,7 +101,7 @@ impl Prefetcher {
         if self.queue.is_closed() || self.queue.capacity() == 0 {
             return;
         }
-        let mut recent = self.recent.lock().expect("no panic while held");
+        let mut recent = self.recent.locked();
         let queued_at = recent.get(manifest);
         if queued_at.is_some_and(|at| at.elapsed() < RECHECK_INTERVAL) {
             return;
@@ -117,7 +118,7 @@ impl Prefetcher {
     /// Returns the unread blobs, after dropping those that have been read since the last call.
     fn unread(&self) -> MutexGuard<'_, Unread> {
         let last_read = &self.fetcher.local.last_read;
-        let mut unread = self.unread.lock().expect("no panic while held");
+        let mut unread = self.unread.locked();
         unread
             .0
             .retain(|(blob, _)| last_read.get(&blob.0).is_none());

@@ -12,6 +12,7 @@ use crate::model::pulls::{NodePulls, PullQuery, Tally};
 use crate::model::topology::Role;
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::record_table::{Buffer, RecordTable, TABLES, key};
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,7 +46,7 @@ impl PullRecords {
     }
 
     fn buffer(&self) -> MutexGuard<'_, [Buffer; 2]> {
-        self.buffer.lock().expect("no panic while held")
+        self.buffer.locked()
     }
 
     /// Adds to the row of a repository, digest, account and subject.

@@ -34,6 +34,7 @@ use crate::state::machine::version::VERSION_WITH_PULL_COVERAGE;
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 use crate::util::last_used::LastUsed;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
 
@@ -100,7 +101,7 @@ fn new_pull(
 impl PullJournal {
     /// Buffers a pull without any I/O.
     fn record(&self, image: &PulledImage, at_ms: u64) {
-        let mut buffer = self.buffer.lock().expect("no panic while held");
+        let mut buffer = self.buffer.locked();
         if let Some(last_ms) = buffer.get_mut(image) {
             *last_ms = at_ms.max(*last_ms);
         } else {
@@ -111,8 +112,8 @@ impl PullJournal {
 
     /// Moves buffered pulls to `local` and returns whether it wrote. On failure they stay buffered.
     fn flush(&self, view: &View, local: &Tree) -> io::Result<bool> {
-        let _writer = self.writer.lock().expect("no panic while held");
-        let pulls = std::mem::take(&mut *self.buffer.lock().expect("no panic while held"));
+        let _writer = self.writer.locked();
+        let pulls = std::mem::take(&mut *self.buffer.locked());
         let write = || {
             let mut batch = Batch::default();
             for (image, at_ms) in &pulls {
@@ -134,7 +135,7 @@ impl PullJournal {
 
     /// Removes the pulls that the cluster has `recorded` and returns the batch that follows them.
     fn advance(&self, local: &Tree, recorded: &[pb::Pull]) -> io::Result<Vec<pb::Pull>> {
-        let _writer = self.writer.lock().expect("no panic while held");
+        let _writer = self.writer.locked();
         let mut batch = Batch::default();
         for pull in recorded {
             if stored_at_ms(local, pull)? == pull.at_ms {

@@ -18,6 +18,7 @@ use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
 use crate::registry::local::node::LocalNode;
 use crate::util::expiring::make_room;
+use crate::util::locks::Locked;
 
 const TTL: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ impl EarlyReceipts {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("no panic while held")
+        self.table.locked()
     }
 
     /// Returns the working peers that have a replica of the blob, nearest first.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::blobs::{Assembly, Upload};
 use crate::registry::error::Error;
 use crate::registry::push::transfer::MAX_OUTAGE;
+use crate::util::locks::Locked;
 
 /// A transfer that receives no data for this long is dropped.
 const IDLE_TIMEOUT: Duration = MAX_OUTAGE;
@@ -67,7 +68,7 @@ impl Drop for DataRequest<'_> {
 
 impl IncomingReplicas {
     fn replicas(&self) -> MutexGuard<'_, HashMap<String, IncomingReplica>> {
-        self.replicas.lock().expect("no panic while held")
+        self.replicas.locked()
     }
 
     /// Registers a data request. An unknown `id` starts a new replica only if `may_create` is set.

@@ -18,6 +18,7 @@ use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::engine::pacer::{Pacer, Pacers};
 use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
+use crate::util::locks::Locked;
 
 /// Backpressure never slows a client below this rate, in bytes per second.
 const MIN_CLIENT_RATE: u64 = 64 << 10;
@@ -62,7 +63,7 @@ impl Transfers {
     /// Waits for a permit to send a blob to node `to`.
     pub(super) async fn acquire_permit(&self, to: NodeId) -> Option<OwnedSemaphorePermit> {
         let semaphore = {
-            let mut map = self.permits.lock().expect("no panic while held");
+            let mut map = self.permits.locked();
             let new = || Arc::new(Semaphore::new(MAX_TRANSFERS_PER_NODE));
             map.entry(to).or_insert_with(new).clone()
         };
@@ -70,7 +71,7 @@ impl Transfers {
     }
 
     pub(super) fn add(&self, digest: &Digest, transfers: Vec<TransferWatch>) {
-        let mut map = self.by_digest.lock().expect("no panic while held");
+        let mut map = self.by_digest.locked();
         map.entry(digest.clone()).or_default().extend(transfers);
     }
 
@@ -78,7 +79,7 @@ impl Transfers {
     pub fn sweep(&self) {
         let is_recent = |at: Instant| at.elapsed() < RECEIPT_RETENTION;
         let is_kept = |watch: &TransferWatch| watch.borrow().finished_at.is_none_or(is_recent);
-        let mut map = self.by_digest.lock().expect("no panic while held");
+        let mut map = self.by_digest.locked();
         map.retain(|_, transfers| {
             transfers.retain(is_kept);
             !transfers.is_empty()
@@ -88,7 +89,7 @@ impl Transfers {
     /// Removes and returns the receipts of finished transfers. Each is returned only once, so that
     /// a receipt that the state machine rejects is requested again.
     pub fn take_receipts(&self, digest: &Digest) -> Vec<Receipt> {
-        let mut map = self.by_digest.lock().expect("no panic while held");
+        let mut map = self.by_digest.locked();
         let Some(transfers) = map.get_mut(digest) else {
             return Vec::new();
         };
@@ -104,7 +105,7 @@ impl Transfers {
 
     /// Returns the running transfers of a blob.
     pub(super) fn in_flight(&self, digest: &Digest) -> Vec<TransferWatch> {
-        let map = self.by_digest.lock().expect("no panic while held");
+        let map = self.by_digest.locked();
         let transfers = map.get(digest).into_iter().flatten();
         let in_flight = transfers.filter(|watch| !is_finished(watch));
         in_flight.cloned().collect()

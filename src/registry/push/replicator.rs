@@ -35,6 +35,7 @@ use crate::registry::push::outgoing::{
 use crate::registry::push::transfer::TransferWatch;
 use crate::registry::push::transfer::{LinkedBlob, Transfer};
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 
 /// The delay between attempts to find a receiver for a blob that this node does not store.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -98,7 +99,7 @@ impl Replicator {
         let needed = self.node.view().ack_needed(&upload.repository)?;
         let wanted = needed.saturating_sub(usize::from(stores_locally));
         if upload.transfers.is_empty() {
-            upload.tried.lock().expect("no panic while held").clear();
+            upload.tried.locked().clear();
         }
         while upload.transfers.len() < wanted {
             let (transfer, watch) = watch::channel(Transfer::begin(None));

@@ -31,6 +31,7 @@ use crate::state::machine::version::{
     VERSION_WITH_EARLY_RECEIPT_REQUESTS, VERSION_WITH_RANGE_TRANSFERS,
 };
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 use crate::util::telemetry::CopyResult;
 
 /// A receiver that confirms no pending data for this long has stalled.
@@ -93,12 +94,7 @@ impl Replicator {
             let best = self.prefer_bases(&upload.repository, &nodes, head).await?;
             let (_, region) = untried.swap_remove(nodes.iter().position(|node| *node == best)?);
             // Another transfer of the upload may have taken the region in the meantime.
-            if upload
-                .tried
-                .lock()
-                .expect("no panic while held")
-                .insert(region)
-            {
+            if upload.tried.locked().insert(region) {
                 return Some(best);
             }
         }
@@ -108,7 +104,7 @@ impl Replicator {
         let eligible = self.node.eligible_nodes(&upload.repository);
         let eligible = eligible.unwrap_or_default();
         let receivers = self.receivers(&upload.repository, &eligible).into_iter();
-        let tried = upload.tried.lock().expect("no panic while held");
+        let tried = upload.tried.locked();
         let untried = receivers.filter(|(_, region)| !tried.contains(*region));
         untried
             .map(|(node, region)| (node, region.clone()))

@@ -17,6 +17,7 @@ use crate::db::kv::{Batch, Tree};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1::ScrubFinding;
 use crate::registry::scrub::status::Status;
+use crate::util::locks::Locked;
 
 const PREFIX: &[u8] = b"scrub/found/";
 /// A node that lost its whole disk exceeds this limit. Its losses are still reported and repaired.
@@ -72,7 +73,7 @@ impl Findings {
     }
 
     pub fn open(&self) -> MutexGuard<'_, BTreeMap<Digest, OpenFinding>> {
-        self.open.lock().expect("no panic while held")
+        self.open.locked()
     }
 
     /// Adds a finding in memory. Returns `false` if the blob already has one or the set is full.

@@ -23,6 +23,7 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::scrub::state::ScrubState;
+use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +93,7 @@ impl StorageBackend {
 
     fn active_store_status(&self) -> MutexGuard<'_, Option<StoreStatus>> {
         let status = &self.active_store_status;
-        status.lock().expect("no panic while held")
+        status.locked()
     }
 
     /// Keeps the metrics and, on a standby, the active node's report current.

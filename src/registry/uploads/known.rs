@@ -21,6 +21,7 @@ use crate::model::access::{Principal, Rights};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
+use crate::util::locks::Locked;
 
 /// Sending a smaller blob takes no longer than recognizing it.
 const MIN_BYTES: u64 = 256 << 10;
@@ -72,7 +73,7 @@ impl KnownLayers {
     }
 
     fn recent_misses(&self, repository: &RepositoryName) -> Vec<Digest> {
-        let misses = self.misses.lock().expect("no panic while held");
+        let misses = self.misses.locked();
         let recent = misses
             .iter()
             .rev()
@@ -86,7 +87,7 @@ impl KnownLayers {
     /// Records that a client has not found a blob in `repository`, and will probably upload it.
     pub fn expect_upload(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
         if self.node.view().blob_size(digest)? >= Some(MIN_BYTES) {
-            let mut misses = self.misses.lock().expect("no panic while held");
+            let mut misses = self.misses.locked();
             if misses.len() == MAX_MISSES {
                 misses.pop_front();
             }

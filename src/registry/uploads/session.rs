@@ -15,6 +15,7 @@ use crate::model::space::UploadOwner;
 use crate::registry::error::Error;
 use crate::registry::push::outgoing::UploadTransfers;
 use crate::registry::uploads::known::KnownLayer;
+use crate::util::locks::Locked;
 
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -135,21 +136,18 @@ impl Session {
     }
 
     pub(super) fn touch(&self) {
-        *self.last_used.lock().expect("no panic while held") = Instant::now();
+        *self.last_used.locked() = Instant::now();
     }
 
     /// Returns whether a request is running, or the next one is likely to arrive at any moment.
     pub(super) fn is_active(&self) -> bool {
-        let last_used = *self.last_used.lock().expect("no panic while held");
+        let last_used = *self.last_used.locked();
         // A request that holds or awaits the lock has a reference to it.
         Arc::strong_count(&self.state) > 1 || last_used.elapsed() < NEXT_REQUEST_WITHIN
     }
 
     pub(super) fn idle_time(&self) -> Duration {
-        self.last_used
-            .lock()
-            .expect("no panic while held")
-            .elapsed()
+        self.last_used.locked().elapsed()
     }
 
     pub(super) fn is_expired(&self) -> bool {

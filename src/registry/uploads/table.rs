@@ -29,6 +29,7 @@ use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::uploads::session::{Completed, OpenUpload, Session, SessionLookup, State};
 use crate::util::clock::wall_ms;
+use crate::util::locks::Locked;
 
 pub(crate) const MAX_SESSIONS: usize = 2000;
 pub(super) const MAX_SESSIONS_PER_CLIENT: usize = 1000;
@@ -175,12 +176,12 @@ impl Sessions {
 
     /// Returns the number of open sessions.
     pub fn count(&self) -> usize {
-        self.table.lock().expect("no panic while held").live.len()
+        self.table.locked().live.len()
     }
 
     /// Returns every unfinished upload.
     pub(super) fn all(&self) -> Vec<Arc<Session>> {
-        let table = self.table.lock().expect("no panic while held");
+        let table = self.table.locked();
         table
             .live
             .values()
@@ -202,17 +203,14 @@ impl Sessions {
             State::Ended,
         );
         session.owner = upload_owner(repository, principal);
-        let (session, mut table) = (
-            Arc::new(session),
-            self.table.lock().expect("no panic while held"),
-        );
+        let (session, mut table) = (Arc::new(session), self.table.locked());
         table.single.retain(|it| it.strong_count() > 0);
         table.single.push(Arc::downgrade(&session));
         session
     }
 
     pub fn any_is_active(&self) -> bool {
-        let table = self.table.lock().expect("no panic while held");
+        let table = self.table.locked();
         table.live.values().any(|session| session.is_active())
     }
 
@@ -221,7 +219,7 @@ impl Sessions {
         client: Option<IpAddr>,
         principal: &Principal,
     ) -> Result<(), Error> {
-        let table = self.table.lock().expect("no panic while held");
+        let table = self.table.locked();
         table.check_capacity(client, limited_account(principal))
     }
 
@@ -250,7 +248,7 @@ impl Sessions {
         session.account = limited_account(principal).map(str::to_owned);
         let session = Arc::new(session);
         let mut batch = {
-            let mut table = self.table.lock().expect("no panic while held");
+            let mut table = self.table.locked();
             table.check_capacity(client, limited_account(principal))?;
             table.live.insert(id.clone(), session.clone());
             std::mem::take(&mut table.pending_deletes)
@@ -259,7 +257,7 @@ impl Sessions {
         batch.put(record_key(&id), encoded);
         batch.put(owner_key(&id), owner.into_bytes());
         if let Err(error) = self.tree.apply(batch) {
-            let mut table = self.table.lock().expect("no panic while held");
+            let mut table = self.table.locked();
             table.live.remove(&id);
             return Err(error.into());
         }
@@ -293,7 +291,7 @@ impl Sessions {
         let expected = self.sign(repository, principal, random);
         constant_time::verify_slices_are_equal(expected.as_bytes(), signature.as_bytes())
             .map_err(|_| Error::UploadUnknown)?;
-        let table = self.table.lock().expect("no panic while held");
+        let table = self.table.locked();
         if let Some(session) = table.live.get(id) {
             session.touch();
             return Ok(SessionLookup::Live(session.clone()));
@@ -307,7 +305,7 @@ impl Sessions {
     /// Removes a session, and remembers its result if it completed. Otherwise, deletes its file.
     /// The caller must hold the session's lock.
     pub fn end(&self, session: &Session, done: Option<Completed>) -> io::Result<()> {
-        let mut table = self.table.lock().expect("no panic while held");
+        let mut table = self.table.locked();
         table.live.remove(&session.id);
         if let Some(done) = done {
             if table.completed.len() >= MAX_COMPLETED {
@@ -329,7 +327,7 @@ impl Sessions {
     /// Ends the expired sessions and deletes their files.
     pub fn sweep(&self) -> io::Result<()> {
         let expired: Vec<_> = {
-            let table = self.table.lock().expect("no panic while held");
+            let table = self.table.locked();
             let expired = table.live.values().filter(|session| session.is_expired());
             expired.cloned().collect()
         };

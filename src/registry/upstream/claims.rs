@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::model::proto::peer::v1::ClaimRequest;
 use crate::model::topology::NodeId;
 use crate::registry::local::node::LocalNode;
+use crate::util::locks::Locked;
 
 const MAX_CLAIMS: usize = 20_000;
 const MAX_CLAIM_TTL: Duration = Duration::from_secs(3600);
@@ -29,7 +30,7 @@ impl ClaimTable {
     /// Returns the current holder of a claim. If there is none, or the requester reports that the
     /// holder failed, grants the claim to `to`.
     pub fn grant(&self, to: NodeId, claim: &ClaimRequest) -> NodeId {
-        let mut claims = self.0.lock().expect("no panic while held");
+        let mut claims = self.0.locked();
         let now = Instant::now();
         if let Some((node, expires_at)) = claims.get(&claim.what)
             && *expires_at > now

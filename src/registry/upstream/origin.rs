@@ -12,6 +12,7 @@ use crate::model::upstream::{EcrApi, Upstream};
 use crate::net::remote::{Ecr, FetchedManifest, Login, Remote, RemoteError};
 use crate::registry::error::Error;
 use crate::registry::local::node::metered;
+use crate::util::locks::Locked;
 use crate::util::telemetry::Metrics;
 
 /// One client per upstream, with the settings that it was built from.
@@ -53,7 +54,7 @@ impl Remotes {
         let mut settings = upstream.settings.clone();
         // `allowances` holds each region's remaining rate limit, which does not affect the client.
         settings.allowances.clear();
-        let mut remotes = self.0.lock().expect("no panic while held");
+        let mut remotes = self.0.locked();
         if let Some((built_from, remote)) = remotes.get(&upstream.name)
             && *built_from == settings
         {

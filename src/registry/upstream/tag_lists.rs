@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::net::remote::RemoteError;
+use crate::util::locks::Locked;
 
 const MAX_LISTS: usize = 1000;
 const MAX_TAGS: usize = 500_000;
@@ -43,13 +44,13 @@ pub(super) struct TagLists {
 
 impl TagLists {
     pub fn get(&self, key: &str) -> Option<Arc<TagList>> {
-        let lists = self.lists.lock().expect("no panic while held");
+        let lists = self.lists.locked();
         lists.get(key).cloned()
     }
 
     /// Stores a list, evicting the oldest ones to make room.
     pub fn insert(&self, key: String, list: Arc<TagList>) {
-        let mut lists = self.lists.lock().expect("no panic while held");
+        let mut lists = self.lists.locked();
         lists.remove(&key);
         let mut tags: usize = lists
             .values()
@@ -74,7 +75,7 @@ impl TagLists {
         key: &str,
         start: impl FnOnce(watch::Sender<Listing>),
     ) -> Option<watch::Receiver<Listing>> {
-        let mut running = self.running.lock().expect("no panic while held");
+        let mut running = self.running.locked();
         running.retain(|_, listing| listing.has_changed().is_ok() && listing.borrow().is_none());
         if !running.contains_key(key) && running.len() < MAX_RUNNING {
             let (sender, listing) = watch::channel(None);

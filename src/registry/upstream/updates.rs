@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::registry::error::Error;
 use crate::state::query::StoredManifest;
+use crate::util::locks::Locked;
 
 /// How long a result, such as "not found", is reused.
 const RESULT_TTL: Duration = Duration::from_secs(10);
@@ -52,7 +53,7 @@ impl Updates {
     /// Joins the running update for `key`, or registers a new one. For a new one it also returns
     /// the sender, and the caller must run the update.
     pub fn begin(&self, key: &str) -> (watch::Receiver<Progress>, Option<watch::Sender<Progress>>) {
-        let mut running = self.running.lock().expect("no panic while held");
+        let mut running = self.running.locked();
         // An update whose task has ended will never report a result.
         if let Some(receiver) = running.get(key)
             && receiver.has_changed().is_ok()
@@ -65,13 +66,13 @@ impl Updates {
     }
 
     pub fn end(&self, key: &str) {
-        let mut running = self.running.lock().expect("no panic while held");
+        let mut running = self.running.locked();
         running.remove(key);
     }
 
     /// Remembers a result for `RESULT_TTL`. `error` is `None` for a success.
     pub fn remember_result(&self, key: &str, error: Option<Arc<Error>>) {
-        let mut results = self.results.lock().expect("no panic while held");
+        let mut results = self.results.locked();
         if results.len() >= MAX_RESULTS {
             results.retain(|_, (ended_at, _)| ended_at.elapsed() < RESULT_TTL);
         }
@@ -82,7 +83,7 @@ impl Updates {
 
     /// Returns the result for `key` if it is recent: `Some(None)` for a success.
     pub fn recent_result(&self, key: &str) -> Option<Option<Arc<Error>>> {
-        let results = self.results.lock().expect("no panic while held");
+        let results = self.results.locked();
         let (ended_at, error) = results.get(key)?;
         (ended_at.elapsed() < RESULT_TTL).then(|| error.clone())
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::model::proto::peer::v1::JobStatus;
+use crate::util::locks::Locked;
 
 const MAX_ERROR_CHARS: usize = 2000;
 
@@ -28,13 +29,13 @@ impl JobRecords {
             max_run_time,
             running_since: None,
         })));
-        let mut jobs = self.0.lock().expect("no panic while held");
+        let mut jobs = self.0.locked();
         jobs.push(recorder.clone());
         recorder
     }
 
     pub fn statuses(&self) -> Vec<JobStatus> {
-        let jobs = self.0.lock().expect("no panic while held");
+        let jobs = self.0.locked();
         jobs.iter().map(JobRecorder::status).collect()
     }
 }
@@ -53,7 +54,7 @@ pub(crate) struct JobRecorder(Arc<Mutex<Record>>);
 
 impl JobRecorder {
     fn record(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().expect("no panic while held")
+        self.0.locked()
     }
 
     /// Marks the job as active. A job that then never starts becomes stalled.

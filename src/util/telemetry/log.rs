@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::util::locks::Locked;
+
 /// The size of a node's Raft log, and the age of its snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogStatus {
@@ -54,11 +56,11 @@ impl LogMetrics {
             .set(status.bytes_since_snapshot.cast_signed());
         let age = status.snapshot_age_seconds.unwrap_or(uptime_seconds);
         self.snapshot_age_seconds.set(age.cast_signed());
-        *self.latest.lock().expect("no panic while held") = Some(status);
+        *self.latest.locked() = Some(status);
     }
 
     /// Returns the values that were last set.
     pub fn status(&self) -> Option<LogStatus> {
-        *self.latest.lock().expect("no panic while held")
+        *self.latest.locked()
     }
 }

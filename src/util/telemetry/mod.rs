@@ -31,6 +31,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::model::topology::RegionName;
+use crate::util::locks::Locked;
 use crate::util::log_writer;
 use crate::util::loop_panics::LoopPanics;
 use crate::util::terminal::escape_json;
@@ -234,7 +235,7 @@ impl RegionCounters {
             kind: kind.to_owned(),
         };
         let counter = family.get_or_create(&labels).clone();
-        let mut counters = self.0.lock().expect("no panic while held");
+        let mut counters = self.0.locked();
         counters.insert(labels, counter.clone());
         counter
     }
@@ -242,7 +243,7 @@ impl RegionCounters {
     /// Returns the sum over all kinds for each pair of source and target region.
     fn totals(&self) -> BTreeMap<(String, String), u64> {
         let mut totals = BTreeMap::new();
-        for (labels, counter) in &*self.0.lock().expect("no panic while held") {
+        for (labels, counter) in &*self.0.locked() {
             let regions = (labels.from.clone(), labels.to.clone());
             *totals.entry(regions).or_default() += counter.get();
         }

@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::model::proto::peer::v1::ScannerStatus;
+use crate::util::locks::Locked;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Labels {
@@ -45,12 +46,12 @@ impl ScannerMetrics {
     }
 
     pub fn statuses(&self) -> Vec<ScannerStatus> {
-        self.statuses.lock().expect("no panic while held").clone()
+        self.statuses.locked().clone()
     }
 
     /// Replaces the statuses of all scanners.
     pub fn set(&self, new: Vec<ScannerStatus>) {
-        let mut statuses = self.statuses.lock().expect("no panic while held");
+        let mut statuses = self.statuses.locked();
         let families = [&self.up, &self.queued, &self.failed];
         for old in statuses.drain(..) {
             if !new.iter().any(|status| status.name == old.name) {

@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::model::proto::peer::v1::{StoreOperationStatus, StoreStatus};
+use crate::util::locks::Locked;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Operation {
@@ -85,7 +86,7 @@ impl StoreMetrics {
             self.last_error.get_or_create(&labels).set(seconds);
             current.push(labels);
         }
-        let mut previous = self.last_error_labels.lock().expect("no panic while held");
+        let mut previous = self.last_error_labels.locked();
         for stale in previous.iter().filter(|labels| !current.contains(labels)) {
             self.last_error.remove(stale);
         }

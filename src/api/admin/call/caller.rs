@@ -31,6 +31,7 @@ use crate::state::machine::version::sets_networks;
 use crate::state::query::accounts::Account;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 
 const BASIC_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"registry\"");
 
@@ -300,14 +301,14 @@ impl Caller {
             needed,
             self.now_ms(),
         )? {
-            *self.permitted_by.lock().expect("no panic while held") = Some(name);
+            *self.permitted_by.locked() = Some(name);
         }
         Ok(())
     }
 
     /// Returns the name under which the caller's changes are recorded.
     pub(crate) fn actor(&self) -> String {
-        let name = self.permitted_by.lock().expect("no panic while held");
+        let name = self.permitted_by.locked();
         name.as_ref()
             .map_or(self.principal.as_str(), AccountName::as_str)
             .to_owned()

@@ -12,6 +12,7 @@ use crate::db::kv::layered::block::{Location, pair_offsets, take_pair};
 use crate::db::kv::layered::cache::{Block, BlockCache};
 use crate::db::kv::layered::sidecar::{Checked, IndexedFile};
 use crate::db::kv::scan::{Change, KeyRange, Scan, successor};
+use crate::util::locks::Locked;
 
 /// The base layer of a tree.
 pub struct Base {
@@ -25,7 +26,7 @@ pub struct Base {
 
 impl Base {
     fn cache(&self) -> MutexGuard<'_, BlockCache> {
-        self.cache.lock().expect("no panic while held")
+        self.cache.locked()
     }
 
     fn report_corruption<T>(&self, result: io::Result<T>) -> io::Result<T> {

@@ -19,6 +19,7 @@ use crate::db::kv::layered::block::{Location, first_block, push_pair, take_pair}
 use crate::db::kv::layered::parity;
 use crate::db::kv::layered::parity::{GROUP_BYTES, RECORD_BYTES, STRIPE_BYTES};
 use crate::util::disk_reads;
+use crate::util::locks::Locked;
 
 const MAGIC: &[u8; 8] = b"RSINDX01";
 const FOOTER_BYTES: usize = 24;
@@ -248,7 +249,7 @@ impl IndexedFile {
             let group = self.read_group(number)?;
             let group = group.ok_or_else(|| self.beyond_repair(number))?;
             if !group.restored.is_empty() {
-                *self.corrupt_group.lock().expect("no panic while held") = Some(number);
+                *self.corrupt_group.locked() = Some(number);
             }
             let bytes = &group.bytes[(position % GROUP_BYTES as u64) as usize..];
             let bytes = &bytes[..bytes.len().min((end - position) as usize)];
@@ -281,10 +282,7 @@ impl IndexedFile {
 
     /// Returns the group in which a read has found corruption since the last call.
     pub(super) fn take_corrupt_group(&self) -> Option<u64> {
-        self.corrupt_group
-            .lock()
-            .expect("no panic while held")
-            .take()
+        self.corrupt_group.locked().take()
     }
 
     /// Verifies a group, and repairs it on disk if necessary. Fails with `InvalidData` if it is

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::util::disk_io::Waiters;
 use crate::util::disk_reads;
+use crate::util::locks::{Locked, unpoisoned};
 
 /// A flush that is overdue by this long fails the reads that find no free slot to wait in.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +38,7 @@ pub struct ReadGate {
 
 impl ReadGate {
     pub fn set_flush_overdue(&self, is_overdue: bool) {
-        let mut deadline = self.deadline.lock().expect("no panic while held");
+        let mut deadline = self.deadline.locked();
         *deadline = is_overdue.then(|| Instant::now() + CROWDED_TIMEOUT);
         self.is_flush_overdue.store(is_overdue, Ordering::Relaxed);
         self.flushed.notify_all();
@@ -77,7 +78,7 @@ impl ReadGate {
 
     /// Blocks until the overdue flush ends or its deadline passes, and returns whether it ended.
     fn wait_for_flush(&self) -> bool {
-        let deadline = self.deadline.lock().expect("no panic while held");
+        let deadline = self.deadline.locked();
         let Some(until) = *deadline else {
             return true;
         };
@@ -86,7 +87,7 @@ impl ReadGate {
         let waited = self
             .flushed
             .wait_timeout_while(deadline, timeout, is_running);
-        !waited.expect("no panic while held").1.timed_out()
+        !unpoisoned(waited).1.timed_out()
     }
 }
 

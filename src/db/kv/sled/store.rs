@@ -16,6 +16,7 @@ use crate::db::kv::sled::preallocate::Preallocator;
 use crate::db::kv::sled::read_gate::ReadGate;
 use crate::db::kv::sled::tree::{FirstCorruption, Tree, from_sled};
 use crate::util::durability;
+use crate::util::locks::Locked;
 use crate::util::shared::{Shared, share};
 use crate::util::tasks::blocking;
 
@@ -85,7 +86,7 @@ impl Store {
         // The panic hook is global. Without this lock, concurrent calls could leave the silent hook
         // installed.
         static PANIC_HOOK_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
-        let guard = PANIC_HOOK_LOCK.lock().expect("no panic while held");
+        let guard = PANIC_HOOK_LOCK.locked();
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(|_| {}));
         let opened = panic::catch_unwind(AssertUnwindSafe(|| config.open()));
