@@ -151,10 +151,16 @@ fn is_read_by_containerd(root: &Path) -> bool {
 pub fn warnings(root: &Path) -> Vec<String> {
     let (mut warnings, name) = (Vec::new(), root.display());
     if !is_read_by_containerd(root) {
-        warnings.push(format!("no config.toml beside {name} sets config_path to it, so the files may have no effect; check `containerd config dump`"));
+        warnings.push(format!(
+            "no config.toml beside {name} sets config_path to it, so the files may have no \
+             effect; check `containerd config dump`"
+        ));
     }
     if root.join("_default").join(HOSTS_FILE).exists() {
-        warnings.push(format!("{name}/_default/{HOSTS_FILE}, such as a peer mirror's, no longer applies to these hosts"));
+        warnings.push(format!(
+            "{name}/_default/{HOSTS_FILE}, such as a peer mirror's, no longer applies to these \
+             hosts"
+        ));
     }
     warnings
 }

@@ -97,8 +97,9 @@ impl Login {
         let proxies = self.inner.trusted_proxies.get()?.intersection(rule);
         (!proxies.is_empty()).then(|| {
             format!(
-                "the rule contains trusted proxies ({}): clients with these addresses match no rule, and can \
-                 claim any other address; list only proxies in registry.trusted_proxies",
+                "the rule contains trusted proxies ({}): clients with these addresses match no \
+                 rule, and can claim any other address; list only proxies in \
+                 registry.trusted_proxies",
                 proxies.rule()
             )
         })

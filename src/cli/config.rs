@@ -117,7 +117,9 @@ fn certificate_problems(config: &Config) -> Vec<String> {
                 && cert_region != node_region
             {
                 notes.push(format!(
-                    "peer.cert was issued for region {cert_region}, but this node is in region {node_region}; issue a new certificate with `roadstead certs issue --region {node_region}`"
+                    "peer.cert was issued for region {cert_region}, but this node is in region \
+                     {node_region}; issue a new certificate with \
+                     `roadstead certs issue --region {node_region}`"
                 ));
             }
         }

@@ -41,7 +41,10 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     match command {
         Command::Status => format.show(&client.get("/api/v1/secrets").await?, render),
         Command::Encrypt { .. } => format.show(&encrypt(&client).await?, |secrets| {
-            render(secrets) + "\nEarlier backups, and stores that `roadstead recover` has saved, are unchanged: they contain the secrets in\nplain text, or need their earlier key. Take a new backup now, and keep the key file apart from it.\n"
+            render(secrets)
+                + "\nEarlier backups, and stores that `roadstead recover` has saved, are \
+                   unchanged: they contain the secrets in\nplain text, or need their earlier key. \
+                   Take a new backup now, and keep the key file apart from it.\n"
         }),
     }
 }
@@ -80,9 +83,14 @@ async fn encrypt(client: &Client) -> Result<Secrets, Failure> {
 
 fn render(secrets: &Secrets) -> String {
     let mut text = match &secrets.key {
-        None => "the secrets are not encrypted; set secrets.key_file on every node, then run `roadstead secrets encrypt`\n".to_owned(),
+        None => "the secrets are not encrypted; set secrets.key_file on every node, then run \
+                 `roadstead secrets encrypt`\n"
+            .to_owned(),
         Some(key) if secrets.is_finished => format!("the secrets are encrypted with key {key}\n"),
-        Some(key) => format!("the secrets are encrypted with key {key}, but earlier copies may remain; run `roadstead secrets encrypt`\n"),
+        Some(key) => format!(
+            "the secrets are encrypted with key {key}, but earlier copies may remain; run \
+             `roadstead secrets encrypt`\n"
+        ),
     };
     if secrets.key.is_some() {
         text += &format!("needed keys: {}\n", secrets.needed_keys.join(", "));

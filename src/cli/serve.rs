@@ -123,7 +123,8 @@ pub fn run(args: Args) -> Result<(), Failure> {
     result.map_err(|error| {
         let message = error_chain(&error);
         if let Some(error) = error.key_error() {
-            let next_step = "set secrets.key_file to a file with the cluster's keys; if they are lost, see \"Lost key\" in docs/operate/secrets.md";
+            let next_step = "set secrets.key_file to a file with the cluster's keys; if they are \
+                             lost, see \"Lost key\" in docs/operate/secrets.md";
             Failure::refused(error.to_string(), next_step)
         } else if error.is_refusal() {
             Failure::refused(message, error.next_step_for(&config))

@@ -139,7 +139,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let added: Webhook = client.send(Method::PUT, &path, &request).await?;
             format.show(&added, |added| {
                 format!(
-                    "{} will receive events starting at event {}; check deliveries: roadstead webhook list\nsend a test event: roadstead webhook test {name}\n{undo}",
+                    "{} will receive events starting at event {}; check deliveries: roadstead \
+                     webhook list\nsend a test event: roadstead webhook test {name}\n{undo}",
                     added.url, added.next_event
                 )
             })

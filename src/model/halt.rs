@@ -61,7 +61,11 @@ impl Halt {
                     log.first - 1
                 ));
             }
-            lines.push("a survivor has applied that entry; to keep its changes, declare the halted regions lost instead".to_owned());
+            lines.push(
+                "a survivor has applied that entry; to keep its changes, declare the halted \
+                 regions lost instead"
+                    .to_owned(),
+            );
         }
         lines
     }

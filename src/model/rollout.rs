@@ -93,7 +93,10 @@ impl Rollout {
         } = self;
         (self.phase == Phase::Failed && !self.regressions.is_empty()).then(|| {
             let reasons = self.regressions.join("; ");
-            format!("the rollout of {region}@{revision} failed: {reasons}; correct or revert that change")
+            format!(
+                "the rollout of {region}@{revision} failed: {reasons}; correct or revert that \
+                 change"
+            )
         })
     }
 }

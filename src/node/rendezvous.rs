@@ -143,7 +143,8 @@ pub(super) fn start_watching_list(extended: &Extended, metadata: &Metadata, task
         let region = metadata.identity().region();
         let missing = Vec::from_iter(missing).join(", ");
         let warning = format!(
-            "in {region}, cluster.regions lacks regions of the cluster ({missing}); add them, or that node may create a second cluster if it loses its data while they are down"
+            "in {region}, cluster.regions lacks regions of the cluster ({missing}); add them, or \
+             that node may create a second cluster if it loses its data while they are down"
         );
         metadata
             .peers()

@@ -38,10 +38,13 @@ async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()
     let decisions = metadata.identity().decisions().clone();
     if decisions != *saved {
         metadata.save_decisions(&decisions).await?;
-        let warning = decisions.yielded_to.as_ref().map(|newer| format!(
-            "this lineage was abandoned for lineage {:.8}; disable its nodes, or stop them and choose it again with `roadstead recover reinstate {:.8}`",
-            newer.lineage, own.lineage
-        ));
+        let warning = decisions.yielded_to.as_ref().map(|newer| {
+            format!(
+                "this lineage was abandoned for lineage {:.8}; disable its nodes, or stop them \
+                 and choose it again with `roadstead recover reinstate {:.8}`",
+                newer.lineage, own.lineage
+            )
+        });
         metadata.peers().set_notice("lineage", warning);
         *saved = decisions;
     }

@@ -124,7 +124,8 @@ impl Source {
             Some(layouts) => Ok(Source::with_location(location, Kind::Layouts(layouts))),
             None => Err(TransferError::File(
                 path.display().to_string(),
-                "no images found; expected a registry's docker/registry/v2 directory or an OCI layout"
+                "no images found; expected a registry's docker/registry/v2 directory or an OCI \
+                 layout"
                     .to_owned(),
             )),
         }

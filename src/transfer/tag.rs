@@ -242,7 +242,10 @@ impl<'a> TagSync<'a> {
                     .tag()
                     .is_some_and(|tag| subject_of_tag(tag.as_str()).is_some());
                 self.record_difference(match is_attachment && self.options.overwrite {
-                    true => "each side has signatures that the other lacks; delete the tag at the target, transfer it, then sign again",
+                    true => {
+                        "each side has signatures that the other lacks; delete the tag at the \
+                         target, transfer it, then sign again"
+                    }
                     false => "changed at the target",
                 });
             }

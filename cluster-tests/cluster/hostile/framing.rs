@@ -150,23 +150,77 @@ async fn unusual_requests_get_one_response_each() {
     };
     let head = |fields: &str| format!("GET /v2/ HTTP/1.1\r\nHost: x\r\n{fields}\r\n");
     for (case, request, expected) in [
-        ("three in a row", head("").repeat(3), &[200, 200, 200, 200][..]),
-        ("one after empty lines", format!("\r\n\r\n{}", head("")), &[200, 200]),
-        ("a body where none is looked for", "GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello".into(), &[200, 200]),
-        ("a body that looks like a request", format!("GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{SMUGGLED}", SMUGGLED.len()), &[200, 200]),
-        ("chunks with extensions and trailers", "POST /v2/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5;a=b\r\nhello\r\n0\r\nA: b\r\n\r\n".into(), &[405, 200]),
-        ("the name of a proxy's target", "GET http://elsewhere/v2/ HTTP/1.1\r\nHost: x\r\n\r\n".into(), &[200, 200]),
-        ("the server as a whole", "OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n".into(), &[404, 200]),
-        ("a tunnel", "CONNECT elsewhere:443 HTTP/1.1\r\nHost: x\r\n\r\n".into(), &[404, 200]),
-        ("an upgrade", head("Connection: Upgrade\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"), &[200, 200]),
+        (
+            "three in a row",
+            head("").repeat(3),
+            &[200, 200, 200, 200][..],
+        ),
+        (
+            "one after empty lines",
+            format!("\r\n\r\n{}", head("")),
+            &[200, 200],
+        ),
+        (
+            "a body where none is looked for",
+            "GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello".into(),
+            &[200, 200],
+        ),
+        (
+            "a body that looks like a request",
+            format!(
+                "GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{SMUGGLED}",
+                SMUGGLED.len()
+            ),
+            &[200, 200],
+        ),
+        (
+            "chunks with extensions and trailers",
+            "POST /v2/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: \
+             chunked\r\n\r\n5;a=b\r\nhello\r\n0\r\nA: b\r\n\r\n"
+                .into(),
+            &[405, 200],
+        ),
+        (
+            "the name of a proxy's target",
+            "GET http://elsewhere/v2/ HTTP/1.1\r\nHost: x\r\n\r\n".into(),
+            &[200, 200],
+        ),
+        (
+            "the server as a whole",
+            "OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n".into(),
+            &[404, 200],
+        ),
+        (
+            "a tunnel",
+            "CONNECT elsewhere:443 HTTP/1.1\r\nHost: x\r\n\r\n".into(),
+            &[404, 200],
+        ),
+        (
+            "an upgrade",
+            head("Connection: Upgrade\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"),
+            &[200, 200],
+        ),
         ("a long path", long(9 << 10), &[414, 200]),
         ("a path that is no name", long(4 << 10), &[404, 200]),
         ("many fields", head(&many(90)), &[200, 200]),
-        ("large fields", head(&format!("A: {}\r\n", "b".repeat(30 << 10))), &[200, 200]),
-        ("fields that are too large", head(&format!("A: {}\r\n", "b".repeat(40 << 10))), &[431, 200]),
+        (
+            "large fields",
+            head(&format!("A: {}\r\n", "b".repeat(30 << 10))),
+            &[200, 200],
+        ),
+        (
+            "fields that are too large",
+            head(&format!("A: {}\r\n", "b".repeat(40 << 10))),
+            &[431, 200],
+        ),
     ] {
         let responses = send_raw(&address, format!("{request}{last}").as_bytes(), case).await;
-        assert_eq!(statuses(&responses), expected, "{case}: {}", responses.escape_ascii());
+        assert_eq!(
+            statuses(&responses),
+            expected,
+            "{case}: {}",
+            responses.escape_ascii()
+        );
     }
     for (case, request, expected) in [
         ("too many fields", head(&many(200)), 431),

@@ -114,7 +114,16 @@ async fn a_restore_uses_the_configuration_and_notices_the_old_cluster() {
             "[raft]",
             &format!("join_secret_file = {:?}\n[raft]", new.path("secret")),
         );
-    new.write("config", &format!("{config}\n[node]\nregion = 'r0'\ndata_dir = {:?}\n[peer]\nlisten = '{}'\n[blobs]\nstore = {:?}", new.path("r0"), new.ports[0].peer, new.path("volume")));
+    new.write(
+        "config",
+        &format!(
+            "{config}\n[node]\nregion = 'r0'\ndata_dir = {:?}\n[peer]\nlisten = \
+             '{}'\n[blobs]\nstore = {:?}",
+            new.path("r0"),
+            new.ports[0].peer,
+            new.path("volume")
+        ),
+    );
     std::fs::create_dir(new.path("volume")).unwrap();
     offline(&format!(
         "backup restore {backup} --config {}",

@@ -64,7 +64,10 @@ pub fn routes() -> Vec<Route> {
             .summary("Preview garbage collection without the grace and link periods")
             .response::<GarbagePlan>(),
         Route::post(NOW_PATH, run_now, Access::GlobalAdmin("gc-run-now"))
-            .summary("Start one pass without the grace and link periods; running backups and unfinished pushes may fail")
+            .summary(
+                "Start one pass without the grace and link periods; running backups and \
+                 unfinished pushes may fail",
+            )
             .response::<GarbageRuns>(),
         Route::put(PAUSE_PATH, pause, Access::GlobalAdmin("gc-pause"))
             .summary("Pause garbage collection in all regions")

@@ -136,11 +136,15 @@ async fn create(
             "signing keys"
         };
         created.warnings.push(format!(
-            "anyone who can read {store} gets the cluster's {exposed} and password hashes; restrict access to the bucket"
+            "anyone who can read {store} gets the cluster's {exposed} and password hashes; \
+             restrict access to the bucket"
         ));
     }
     if draft.lacks_only_lost {
-        created.warnings.push(format!("the missing blobs are lost: no region has them; if `roadstead risk` lists incomplete images, {LOSS_REMEDY}"));
+        created.warnings.push(format!(
+            "the missing blobs are lost: no region has them; if `roadstead risk` lists incomplete \
+             images, {LOSS_REMEDY}"
+        ));
     }
     let result = match created.manifest.missing.len() {
         missing if missing == 0 || draft.lacks_only_lost => {
@@ -206,17 +210,23 @@ async fn prune(
     let pruned = writer.prune(keep, &created.manifest.lineage).await;
     created.pruned = pruned.map_err(|error| {
         Failure::other(
-            format!("the backup succeeded, but pruning failed: {}", output::error_chain(&error)),
-            "fix the cause, or delete the directory of an unreadable generation; the next backup with `--keep` prunes again",
+            format!(
+                "the backup succeeded, but pruning failed: {}",
+                output::error_chain(&error)
+            ),
+            "fix the cause, or delete the directory of an unreadable generation; the next backup \
+             with `--keep` prunes again",
         )
     })?;
     match created.pruned.as_ref().map(|pruned| pruned.other_lineages) {
         Some(0) => {}
         Some(count) => created.warnings.push(format!(
-            "`--keep` does not prune the {count} generation(s) of other lineages; delete their directories when you no longer need them"
+            "`--keep` does not prune the {count} generation(s) of other lineages; delete their \
+             directories when you no longer need them"
         )),
         None => created.warnings.push(
-            "pruning was skipped, because another backup is running or was killed in the last 5 minutes"
+            "pruning was skipped, because another backup is running or was killed in the last 5 \
+             minutes"
                 .to_owned(),
         ),
     }

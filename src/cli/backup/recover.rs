@@ -214,8 +214,9 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             let manifest = Box::pin(recover::export(&data_dir, &out));
             format.show(&with_data_dir(&data_dir, manifest).await?, |manifest| {
                 format!(
-                    "backup at log index {} written to {} (contains cluster secrets)\nblobs    {} ({})\nmissing  {}\n\
-                     next: export other nodes here if blobs are missing, then run `roadstead backup restore` with a new address\n",
+                    "backup at log index {} written to {} (contains cluster secrets)\nblobs    {} \
+                     ({})\nmissing  {}\nnext: export other nodes here if blobs are missing, then \
+                     run `roadstead backup restore` with a new address\n",
                     manifest.index,
                     out.display(),
                     manifest.blobs.blobs,
@@ -247,10 +248,21 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
         recover::recover_alone(data_dir, &args.lost, &mut confirm),
     )
     .await?;
-    format.show(&AppliedReport { applied, role: Role::Voter }, |report| format!(
-        "{} is recovered\nto undo this: roadstead recover reinstate {old_lineage:.8} --data-dir {}\nnext: start the node as before, then new nodes for the lost regions\ngarbage collection is paused until you run `roadstead gc resume`\n",
-        report.applied.region, quoted(data_dir)
-    ))
+    format.show(
+        &AppliedReport {
+            applied,
+            role: Role::Voter,
+        },
+        |report| {
+            format!(
+                "{} is recovered\nto undo this: roadstead recover reinstate {old_lineage:.8} \
+                 --data-dir {}\nnext: start the node as before, then new nodes for the lost \
+                 regions\ngarbage collection is paused until you run `roadstead gc resume`\n",
+                report.applied.region,
+                quoted(data_dir)
+            )
+        },
+    )
 }
 
 /// Returns the data directory if it exists, so that a mistyped path does not create a new one.

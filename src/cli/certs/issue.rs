@@ -53,8 +53,9 @@ pub fn init_ca(out: &Path, format: Format) -> Result<(), Failure> {
     let report = serde_json::json!({"ca": cert, "key": key});
     format.show(&report, |_| {
         format!(
-            "{cert}  copy this file to every node\n{key}  store this file securely and not on any node: anyone who has it can join the cluster\n\n\
-             next: roadstead certs issue --ca {} --region REGION --out DIR\n",
+            "{cert}  copy this file to every node\n{key}  store this file securely and not on any \
+             node: anyone who has it can join the cluster\n\nnext: roadstead certs issue --ca {} \
+             --region REGION --out DIR\n",
             out.display()
         )
     })
@@ -117,7 +118,8 @@ pub fn issue(
     let report = serde_json::json!({"ca": ca, "cert": cert, "key": key});
     format.show(&report, |_| {
         format!(
-            "issued a certificate for {}, valid until {}; add this to the node's configuration:\n\n[peer]\nca = {ca:?}\ncert = {cert:?}\nkey = {key:?}\n",
+            "issued a certificate for {}, valid until {}; add this to the node's \
+             configuration:\n\n[peer]\nca = {ca:?}\ncert = {cert:?}\nkey = {key:?}\n",
             names.region,
             format_date(SystemTime::now() + lifetime)
         )

@@ -401,7 +401,8 @@ impl BufferedResponse {
                     "{} returned a response that this version of roadstead cannot parse",
                     self.server
                 ),
-                "check that `--server` points to a Roadstead registry, and compare `roadstead version` on the client and the server",
+                "check that `--server` points to a Roadstead registry, and compare \
+                 `roadstead version` on the client and the server",
             )
         })
     }
@@ -444,7 +445,9 @@ fn status_failure(server: &str, status: StatusCode, body: &[u8]) -> Failure {
         ),
         Err(_) if TRANSIENT_STATUSES.contains(&status) => failure(
             format!("{server} returned {status}"),
-            "the region behind this address may be down; try again, or pass another region's address with `--server`".to_owned(),
+            "the region behind this address may be down; try again, or pass another region's \
+             address with `--server`"
+                .to_owned(),
         ),
         Err(_) => failure(
             format!("{server} returned {status}"),

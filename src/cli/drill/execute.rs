@@ -643,7 +643,8 @@ impl Drill<'_> {
         let result: Result<Drills, Failure> = self.client.call(Method::DELETE, &self.path).await;
         result.map(drop).map_err(|_| {
             Failure::unhealed(
-                "failed to stop the drill cleanly; the region returns to service automatically within ten seconds",
+                "failed to stop the drill cleanly; the region returns to service automatically \
+                 within ten seconds",
                 "check `roadstead status`, then run `roadstead drill abort`",
             )
         })

@@ -138,9 +138,11 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
         match refusal {
             _ if has_deleted => {}
             Some(failure) => {
-                return Err(failure.with_next_step(
-                    format!("{} incomplete image(s) remain, and `--dry-run` says why; lift their protection, and run this command again", current.len()),
-                ));
+                return Err(failure.with_next_step(format!(
+                    "{} incomplete image(s) remain, and `--dry-run` says why; lift their \
+                     protection, and run this command again",
+                    current.len()
+                )));
             }
             None if current.is_empty() => {
                 return show(

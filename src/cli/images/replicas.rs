@@ -140,10 +140,17 @@ impl ReplicationWait<'_> {
                 progress.finish();
                 let details = missing.iter().map(|region| {
                     if has_stale_tag(&response) {
-                        return format!("the state of {} is unknown, because the server has no contact with the leader and the tag may have moved", region.name);
+                        return format!(
+                            "the state of {} is unknown, because the server has no contact with \
+                             the leader and the tag may have moved",
+                            region.name
+                        );
                     }
                     if region.unconfirmed {
-                        return format!("{} is down or has not finished its blob inventory", region.name);
+                        return format!(
+                            "{} is down or has not finished its blob inventory",
+                            region.name
+                        );
                     }
                     if region.blobs_total == 0 {
                         return format!("{} has none of the index's platforms", region.name);

@@ -129,7 +129,11 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 .call(Method::DELETE, &path)
                 .await?;
             format.show(&change, |change| {
-                format!("{name}: removed; {} reference(s) are no longer protected, and automatic deletions resume in an hour\n", change.removed)
+                format!(
+                    "{name}: removed; {} reference(s) are no longer protected, and automatic \
+                     deletions resume in an hour\n",
+                    change.removed
+                )
             })
         }
     }
@@ -140,7 +144,10 @@ fn read_listing(path: &Path) -> Result<Listing, Failure> {
     listing_file::read(std::io::BufReader::new(text)).map_err(|reason| {
         Failure::refused(
             format!("cannot report {}: {reason}", path.display()),
-            format!("{UNCHANGED}; pass the output of `kubectl get … -o json`, or one image reference per line"),
+            format!(
+                "{UNCHANGED}; pass the output of `kubectl get … -o json`, or one image reference \
+                 per line"
+            ),
         )
     })
 }

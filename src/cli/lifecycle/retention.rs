@@ -96,7 +96,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Translate { file } => {
             let text = input::read_file(&file)?;
             let response = translate(&text).map_err(|reason| {
-                let next_step = "pass a Harbor retention policy, an ECR lifecycle policy, a GitLab cleanup policy or a zot configuration, as JSON";
+                let next_step = "pass a Harbor retention policy, an ECR lifecycle policy, a \
+                                 GitLab cleanup policy or a zot configuration, as JSON";
                 Failure::refused(format!("{}: {reason}", file.display()), next_step)
             })?;
             format.show(&response, render_translation)

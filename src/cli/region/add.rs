@@ -212,7 +212,10 @@ pub async fn cancel(
             "not blocked, because it is a member or the cluster version is below 14".to_owned()
         };
         let tokens = canceled.revoked.tokens;
-        format!("Join tokens revoked for {region}: {tokens}\nFor certificates from your own CA, {region} is {name}.\n")
+        format!(
+            "Join tokens revoked for {region}: {tokens}\nFor certificates from your own CA, \
+             {region} is {name}.\n"
+        )
     })
 }
 

@@ -152,13 +152,14 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     }
     Err(failure.with_next_step(if is_requested.get() {
         format!(
-            "the removal may have started, and then finishes by itself and cannot be canceled; check with `roadstead region list` \
-             against another region, and if {region} is only draining, run this command again or `roadstead region resume {region}`"
+            "the removal may have started, and then finishes by itself and cannot be canceled; \
+             check with `roadstead region list` against another region, and if {region} is only \
+             draining, run this command again or `roadstead region resume {region}`"
         )
     } else {
         format!(
-            "{region} is still a member, and a drain that has started continues; run this command again to finish the removal, or undo it with \
-             `roadstead region resume {region}`"
+            "{region} is still a member, and a drain that has started continues; run this command \
+             again to finish the removal, or undo it with `roadstead region resume {region}`"
         )
     }))
 }
@@ -365,8 +366,8 @@ fn show_result(
     format.show(&result, |_| {
         if removed {
             format!(
-                "\n{region} was removed. Its node shuts down automatically and cannot be restarted. \
-                 To reuse the name: `roadstead region add {region} --role ROLE`\n"
+                "\n{region} was removed. Its node shuts down automatically and cannot be \
+                 restarted. To reuse the name: `roadstead region add {region} --role ROLE`\n"
             )
         } else {
             "\nnothing was changed\n".to_owned()

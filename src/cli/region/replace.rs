@@ -94,7 +94,10 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
             Some(command) => format!("the join token in this command:\n\n{}", command.join(" ")),
             None => "its usual configuration; a node that is already waiting joins now".to_owned(),
         };
-        format!("{region} can join again\nnext: within 24 hours, start its new node without the old metadata, and with {how}\n")
+        format!(
+            "{region} can join again\nnext: within 24 hours, start its new node without the old \
+             metadata, and with {how}\n"
+        )
     })
 }
 

@@ -142,7 +142,10 @@ pub fn render(report: &Report) -> String {
         text.push('\n');
     }
     if *repositories == 0 {
-        text.push_str("no repositories were found: check the filters and credentials; a registry lists only the repositories that you can access\n");
+        text.push_str(
+            "no repositories were found: check the filters and credentials; a registry lists only \
+             the repositories that you can access\n",
+        );
     } else if *images == 0 {
         text.push_str("no image was selected: check the filters\n");
     }
@@ -161,8 +164,12 @@ pub fn render(report: &Report) -> String {
         text.push_str("… use `-o json` to list more\n");
     }
     if report.conflicts > 0 {
-        text.push_str(&format!("\nConflicts: {}. These tags may have been moved at the target since the last sync, so they were kept.\n\
-             Sync in the other direction, or replace them with `--overwrite --only REPOSITORY:TAG`.\n", report.conflicts));
+        text.push_str(&format!(
+            "\nConflicts: {}. These tags may have been moved at the target since the last sync, \
+             so they were kept.\nSync in the other direction, or replace them with \
+             `--overwrite --only REPOSITORY:TAG`.\n",
+            report.conflicts
+        ));
     }
     text
 }

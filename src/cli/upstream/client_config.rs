@@ -120,7 +120,8 @@ impl MirrorClient {
                 );
                 for server in servers {
                     text.push_str(&format!(
-                        "\n[host.\"{server}/v2{prefix_path}\"]\n  capabilities = [\"pull\", \"resolve\"]\n  override_path = true\n"
+                        "\n[host.\"{server}/v2{prefix_path}\"]\n  capabilities = [\"pull\", \
+                         \"resolve\"]\n  override_path = true\n"
                     ));
                 }
                 text

@@ -210,8 +210,12 @@ async fn find_upstream(client: &Client, image: &str) -> Result<(Upstream, String
         Some((upstream, name))
     });
     let (upstream, name) = candidates.next().ok_or_else(|| {
-        let next_step = "include the upstream's prefix, for example hub/library/nginx:1.29; list the prefixes with `roadstead upstream list`";
-        Failure::refused(format!("{image} does not belong to any upstream"), next_step)
+        let next_step = "include the upstream's prefix, for example hub/library/nginx:1.29; list \
+                         the prefixes with `roadstead upstream list`";
+        Failure::refused(
+            format!("{image} does not belong to any upstream"),
+            next_step,
+        )
     })?;
     // On Docker Hub, `nginx` is short for `library/nginx`.
     let is_short = upstream.registry == "docker.io" && !name.contains('/');
@@ -277,17 +281,22 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         }
         Command::List => {
             let upstreams: UpstreamList = client.get("/api/v1/upstreams").await?;
-            format.show(&upstreams, |upstreams| match upstreams.upstreams.as_slice() {
-                [] => "no upstreams are configured; to add one: roadstead upstream add hub docker.io\n"
-                    .to_owned(),
-                upstreams => render(upstreams),
+            format.show(&upstreams, |upstreams| {
+                match upstreams.upstreams.as_slice() {
+                    [] => "no upstreams are configured; to add one: roadstead upstream add hub \
+                           docker.io\n"
+                        .to_owned(),
+                    upstreams => render(upstreams),
+                }
             })
         }
         Command::Remove { name } => {
             let removed: UpstreamRemoved = client.call(Method::DELETE, &path(&name)?).await?;
             format.show(&removed, |removed| {
                 format!(
-                    "Removed upstream {}. Its cached images stay, but incomplete ones can no longer be completed.\n", removed.name
+                    "Removed upstream {}. Its cached images stay, but incomplete ones can no \
+                     longer be completed.\n",
+                    removed.name
                 )
             })
         }

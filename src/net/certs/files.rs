@@ -180,7 +180,10 @@ pub(super) fn watch(
         }
         last_error.0.locked().clone_from(&error);
         if let Some(error) = error {
-            bail!("failed to reload the certificate files; still using the previous certificate: {error}");
+            bail!(
+                "failed to reload the certificate files; still using the previous certificate: \
+                 {error}"
+            );
         }
         Ok(())
     });

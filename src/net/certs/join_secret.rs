@@ -37,7 +37,8 @@ fn derive(path: &Path, region: &RegionName) -> Result<Material, Box<dyn Error>> 
     let secret = content.trim_ascii();
     if secret.len() < MIN_SECRET_CHARS || !secret.iter().all(u8::is_ascii_graphic) {
         return Err(format!(
-            "it must be one line of at least {MIN_SECRET_CHARS} random ASCII characters; generate one with `openssl rand -hex 32`"
+            "it must be one line of at least {MIN_SECRET_CHARS} random ASCII characters; generate \
+             one with `openssl rand -hex 32`"
         )
         .into());
     }

@@ -98,10 +98,13 @@ impl Keys {
     /// Fails unless this choice fits a backup that needs the key `needed`.
     fn check(&self, needed: Option<&str>) -> Result<(), Error> {
         match (self, needed) {
-            (Keys::Available(keyring), Some(id)) => keyring.require(id).map_err(|error| Error::Refused {
-                why: format!("cannot restore this backup: {error}"),
-                next: "pass the file with that key as `--key-file`; only if the key is lost, pass `--without-key`, which restores everything except the secrets",
-            }),
+            (Keys::Available(keyring), Some(id)) => {
+                keyring.require(id).map_err(|error| Error::Refused {
+                    why: format!("cannot restore this backup: {error}"),
+                    next: "pass the file with that key as `--key-file`; only if the key is lost, \
+                           pass `--without-key`, which restores everything except the secrets",
+                })
+            }
             (Keys::Lost, None) => Err(Error::Refused {
                 why: "this backup is not encrypted, so it needs no key".to_owned(),
                 next: "omit `--without-key`",

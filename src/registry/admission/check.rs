@@ -166,7 +166,10 @@ impl Repository {
                     && caller.may_push
                     && caller.client != Client::Other
                 {
-                    reason.push_str(". If a build must read it, an administrator can list the account in the `scanners` policy");
+                    reason.push_str(
+                        ". If a build must read it, an administrator can list the account in the \
+                         `scanners` policy",
+                    );
                 }
                 // A scanner reads every image after each database update, which would flood the
                 // log.

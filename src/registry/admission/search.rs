@@ -224,7 +224,8 @@ impl Repository {
         let Ok(result) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
             return Err(self.unverifiable(
                 image,
-                "timed out reading them; check `roadstead status` for unreachable regions, and try again",
+                "timed out reading them; check `roadstead status` for unreachable regions, and \
+                 try again",
             ));
         };
         let approval = result?.map(Arc::new);
@@ -296,7 +297,10 @@ impl Repository {
             .map(fetch)
             .buffer_unordered(MAX_CONCURRENT_FETCHES);
         let mut failure = (subjects.len() > MAX_ANCESTORS).then(|| {
-            format!("{MAX_ANCESTORS} or more indexes contain it; sign the image itself, or delete unused indexes")
+            format!(
+                "{MAX_ANCESTORS} or more indexes contain it; sign the image itself, or delete \
+                 unused indexes"
+            )
         });
         while let Some(result) = results.next().await {
             match result {

@@ -221,7 +221,10 @@ impl GarbageCollector {
         let remaining_ms = until.saturating_sub(view.log_time_ms()?);
         Ok((remaining_ms > 0).then(|| {
             let seconds = remaining_ms.div_ceil(1000);
-            format!("the node started recently and keeps all blobs for another {seconds} s; try again then")
+            format!(
+                "the node started recently and keeps all blobs for another {seconds} s; try again \
+                 then"
+            )
         }))
     }
 

@@ -61,9 +61,13 @@ impl LocalNode {
         // In this order, because the mark moves from the file to the state.
         let is_foreign = may_block(|| foreign::is_marked(self.blobs.root()))?
             || self.view().has_foreign_blobs(store)?;
-        Ok(is_foreign.then(|| format!(
-        "region {region} has adopted the blobs of another cluster, and deletes no blob; to get their images back, see `roadstead backup restore`; to delete them, run `roadstead region reclaim-blobs {region} --delete-adopted`"
-    )))
+        Ok(is_foreign.then(|| {
+            format!(
+                "region {region} has adopted the blobs of another cluster, and deletes no blob; \
+                 to get their images back, see `roadstead backup restore`; to delete them, run \
+                 `roadstead region reclaim-blobs {region} --delete-adopted`"
+            )
+        }))
     }
 
     /// Like [`Self::wait_for_boot`], for a background loop that starts after the boot.

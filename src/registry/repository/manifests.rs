@@ -476,11 +476,14 @@ impl Repository {
             Platforms::All
         };
         let fetch = cache.fetch_for_push(&origin, &digest, manifest, platforms);
-        tokio::time::timeout_at(budget.deadline(), fetch).await.unwrap_or_else(|_| {
-            Err(Error::Unavailable(format!(
-                "parts of this image are still being fetched from {} and replicated; push again in a moment",
-                origin.upstream.settings.host
-            )))
-        })
+        tokio::time::timeout_at(budget.deadline(), fetch)
+            .await
+            .unwrap_or_else(|_| {
+                Err(Error::Unavailable(format!(
+                    "parts of this image are still being fetched from {} and replicated; push \
+                     again in a moment",
+                    origin.upstream.settings.host
+                )))
+            })
     }
 }

@@ -157,14 +157,26 @@ impl Registry {
             Ordering::Relaxed,
         );
         let low = low_percent(total, free + cached.bytes).filter(|_| is_low);
-        node.peers.set_notice("space", low.map(|percent| {
-            format!("only {percent} % of the blob volume of region {region} is left for pushes; expand it, or see what uses it with `roadstead gc plan`")
-        }));
+        node.peers.set_notice(
+            "space",
+            low.map(|percent| {
+                format!(
+                    "only {percent} % of the blob volume of region {region} is left for pushes; \
+                     expand it, or see what uses it with `roadstead gc plan`"
+                )
+            }),
+        );
 
         let is_crowded = self.inner.uploads.sessions.count() > WARNING_SESSIONS;
-        node.peers.set_notice("uploads", is_crowded.then(|| {
-            format!("region {region} is close to its limit of {MAX_SESSIONS} open uploads; find their accounts with `roadstead gc plan`")
-        }));
+        node.peers.set_notice(
+            "uploads",
+            is_crowded.then(|| {
+                format!(
+                    "region {region} is close to its limit of {MAX_SESSIONS} open uploads; find \
+                     their accounts with `roadstead gc plan`"
+                )
+            }),
+        );
 
         let paths =
             [self.blob_volume(), node.metadata.metadata_volume()].map(|it| it.path().to_owned());
@@ -175,9 +187,17 @@ impl Registry {
                 .min())
         })
         .await?;
-        node.peers.set_notice("inodes", inodes.filter(|percent| *percent < WARNING_PERCENT).map(|percent| {
-            format!("only {percent} % of the inodes of a volume of region {region} are free; {ADVICE}")
-        }));
+        node.peers.set_notice(
+            "inodes",
+            inodes
+                .filter(|percent| *percent < WARNING_PERCENT)
+                .map(|percent| {
+                    format!(
+                        "only {percent} % of the inodes of a volume of region {region} are free; \
+                         {ADVICE}"
+                    )
+                }),
+        );
         Ok(())
     }
 }

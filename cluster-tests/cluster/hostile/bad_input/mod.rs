@@ -94,12 +94,14 @@ async fn survives_malformed_http() {
     let cluster = Cluster::start_with(1, &[]).await;
     let client = cluster.client(0);
     for raw in [
-        &b"GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n"[..],
+        &b"GET /v2/ HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: \
+           chunked\r\n\r\n0\r\n\r\n"[..],
         b"GET /v2/\xff\xfe HTTP/1.1\r\nHost: x\r\n\r\n",
         b"NONSENSE\r\n\r\n",
         b"GET /v2/ HTTP/9.9\r\nHost: x\r\n\r\n",
         b"PUT /v2/bad/app/manifests/v1 HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\ntruncated",
-        b"POST /v2/bad/app/blobs/uploads/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n",
+        b"POST /v2/bad/app/blobs/uploads/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: \
+          chunked\r\n\r\nzz\r\n",
         b"GET /v2/../../etc/passwd HTTP/1.1\r\nHost: x\r\n\r\n",
     ] {
         let mut stream = TcpStream::connect(cluster.registry(0)).await.unwrap();
@@ -107,9 +109,19 @@ async fn survives_malformed_http() {
         stream.shutdown().await.unwrap();
         let mut response = Vec::new();
         let read = stream.read_to_end(&mut response);
-        let _ = tokio::time::timeout(Duration::from_secs(15), read).await.expect("an end");
-        let first = String::from_utf8_lossy(&response).lines().next().unwrap_or_default().to_owned();
-        assert!(!first.contains(" 5"), "{first} for {}", String::from_utf8_lossy(raw));
+        let _ = tokio::time::timeout(Duration::from_secs(15), read)
+            .await
+            .expect("an end");
+        let first = String::from_utf8_lossy(&response)
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        assert!(
+            !first.contains(" 5"),
+            "{first} for {}",
+            String::from_utf8_lossy(raw)
+        );
     }
     // An interrupted upload must not leave a blob behind.
     let path = start_upload(&client).await;

@@ -367,18 +367,27 @@ impl Caller {
         Ok(is_locked_out.then(|| pb::Refused {
             reason: pb::Reason::Invalid.into(),
             message: format!(
-                "the change would lock out the last administrator who can log in from {}; include that \
-                 address, or run the command from the new network or with `--data-dir`",
-                client.map_or("behind a proxy that forwards no address".to_owned(), |client| client.to_string())
+                "the change would lock out the last administrator who can log in from {}; include \
+                 that address, or run the command from the new network or with `--data-dir`",
+                client.map_or(
+                    "behind a proxy that forwards no address".to_owned(),
+                    |client| client.to_string()
+                )
             ),
         }))
     }
 
     /// Warns about the proxies that a network rule contains.
     pub fn proxy_warnings(&self, rule: &Networks) -> Vec<String> {
-        let untrusted = self.untrusted_proxy.filter(|proxy| rule.contains(*proxy)).map(|proxy| {
-            format!("the rule contains {proxy}, a proxy that is not in registry.trusted_proxies, so all of its clients match")
-        });
+        let untrusted = self
+            .untrusted_proxy
+            .filter(|proxy| rule.contains(*proxy))
+            .map(|proxy| {
+                format!(
+                    "the rule contains {proxy}, a proxy that is not in registry.trusted_proxies, \
+                     so all of its clients match"
+                )
+            });
         self.api
             .login
             .proxy_warning(rule)

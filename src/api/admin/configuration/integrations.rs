@@ -118,7 +118,11 @@ impl Kind for DeclaredUpstream {
         let needs_login =
             self.needs_login || self.cache_running && (self.ecr || !self.user.is_empty());
         if needs_login && !self.needs_login {
-            object.warnings.push("the upstream has credentials and caches running images, so cache misses require a login".to_owned());
+            object.warnings.push(
+                "the upstream has credentials and caches running images, so cache misses require \
+                 a login"
+                    .to_owned(),
+            );
         }
         let (mut url, host) = address("registry", &self.registry)?;
         if let Some(custom) = &self.address {

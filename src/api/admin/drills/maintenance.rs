@@ -138,7 +138,10 @@ fn effects_of_stop(inputs: &StatusInputs, region: &str) -> Vec<String> {
         .without(&outage.nodes)
         .unserved_blobs(&inputs.placements);
     let pulls = (blobs > 0).then(|| {
-        format!("while {region} is stopped, {blobs} blob(s) have no replica; see `roadstead risk --lose {region}`")
+        format!(
+            "while {region} is stopped, {blobs} blob(s) have no replica; see \
+             `roadstead risk --lose {region}`"
+        )
     });
     let pushes = inputs.pushes_stopped_by(&inputs.evaluate().regions, &[outage]);
     let pushes =

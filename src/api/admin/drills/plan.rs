@@ -356,7 +356,8 @@ async fn node_checks(
                 None => format!("{name} did not respond"),
                 Some(0) => format!("set `[drills] enabled = true` in the configuration of {name}"),
                 Some(max) => format!(
-                    "the limit is {max} s; raise `[drills] max_seconds` in the configuration of {name}"
+                    "the limit is {max} s; raise `[drills] max_seconds` in the configuration of \
+                     {name}"
                 ),
             },
         ));

@@ -23,8 +23,14 @@ pub(crate) fn preview(view: &View, digest: &Digest, deadline: Instant) -> io::Re
     };
     if view.manifest_record(digest)?.is_none() {
         preview.notes.push(match view.blob_size(digest)? {
-            Some(_) => format!("this is the digest of a layer or an image ID, which a block does not cover; find the images with `roadstead image find --layer {digest}`"),
-            None => "no stored manifest has this digest or image ID; a block covers only a manifest digest, and if it is an index, its platforms are covered only once it is pushed or requested".to_owned(),
+            Some(_) => format!(
+                "this is the digest of a layer or an image ID, which a block does not cover; find \
+                 the images with `roadstead image find --layer {digest}`"
+            ),
+            None => "no stored manifest has this digest or image ID; a block covers only a \
+                     manifest digest, and if it is an index, its platforms are covered only once \
+                     it is pushed or requested"
+                .to_owned(),
         });
     }
     let parts = view.block_parts(digest)?;

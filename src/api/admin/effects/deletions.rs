@@ -60,7 +60,11 @@ pub(super) async fn preview(
     if change.after.frozen_by(prefix.as_str())?.is_some()
         || change.after.frozen_prefixes()?.iter().any(is_below)
     {
-        warnings.push("frozen images are not counted here, but the rule deletes them once their freeze is lifted".to_owned());
+        warnings.push(
+            "frozen images are not counted here, but the rule deletes them once their freeze is \
+             lifted"
+                .to_owned(),
+        );
     }
     if new.bin_days.value == 0 {
         warnings.push("bin=none: images that this rule deletes cannot be undeleted".to_owned());
@@ -71,8 +75,8 @@ pub(super) async fn preview(
         coverage = api.metadata.collect_pulls().await;
         if coverage.is_none() {
             warnings.push(
-                "pulled= currently keeps every matching tag, because a node has not reported its pulls \
-                 or the upgrade is not finalized; more tags may be deleted later"
+                "pulled= currently keeps every matching tag, because a node has not reported its \
+                 pulls or the upgrade is not finalized; more tags may be deleted later"
                     .to_owned(),
             );
         }
@@ -156,8 +160,11 @@ impl<'a> IdleRules<'a> {
     fn warnings(self) -> Vec<String> {
         let unranked = self.unranked;
         let unmatched = self.unmatched.into_iter().map(|rule| {
-        format!("the rule {rule:?} matches no existing tag; rules are tag globs, and keep=all turns retention off")
-    });
+            format!(
+                "the rule {rule:?} matches no existing tag; rules are tag globs, and keep=all \
+                 turns retention off"
+            )
+        });
         let unranked = (!unranked.is_empty()).then(|| {
         format!(
             "a highest= rule finds no version in {}, so it keeps all tags that it matches there",
@@ -233,18 +240,34 @@ pub(super) fn evictions(old: &Upstream, new: Option<&Upstream>) -> Vec<String> {
         )
     }));
     if pins.is_none() {
-        warnings.push(format!("this upstream no longer serves {}, or completes the images that are partly cached there", if old.prefix.is_empty() { "its repositories" } else { &old.prefix }));
+        warnings.push(format!(
+            "this upstream no longer serves {}, or completes the images that are partly cached \
+             there",
+            if old.prefix.is_empty() {
+                "its repositories"
+            } else {
+                &old.prefix
+            }
+        ));
     }
     let Some((old, new)) = new.map(|new| (&old.settings, &new.settings)) else {
         return warnings;
     };
     if !old.user.is_empty() && new.user.is_empty() {
-        warnings.push("the credentials are removed, so the upstream's private images can no longer be fetched".to_owned());
+        warnings.push(
+            "the credentials are removed, so the upstream's private images can no longer be \
+             fetched"
+                .to_owned(),
+        );
     }
     // 0 stands for no limit.
     let is_lower = |old: u64, new: u64| new != 0 && (old == 0 || new < old);
     if is_lower(old.most_bytes, new.most_bytes) || is_lower(old.keep_ms, new.keep_ms) {
-        warnings.push("the lower limit evicts cached images without the recycle bin; pin those that the upstream may delete".to_owned());
+        warnings.push(
+            "the lower limit evicts cached images without the recycle bin; pin those that the \
+             upstream may delete"
+                .to_owned(),
+        );
     }
     warnings
 }

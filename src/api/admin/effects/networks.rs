@@ -69,7 +69,11 @@ pub(super) fn warnings(
             .unwrap_or_default();
         let mut warnings = caller.proxy_warnings(&rule);
         if sets_visibility(&prefix) && !rule.is_empty() {
-            warnings.push(format!("anyone in {} can still pull from {prefix}; a registry administrator can set anonymous-from=none", rule.rule()));
+            warnings.push(format!(
+                "anyone in {} can still pull from {prefix}; a registry administrator can set \
+                 anonymous-from=none",
+                rule.rule()
+            ));
         }
         let mut opened: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for repository in after.repositories_under(&parsed)? {

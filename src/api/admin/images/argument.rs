@@ -76,45 +76,48 @@ pub(super) async fn resolve(
         && !text
             .parse()
             .is_ok_and(|name| view.has_repository(&name).unwrap_or(false));
-    let (repository, digest) = if is_id
-        || text.starts_with("sha256:")
-        || text.starts_with("sha512:")
-    {
-        caller.require_admin(&Pattern::All, action)?;
-        let digest = match is_id {
-            true => view.complete_digest(hex)?.ok_or_else(|| {
-                invalid_image(format!(
-                    "no image has the ID {hex}, or several do; use the full digest"
-                ))
-            })?,
-            false => text.parse().map_err(invalid_image)?,
-        };
-        (None, Some(digest))
-    } else {
-        let image: ImagePath = split_host(text).1.parse().map_err(invalid_image)?;
-        let name = find_repository(
-            &view,
-            caller,
-            text,
-            image.repository.parse().map_err(invalid_image)?,
-        )?;
-        caller.require_admin(&Pattern::Only(name.clone()), action)?;
-        // Kubernetes shows the first name under which a node pulled a digest, which may be that of
-        // another registry. For a global administrator, such a reference selects all repositories.
-        let is_any =
-            image.digest.is_some() && split_host(text).0.is_some() && caller.is_global_admin();
-        let digest = match (image.digest, image.tag) {
+    let (repository, digest) =
+        if is_id || text.starts_with("sha256:") || text.starts_with("sha512:") {
+            caller.require_admin(&Pattern::All, action)?;
+            let digest = match is_id {
+                true => view.complete_digest(hex)?.ok_or_else(|| {
+                    invalid_image(format!(
+                        "no image has the ID {hex}, or several do; use the full digest"
+                    ))
+                })?,
+                false => text.parse().map_err(invalid_image)?,
+            };
+            (None, Some(digest))
+        } else {
+            let image: ImagePath = split_host(text).1.parse().map_err(invalid_image)?;
+            let name = find_repository(
+                &view,
+                caller,
+                text,
+                image.repository.parse().map_err(invalid_image)?,
+            )?;
+            caller.require_admin(&Pattern::Only(name.clone()), action)?;
+            // Kubernetes shows the first name under which a node pulled a digest, which may be that of
+            // another registry. For a global administrator, such a reference selects all repositories.
+            let is_any =
+                image.digest.is_some() && split_host(text).0.is_some() && caller.is_global_admin();
+            let digest = match (image.digest, image.tag) {
                 (None, Some(tag)) => Some(
-                    find_confirmed(api, format!("{name}:{tag} (if a cache refused it, name its repository or digest instead)"), |view| {
-                        view.last_target(&name, &tag)
-                    })
+                    find_confirmed(
+                        api,
+                        format!(
+                            "{name}:{tag} (if a cache refused it, name its repository or digest \
+                             instead)"
+                        ),
+                        |view| view.last_target(&name, &tag),
+                    )
                     .await?
                     .0,
                 ),
                 (digest, _) => digest,
             };
-        ((!is_any).then_some(name), digest)
-    };
+            ((!is_any).then_some(name), digest)
+        };
     let mut manifests = digest
         .as_ref()
         .map(|id| view.manifests_with_config(id))

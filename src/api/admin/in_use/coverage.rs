@@ -130,7 +130,11 @@ impl Assessor {
             }));
         }
         if known.is_empty() && !view.is_stored_for(name, &[])? {
-            return Ok(Some("only some platforms are stored, and its own is unknown; include the nodes in the listing".to_owned()));
+            return Ok(Some(
+                "only some platforms are stored, and its own is unknown; include the nodes in the \
+                 listing"
+                    .to_owned(),
+            ));
         }
         for platform in &known {
             if !view.is_stored_for(name, std::slice::from_ref(platform))? {

@@ -33,7 +33,10 @@ const PAGE_TIME: Duration = Duration::from_secs(5);
 pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/in-use", list, Access::Authenticated)
-            .summary("List the reports of images in use, and the reported images that are missing or blocked")
+            .summary(
+                "List the reports of images in use, and the reported images that are missing or \
+                 blocked",
+            )
             .response::<Reports>()
             .query_param("name", "Return only this report and its images")
             .query_param("last", "The `last` value of the previous page")

@@ -47,10 +47,17 @@ pub fn routes() -> Vec<Route> {
     let owner_access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
     vec![
         Route::put(PATH, replace, access)
-            .summary("Report the images that a Kubernetes cluster uses, which protects them from automatic deletion")
+            .summary(
+                "Report the images that a Kubernetes cluster uses, which protects them from \
+                 automatic deletion",
+            )
             .response::<ReportChange>()
             .path_param("name", NAME_DESCRIPTION, "prod")
-            .query_param("partial", "`true` if the listing lacks some kinds: the report then only adds images, and becomes overdue")
+            .query_param(
+                "partial",
+                "`true` if the listing lacks some kinds: the report then only adds images, and \
+                 becomes overdue",
+            )
             .body::<NewReport>()
             .errors(&[409]),
         Route::put("/api/v1/in-use/{name}/paths", replace_paths, owner_access)
@@ -351,12 +358,17 @@ fn warnings(api: &Api, report: &NewReport, resolved: &Resolved) -> Result<Vec<St
     if !resolved.denied.is_empty() {
         let examples = &resolved.denied[..resolved.denied.len().min(MAX_EXAMPLES)];
         warnings.push(format!(
-            "the pull or report permission is missing for {} reference(s), so new images there are not protected; for example: {}",
+            "the pull or report permission is missing for {} reference(s), so new images there \
+             are not protected; for example: {}",
             resolved.denied.len(),
             examples.join(", ")
         ));
     } else if resolved.images.is_empty() {
-        warnings.push("the report protects nothing: none of its images is in a repository that you may pull and report".to_owned());
+        warnings.push(
+            "the report protects nothing: none of its images is in a repository that you may pull \
+             and report"
+                .to_owned(),
+        );
     }
     let nodes = api.metadata.view().nodes()?;
     for region in &report.warm_regions {

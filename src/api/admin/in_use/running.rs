@@ -24,9 +24,17 @@ const IMAGES_PER_ENTRY: usize = 200;
 
 pub fn routes() -> Vec<Route> {
     let access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
-    vec![Route::put("/api/v1/in-use/{name}/running", replace, access)
-.summary("Report the images that the containers of a Kubernetes cluster have run, from any registry")
-.response::<ReportChange>().path_param("name", NAME_DESCRIPTION, "prod").body::<RunningReport>().errors(&[409])]
+    vec![
+        Route::put("/api/v1/in-use/{name}/running", replace, access)
+            .summary(
+                "Report the images that the containers of a Kubernetes cluster have run, from any \
+                 registry",
+            )
+            .response::<ReportChange>()
+            .path_param("name", NAME_DESCRIPTION, "prod")
+            .body::<RunningReport>()
+            .errors(&[409]),
+    ]
 }
 
 /// Finds the name under which this registry would serve `image`. Returns `None` for an invalid reference.

@@ -31,19 +31,24 @@ const NAME_DESCRIPTION: &str = "Region name";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::delete(NODE_PATH, remove_node, Access::GlobalAdmin("region-remove-node"))
-            .summary("Remove a standby node")
-            .response::<RegionChanged>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .path_param("node", "Node ID", "0000000000000001")
-            .errors(&[404, 409]),
+        Route::delete(
+            NODE_PATH,
+            remove_node,
+            Access::GlobalAdmin("region-remove-node"),
+        )
+        .summary("Remove a standby node")
+        .response::<RegionChanged>()
+        .path_param("name", NAME_DESCRIPTION, "r1")
+        .path_param("node", "Node ID", "0000000000000001")
+        .errors(&[404, 409]),
         Route::delete(REGION_PATH, remove, Access::GlobalAdmin("region-remove"))
             .summary("Remove a region")
             .response::<RegionChanged>()
             .path_param("name", NAME_DESCRIPTION, "r1")
             .query_param(
                 "force",
-                "If `true`, remove the region even if data stored only there is lost, it is the only relay of a broken link, or a Kubernetes cluster reaches no other region",
+                "If `true`, remove the region even if data stored only there is lost, it is the \
+                 only relay of a broken link, or a Kubernetes cluster reaches no other region",
             )
             .errors(&[404, 409]),
         Route::post(DRAIN_PATH, drain, Access::GlobalAdmin("region-drain"))

@@ -98,7 +98,8 @@ async fn create(
     let mut invitation = plan_join(&api, &region, role)?;
     if let Some(encryption) = api.metadata.view().encryption()? {
         invitation.tolerance.warnings.push(format!(
-            "the new node needs key {}: copy the key file, and set secrets.key_file or ROADSTEAD_SECRETS__KEY_FILE",
+            "the new node needs key {}: copy the key file, and set secrets.key_file or \
+             ROADSTEAD_SECRETS__KEY_FILE",
             encryption.key_id
         ));
     }

@@ -168,7 +168,8 @@ fn removal_blockers(member: &RegionMember) -> Vec<String> {
             }
             if links > 0 {
                 blockers.push(format!(
-                    "{links} uploaded blob(s) not yet referenced by a manifest and known only to this region"
+                    "{links} uploaded blob(s) not yet referenced by a manifest and known only to \
+                     this region"
                 ));
             }
         }

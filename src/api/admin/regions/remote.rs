@@ -119,7 +119,8 @@ fn changed(api: &Api, region: String, before: usize) -> ApiResult<RegionChanged>
     let policy = view.policy(&Prefix::All)?;
     if after < before && after < policy.copies.value.max(policy.ack.value) as usize {
         tolerance.warnings.push(format!(
-            "only {after} region(s) store replicas now, so a push needs {} and each blob has at most {after}",
+            "only {after} region(s) store replicas now, so a push needs {} and each blob has at \
+             most {after}",
             view.needed_under(&Prefix::All)?
         ));
     }

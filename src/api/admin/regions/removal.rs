@@ -98,7 +98,8 @@ pub(super) async fn plan_removal(
         && !view.can_block_regions()?
     {
         tolerance.warnings.push(format!(
-            "the certificate of {name} can still join after the removal; to prevent that, run `roadstead upgrade finalize` first"
+            "the certificate of {name} can still join after the removal; to prevent that, run \
+             `roadstead upgrade finalize` first"
         ));
     }
     let lost = inputs
@@ -133,7 +134,8 @@ fn dependents(inputs: &StatusInputs, node: &NodeInfo) -> Vec<String> {
         };
         let prefix = inputs.prefix_name(policy);
         warnings.push(format!(
-            "the policy of {prefix} names {name} (regions={}), and {consequence}; to use another region, run `roadstead policy set '{prefix}' regions=…`",
+            "the policy of {prefix} names {name} (regions={}), and {consequence}; to use another \
+             region, run `roadstead policy set '{prefix}' regions=…`",
             policy.regions
         ));
     }
@@ -148,7 +150,8 @@ fn dependents(inputs: &StatusInputs, node: &NodeInfo) -> Vec<String> {
     let extra: u64 = extra.map(|placement| placement.blobs).sum();
     if extra > 0 {
         warnings.push(format!(
-            "{extra} blob(s) in {name} have more replicas than their policy requires, as pinned images do; pins are not moved, so repeat `roadstead image pin` for a replacement"
+            "{extra} blob(s) in {name} have more replicas than their policy requires, as pinned \
+             images do; pins are not moved, so repeat `roadstead image pin` for a replacement"
         ));
     }
     if inputs.preferred_leader.as_deref() == Some(name.as_str()) {

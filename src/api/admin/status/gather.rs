@@ -70,7 +70,8 @@ pub(crate) async fn gather(api: &Api, is_for_admin: bool) -> io::Result<StatusIn
         if let Some((prefix, percent)) = nearly_full.iter().max_by_key(|(_, percent)| *percent) {
             let count = nearly_full.len();
             inputs.notices.insert(format!(
-                "the quota of {prefix} is at {percent} % (nearly full quotas: {count}); see `roadstead usage`"
+                "the quota of {prefix} is at {percent} % (nearly full quotas: {count}); see \
+                 `roadstead usage`"
             ));
         }
     } else {

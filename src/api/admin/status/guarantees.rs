@@ -79,12 +79,14 @@ impl StatusInputs {
         {
             let (region, progress) = (&join.region, join.progress());
             findings.warnings.push(format!(
-                "region {region} has not joined yet ({progress}); check its node's log, or run `roadstead region cancel-add {region}`"
+                "region {region} has not joined yet ({progress}); check its node's log, or run \
+                 `roadstead region cancel-add {region}`"
             ));
         }
         for address in &self.rejecting_addresses {
             findings.warnings.push(format!(
-                "the node at {address} rejects the calls to the member with that address; check its certificate, and whether a restore or recovery has made it a second cluster"
+                "the node at {address} rejects the calls to the member with that address; check \
+                 its certificate, and whether a restore or recovery has made it a second cluster"
             ));
         }
         for (store, regions) in self.shared_stores() {
@@ -94,7 +96,8 @@ impl StatusInputs {
                 "one store"
             };
             findings.warnings.push(format!(
-                "regions {} share {store}, so their replicas fail together unless that store is geo-replicated; see `roadstead risk`",
+                "regions {} share {store}, so their replicas fail together unless that store is \
+                 geo-replicated; see `roadstead risk`",
                 regions.join(", ")
             ));
         }
@@ -116,7 +119,10 @@ impl StatusInputs {
             } else {
                 format!("{} prefix(es)", self.frozen.len())
             };
-            findings.warnings.push(format!("frozen, so pushes and deletions are refused: {names:.300}; see `roadstead policy show`"));
+            findings.warnings.push(format!(
+                "frozen, so pushes and deletions are refused: {names:.300}; see \
+                 `roadstead policy show`"
+            ));
         }
         findings.warnings.extend_from_slice(&self.weak_signers);
         if self.denied_reports > 0 {
@@ -240,7 +246,8 @@ impl StatusInputs {
             .filter(|name| !is_member(name))
         {
             findings.warnings.push(format!(
-                "the preferred leader {name} is not a member; choose another with `roadstead region prefer`"
+                "the preferred leader {name} is not a member; choose another with \
+                 `roadstead region prefer`"
             ));
         }
         for policy in self.policies.iter().filter(|policy| policy.sets_regions) {
@@ -253,8 +260,9 @@ impl StatusInputs {
             let missing: Vec<&str> = missing.into_iter().map(RegionName::as_str).collect();
             let prefix = self.prefix_name(policy);
             findings.warnings.push(format!(
-                "the policy of {prefix} names {}, which is not a member, so its images can be stored in only {} region(s) (ack={}); \
-                 add the region, or run `roadstead policy set '{prefix}' regions=…`",
+                "the policy of {prefix} names {}, which is not a member, so its images can be \
+                 stored in only {} region(s) (ack={}); add the region, or run \
+                 `roadstead policy set '{prefix}' regions=…`",
                 missing.join(","),
                 members.len(),
                 policy.ack

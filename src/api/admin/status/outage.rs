@@ -89,7 +89,12 @@ impl StatusInputs {
     pub fn quorum_lost_by(&self, change: &Outage) -> Option<String> {
         let (voters, live) = self.live_during(&self.regions(), change);
         let (live, needed) = (live.iter().filter(|it| it.votes).count(), voters / 2 + 1);
-        (voters > 0 && live < needed).then(|| format!("pushes would stop: only {live} of {voters} voters would be reachable and have working disks after this change, and a quorum requires {needed}"))
+        (voters > 0 && live < needed).then(|| {
+            format!(
+                "pushes would stop: only {live} of {voters} voters would be reachable and have \
+                 working disks after this change, and a quorum requires {needed}"
+            )
+        })
     }
 
     /// Describes a broken link that only the nodes of `outage` can relay.
@@ -330,7 +335,12 @@ impl StatusInputs {
             (up.len() > 1 && !is_cut_off(consumer)).then(|| consumer.fallback(&up))
         }));
         let failing = self.name_consumers(|consumer| !consumer.secret_problems().is_empty());
-        warnings.extend(failing.map(|names| format!("a pull secret of {names} does not work, or is not being refreshed; see `roadstead in-use list`")));
+        warnings.extend(failing.map(|names| {
+            format!(
+                "a pull secret of {names} does not work, or is not being refreshed; see \
+                 `roadstead in-use list`"
+            )
+        }));
         warnings
     }
 

@@ -19,8 +19,9 @@ pub(super) fn report(api: &Api) -> io::Result<ServiceReport> {
     {
         report.service.add("auth_max_stale", (Degraded, No));
         report.failures.push(format!(
-            "region {region} refuses private pulls, because it has had no contact with a leader for longer than registry.auth_max_stale; \
-             restore the quorum, or restart its nodes without that setting"
+            "region {region} refuses private pulls, because it has had no contact with a leader \
+             for longer than registry.auth_max_stale; restore the quorum, or restart its nodes \
+             without that setting"
         ));
     }
     if api.registry.as_ref().is_some_and(|it| it.is_nearly_full()) {

@@ -103,7 +103,8 @@ pub fn full_metadata_reason(region: &Region) -> Option<String> {
     let is_reported = region.disk_total == Some(total) && full_disk_reason(region).is_some();
     (is_too_full_for_manifests(total, free) && !is_reported).then(|| {
         format!(
-            "the metadata volume of region {} is full, so the region accepts no pushes; expand the volume, or delete images and empty the recycle bin",
+            "the metadata volume of region {} is full, so the region accepts no pushes; expand \
+             the volume, or delete images and empty the recycle bin",
             region.name
         )
     })
@@ -118,7 +119,10 @@ pub fn metadata_volume_warning(region: &Region) -> Option<String> {
     let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
     (free < (total / 5).min(AMPLE_METADATA_BYTES)).then(|| {
         let (name, free) = (&region.name, free >> 20);
-        format!("the metadata volume of region {name} has only {free} MiB free, apart from the space for its next snapshot; expand the volume")
+        format!(
+            "the metadata volume of region {name} has only {free} MiB free, apart from the space \
+             for its next snapshot; expand the volume"
+        )
     })
 }
 

@@ -162,7 +162,11 @@ impl Hook {
             .iter()
             .any(|it| it.lacks_url && it.regions.get(region) != Some(&Endpoint::Witness))
         {
-            output::print("warning: the nodes cannot reach the region's own external URL, so a broken route will not stop this rollout\n").map_err(reason)?;
+            output::print(
+                "warning: the nodes cannot reach the region's own external URL, so a broken route \
+                 will not stop this rollout\n",
+            )
+            .map_err(reason)?;
         }
         output::print(&format!("waiting: the change starts in {wait} s\n")).map_err(reason)?;
         sleep(Duration::from_secs(wait)).await;

@@ -510,6 +510,7 @@ fn model_detects_injected_faults() {
         Fault::ExpiresReportedImages,
         Fault::UnprotectsDeniedImages,
     ] {
-        fault.assert_caught_by("jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable");
+        fault.assert_caught_by("jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable\
+                                ");
     }
 }
