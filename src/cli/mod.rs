@@ -45,6 +45,7 @@ mod selftest;
 mod serve;
 mod signer;
 mod status;
+mod stopped_loops;
 mod test_policy;
 mod transfer;
 mod upgrade;

@@ -9,6 +9,7 @@ use crate::api::types::{NodeKeys, Secrets};
 use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::stopped_loops::warn_of_stopped_loops;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Covers a restart or an election.
@@ -50,6 +51,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
 }
 
 async fn encrypt(client: &Client) -> Result<Secrets, Failure> {
+    warn_of_stopped_loops(client).await;
     let (started_at, mut progress) = (Instant::now(), Progress::new("secrets encrypt"));
     let mut all_responded_at = started_at;
     loop {

@@ -100,8 +100,8 @@ fn describe_panics(
         AfterPanic::Stopped => "restart the node to resume that work",
     };
     Some(format!(
-        "{subject} {} after a panic in region {region} (node {node}); {step}, and report the \
+        "{subject} {} in region {region} (node {node}); {step}, and report the \
          `panicked at` message in its log as a bug",
-        state.as_str()
+        state.phrase()
     ))
 }

@@ -78,6 +78,9 @@ async fn panicked_loops_are_named_while_the_node_serves() {
 
     let plan = output_text(&roadstead(&cluster, &["gc", "plan"]));
     assert!(plan.contains("stopped after a panic"), "{plan}");
+    let scrubbed = output_text(&roadstead(&cluster, &["scrub", "run"]));
+    let warning = format!("warning: this command may not finish, because {stopped}");
+    assert!(scrubbed.contains(&warning), "{scrubbed}");
 
     assert!(cluster.stop(1).success());
     cluster.set_region_env(1, Vec::new());

@@ -16,6 +16,7 @@ use crate::api::types::{MovingBlobs, Region, RegionMember, State, StoreRequest};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::stopped_loops::warn_of_stopped_loops;
 use crate::model::topology::RegionName;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -117,6 +118,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
 
 /// Polls until the move has finished, and returns the region's final status.
 async fn wait(args: &Args, client: &Client, progress: &mut Progress) -> Result<Region, Failure> {
+    warn_of_stopped_loops(client).await;
     let (name, to_disk) = (&args.region, args.to == DISK);
     let path = format!("/api/v1/regions/{name}");
     let deadline = Instant::now() + args.timeout;

@@ -20,6 +20,7 @@ use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
 use crate::cli::region::tolerance::render_tolerance;
+use crate::cli::stopped_loops::warn_of_stopped_loops;
 use crate::model::topology::RegionName;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -277,6 +278,7 @@ async fn wait_for_drain(
     region: &RegionName,
     deadline: Instant,
 ) -> Result<(), Failure> {
+    warn_of_stopped_loops(client).await;
     let mut progress = Progress::new(&format!("draining {region}"));
     let mut seen_draining = Instant::now();
     loop {

@@ -16,6 +16,7 @@ use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::scrub::table::render;
+use crate::cli::stopped_loops::warn_of_stopped_loops;
 use crate::cli::{input, output, passes};
 use crate::model::topology::RegionName;
 
@@ -146,6 +147,7 @@ async fn scrub(args: Run, client: &Client, format: Format) -> Result<(), Failure
     let start_path = with_query(RUN_PATH, args.region.as_ref(), args.mib_per_second);
     let initial: ScrubReport = client.call(Method::POST, &start_path).await?;
     let path = with_query(REPORT_PATH, args.region.as_ref(), None);
+    warn_of_stopped_loops(client).await;
     let regions = passes::wait(client, &path, initial.regions, args.timeout).await?;
     let report = ScrubReport { regions };
     format.show(&report, render)?;
