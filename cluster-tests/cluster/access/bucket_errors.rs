@@ -34,8 +34,10 @@ enum Echo {
     Message,
     /// In plain text, as a proxy might.
     Text,
-    /// In a successful response that is not the expected document.
+    /// In a listing that cannot be parsed.
     Malformed,
+    /// In an error document with the status 200.
+    FalseSuccess,
 }
 
 /// Stores objects until `echo` is set, and then fails every request.
@@ -70,7 +72,19 @@ async fn respond(
         Some(Echo::Text) => {
             return (StatusCode::FORBIDDEN, format!("ExpiredToken {quote}")).into_response();
         }
-        Some(Echo::Malformed) => return quote.into_response(),
+        Some(Echo::Malformed) => {
+            let listing = format!(
+                "<ListBucketResult><Contents><Size>{quote}</Size></Contents></ListBucketResult>"
+            );
+            return listing.into_response();
+        }
+        Some(Echo::FalseSuccess) => {
+            return error(
+                StatusCode::OK,
+                "ExpiredToken",
+                &format!("<Message>{quote}</Message>"),
+            );
+        }
         None => {}
     }
     let version = [
@@ -128,10 +142,15 @@ async fn commands_print_no_credential_from_a_bucket_error() {
             assert_no_credential(&format!("{line}, {echo:?}"), &text);
         }
     }
-    bucket.lock().unwrap().echo = Some(Echo::Malformed);
-    let text = run("backup list s3://old/registry").await;
-    assert!(text.contains("response is malformed"), "{text}");
-    assert_no_credential("a parser's error", &text);
+    for (echo, expected) in [
+        (Echo::Malformed, "response is malformed"),
+        (Echo::FalseSuccess, "ExpiredToken"),
+    ] {
+        bucket.lock().unwrap().echo = Some(echo);
+        let text = run("import s3://old/registry").await;
+        assert!(text.contains(expected), "{echo:?}: {text}");
+        assert_no_credential(&format!("{echo:?}"), &text);
+    }
     // An export refuses a bucket as its target, so it sends no credential.
     assert_no_credential("export", &run("export s3://old/registry").await);
 

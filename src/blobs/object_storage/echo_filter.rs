@@ -2,12 +2,14 @@
 //!
 //! Stores and proxies quote requests in their errors. `store_error.rs` drops text that looks like a
 //! credential, but a short or lowercase one looks like any word. Here, the exact values are known.
+//!
+//! An error that a proxy sends as a successful listing gets an error status, and is filtered too.
 
 use std::sync::LazyLock;
 
 use futures_util::future::BoxFuture;
-use http::Method;
 use http::header::AUTHORIZATION;
+use http::{Method, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
@@ -53,15 +55,19 @@ impl HttpService for EchoFilter {
     {
         Box::pin(async move {
             let (credentials, is_post) = (credentials(&request), request.method() == Method::POST);
+            let is_listing = is_listing(&request);
             let response = self.0.execute(request).await?;
-            let is_success = response.status().is_success();
-            if is_success && !is_post {
+            if response.status().is_success() && !is_post && !is_listing {
                 return Ok(response);
             }
-            let (head, body) = response.into_parts();
+            let (mut head, body) = response.into_parts();
             let body = body.bytes().await?;
             let text = String::from_utf8_lossy(&body);
-            let filtered = if is_success {
+            // object_store would read any XML document as an empty listing, and so as "nothing is stored".
+            if is_listing && head.status.is_success() && is_error_document(&text) {
+                head.status = StatusCode::FAILED_DEPENDENCY;
+            }
+            let filtered = if head.status.is_success() {
                 redact_messages(&text, &credentials)
             } else {
                 redact(&text, &credentials)
@@ -69,6 +75,20 @@ impl HttpService for EchoFilter {
             Ok(HttpResponse::from_parts(head, filtered.into()))
         })
     }
+}
+
+fn is_listing(request: &HttpRequest) -> bool {
+    let mut parameters = request.uri().query().unwrap_or_default().split('&');
+    parameters.any(|parameter| ["list-type=2", "comp=list"].contains(&parameter))
+}
+
+/// Returns whether the root element of `body` is that of a store's error or of a web page. The root of
+/// a real listing differs between stores.
+fn is_error_document(body: &str) -> bool {
+    let mut tags = body.split('<').skip(1);
+    let root = tags.find(|tag| !tag.starts_with(['?', '!']));
+    let name = root.and_then(|tag| tag.split(['>', ' ']).next());
+    name.is_some_and(|name| name == "Error" || name.eq_ignore_ascii_case("html"))
 }
 
 /// Returns the credentials that `request` sends.
@@ -187,6 +207,24 @@ mod tests {
             ["c2ln="]
         );
         assert_eq!(sent("/c/blob?sv=2024&sig=a%2Bb", &[]), ["a+b"]);
+    }
+
+    #[test]
+    fn only_errors_and_web_pages_are_rejected_as_listings() {
+        for (body, is_error) in [
+            (
+                r#"<?xml version="1.0"?><Error><Code>SlowDown</Code></Error>"#,
+                true,
+            ),
+            (r#"<!DOCTYPE html><HTML lang="en">Sign in</HTML>"#, true),
+            (
+                "<ListBucketResult><Key>Error</Key></ListBucketResult>",
+                false,
+            ),
+            ("<ListObjectsV2Output/>", false),
+        ] {
+            assert_eq!(is_error_document(body), is_error, "{body}");
+        }
     }
 
     #[test]
