@@ -75,6 +75,7 @@ impl Repairer {
             };
             let repairer = self.clone();
             self.node.tasks.spawn_until_stop(async move {
+                let requested = RequestedRepair(&repairer, &digest);
                 // The request can overtake the manifest, on which the policy and the delta bases
                 // depend. After a timeout, the leader asks again.
                 if repairer
@@ -85,7 +86,7 @@ impl Repairer {
                 {
                     tracing::info!(%digest, %error, "failed to replicate a blob to this node");
                 }
-                repairer.repairs.remove(&digest);
+                drop(requested);
                 drop(permits);
             });
         }
@@ -168,6 +169,16 @@ impl Repairer {
                 }
             }
         }
+    }
+}
+
+/// Forgets the request for a repair when its task ends, also by a panic. Otherwise, the queue would
+/// take the leader's next request for a duplicate.
+struct RequestedRepair<'a>(&'a Repairer, &'a Digest);
+
+impl Drop for RequestedRepair<'_> {
+    fn drop(&mut self) {
+        self.0.repairs.remove(self.1);
     }
 }
 
