@@ -33,22 +33,30 @@ pub struct PeerRequest {
 }
 
 impl Peers {
-    /// Returns a future that discards the pool of `request` and completes, if the pool then receives
+    /// Returns a future that discards the pool of `request` and completes, once the pool receives
     /// nothing for a few round trips although the peer responds to pings. A NAT that has lost its
     /// table drops the data of idle connections silently. Use it for requests with a prompt response.
     pub(super) fn detect_dead_pool(
         &self,
         request: &PeerRequest,
     ) -> impl Future<Output = ()> + use<'_> {
-        let (node, pool, reads) = (request.node, request.pool.clone(), request.pool.reads());
+        let (node, pool, mut reads) = (request.node, request.pool.clone(), request.pool.reads());
         async move {
-            tokio::time::sleep(MIN_POOL_SILENCE + self.round_trip(node).unwrap_or_default() * 4)
-                .await;
-            match self.route(node) {
-                Ok(route) if reads > 0 && pool.reads() == reads && self.is_responsive(node) => {
-                    route.discard(&pool)
+            // A pool that has never received data has no idle connection.
+            if reads == 0 {
+                return std::future::pending().await;
+            }
+            // A late ping, or a response on a new connection, must only delay the detection.
+            loop {
+                let round_trip = self.round_trip(node).unwrap_or_default();
+                tokio::time::sleep(MIN_POOL_SILENCE + round_trip * 4).await;
+                let is_silent = std::mem::replace(&mut reads, pool.reads()) == reads;
+                if is_silent
+                    && self.is_responsive(node)
+                    && let Ok(route) = self.route(node)
+                {
+                    return route.discard(&pool);
                 }
-                _ => std::future::pending().await,
             }
         }
     }

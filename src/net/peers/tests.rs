@@ -87,6 +87,64 @@ async fn sorts_other_nodes_by_distance() {
 }
 
 #[tokio::test]
+async fn dead_connection_is_replaced_although_another_one_responds() {
+    let tasks = Tasks::new();
+    let peers = peers(&tasks);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    peers.set_address(PEER, &"r2".parse().unwrap(), &address);
+    let (ignored, mut was_ignored) = tokio::sync::mpsc::channel(8);
+    // Each connection responds to its first request, and is dead from then on.
+    let serve = async {
+        loop {
+            let ((mut stream, _), ignored) = (listener.accept().await.unwrap(), ignored.clone());
+            tasks.spawn_until_stop(async move {
+                let mut request = [0; 4096];
+                let is_grpc =
+                    stream.read(&mut request).await.is_ok() && request.starts_with(b"PRI");
+                if !is_grpc {
+                    let response = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
+                    stream.write_all(response).await.unwrap();
+                    if let Ok(1..) = stream.read(&mut request).await {
+                        let _ = ignored.try_send(());
+                    }
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+    };
+    let respond_to_pings = async {
+        loop {
+            peers.record_response(PEER, Duration::ZERO);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let read = async {
+        peers.warm_up(PEER).await;
+        // The connection returns to the pool in a task of its own, so the first reads may miss it.
+        loop {
+            let other_request = async {
+                was_ignored.recv().await;
+                peers.warm_up(PEER).await;
+            };
+            let mut read = std::pin::pin!(peers.read_blob(PEER, &digest, 0));
+            tokio::select! {
+                _ = &mut read => {}
+                () = other_request => break read.await.err(),
+            }
+        }
+    };
+    let error = tokio::select! {
+        error = read => error,
+        () = serve => None,
+        () = respond_to_pings => None,
+    };
+    assert!(matches!(error, Some(PeerError::NotThere(..))), "{error:?}");
+    tasks.stop_and_wait().await;
+}
+
+#[tokio::test]
 async fn reconnect_replaces_open_connections() {
     let tasks = Tasks::new();
     let peers = peers(&tasks);
