@@ -44,7 +44,7 @@ pub(crate) async fn report(api: &Api, is_for_admin: bool) -> io::Result<StatusRe
 /// Removes upstream errors, which name other teams' registries and repositories, the messages of
 /// object stores, which name cloud accounts and roles, paths, and the savings of deltas, which reveal
 /// how similar the layers of other teams are.
-fn redact(inputs: &mut StatusInputs) {
+pub(super) fn redact(inputs: &mut StatusInputs) {
     inputs.is_for_admin = false;
     // A reporter could use the number to find out which repositories exist.
     inputs.denied_reports = 0;

@@ -8,7 +8,9 @@ use crate::api::admin::status::round_trips::RoundTrips;
 use crate::api::types::{StateHash, Status};
 use crate::consensus::{Profile, RaftStatus};
 use crate::model::policy::{CopyRules, Regions, ReplicaRequirements};
-use crate::model::proto::peer::v1::{Health, NodeStatusResponse, RoundTrip, StorageHealth};
+use crate::model::proto::peer::v1::{
+    Health, NodeStatusResponse, RoundTrip, StorageHealth, StoreOperationStatus, StoreStatus,
+};
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::{AckPolicy, NodeInfo, Placement};
 
@@ -168,4 +170,24 @@ pub fn with_stalled_blobs(node: u64) -> StatusInputs {
         ..StorageHealth::default()
     });
     inputs
+}
+
+/// Returns a bucket whose reads, writes and deletes fail as given.
+pub fn bucket(failing: [bool; 3]) -> StoreStatus {
+    let [read, write, delete] = failing.map(|failing| {
+        Some(StoreOperationStatus {
+            checked: true,
+            failing,
+            failures: 1,
+            last_error: "AccessDenied: role/registry is not authorized".to_owned(),
+            last_error_code: "AccessDenied".to_owned(),
+            last_error_ms: 1,
+        })
+    });
+    StoreStatus {
+        read,
+        write,
+        delete,
+        ownership_conflict: String::new(),
+    }
 }

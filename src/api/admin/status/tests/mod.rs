@@ -2,6 +2,7 @@
 
 mod fixtures;
 mod health;
+mod recorded;
 mod storage;
 
 pub use fixtures::*;

@@ -6,9 +6,7 @@ use crate::api::admin::status::inputs::StatusInputs;
 use crate::api::admin::status::object_storage;
 use crate::api::admin::status::tests::fixtures::*;
 use crate::api::types::State;
-use crate::model::proto::peer::v1::{
-    NodeStatusResponse, StorageHealth, StoreOperationStatus, StoreStatus,
-};
+use crate::model::proto::peer::v1::{NodeStatusResponse, StorageHealth, StoreStatus};
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::NodeInfo;
@@ -25,26 +23,6 @@ fn warns_about_low_metadata_space() {
         (warnings(20, 3), warnings(20, 5), warnings(250, 40)),
         (1, 0, 0)
     );
-}
-
-/// Returns a bucket whose reads, writes and deletes fail as given.
-fn bucket(failing: [bool; 3]) -> StoreStatus {
-    let [read, write, delete] = failing.map(|failing| {
-        Some(StoreOperationStatus {
-            checked: true,
-            failing,
-            failures: 1,
-            last_error: "AccessDenied: role/registry is not authorized".to_owned(),
-            last_error_code: "AccessDenied".to_owned(),
-            last_error_ms: 1,
-        })
-    });
-    StoreStatus {
-        read,
-        write,
-        delete,
-        ownership_conflict: String::new(),
-    }
 }
 
 fn with_bucket(node: u64, bucket: StoreStatus) -> StatusInputs {
