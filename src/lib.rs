@@ -16,6 +16,7 @@
 //! | [`registry`] | Push, pull, blob placement, garbage collection and scrubbing |
 //! | [`cluster`] | Liveness, repair, failover and the job scheduler |
 //! | [`jobs`] | Webhooks, vulnerability scanning and retention |
+//! | `health` | The conditions of the cluster, its status, and the effects of outages |
 //! | [`api`] | The OCI, admin, peer and ops APIs, and the web console |
 //! | [`node`] | Configuration, startup, shutdown and backups |
 //! | `agent` | Image reports and pull routing in consuming Kubernetes clusters |
@@ -35,6 +36,7 @@ pub mod cluster;
 mod compat;
 pub mod consensus;
 pub mod db;
+mod health;
 pub mod jobs;
 pub mod model;
 pub mod net;

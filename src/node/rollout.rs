@@ -10,8 +10,9 @@ use futures_util::FutureExt;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::api::admin::{Api, StatusInputs, gather};
+use crate::api::admin::Api;
 use crate::db::decode::decode_json;
+use crate::health::{StatusInputs, gather};
 use crate::model::proto::state::v1 as pb;
 use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Turn, Verifier};
 use crate::util::budget::Budget;
@@ -148,7 +149,7 @@ impl Monitor {
             return Ok(());
         }
         // The reasons are published without authentication, so they must be redacted.
-        let inputs = Box::pin(gather(&self.api, false)).await?;
+        let inputs = Box::pin(gather(&self.api.health_sources(), false)).await?;
         self.check(&inputs, maintenance.is_some()).await?;
         self.publish(Some(self.report()));
         self.save().await?;

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{Access, Api, ApiResult, Route, node_statuses};
-use crate::api::admin::status::merge_jobs;
 use crate::api::types::Jobs;
+use crate::health::merge_jobs;
 use crate::model::topology::NodeId;
 
 pub fn routes() -> Vec<Route> {

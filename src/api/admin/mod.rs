@@ -2,8 +2,7 @@
 //! other clients. Every error has the body `{"error":{"code","message","next"}}`.
 //!
 //! Each layer uses only the ones before it: `api::types` (request and response bodies), `call`
-//! (code shared by handlers), `status` (cluster health), the resource modules, `openapi` and
-//! `router`.
+//! (code shared by handlers), the resource modules, `openapi` and `router`.
 
 mod accounts;
 mod backup;
@@ -12,11 +11,9 @@ mod configuration;
 mod drills;
 mod effects;
 mod gc;
-mod health;
 mod images;
 mod in_use;
 mod jobs;
-mod locations;
 mod openapi;
 mod policies;
 mod regions;
@@ -36,9 +33,8 @@ mod usage;
 mod verify;
 mod webhooks;
 
+#[cfg(test)]
+pub(crate) use crate::health::tests::sample as sample_status;
 pub use backup::STALENESS;
 pub use call::{Api, Walks};
 pub use router::{router, routes};
-#[cfg(test)]
-pub(crate) use status::tests::sample as sample_status;
-pub(crate) use status::{StatusInputs, export_service, gather};

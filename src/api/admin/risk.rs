@@ -10,11 +10,11 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, QueryParams, Route, parse_optional, parse_query,
+    Access, Api, ApiError, ApiResult, QueryParams, Route, gather, parse_optional, parse_query,
     unpullable_in_use,
 };
-use crate::api::admin::status::{Outage, gather};
 use crate::api::types::{Impact, RegionLoss, RegionRisk, RiskReport, StoreLoss, UnmetPush};
+use crate::health::Outage;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::{NodeInfo, UnderReplicatedPush};
 use crate::util::clock::milliseconds;

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use crate::api::admin::call::{Access, Api, ApiError, Caller, Route};
 use crate::api::admin::{
-    accounts, backup, configuration, drills, gc, health, images, in_use, jobs, openapi, policies,
-    regions, retention, risk, scanners, scrub, secrets, signers, transfers, upgrade, upstreams,
+    accounts, backup, configuration, drills, gc, images, in_use, jobs, openapi, policies, regions,
+    retention, risk, scanners, scrub, secrets, signers, status, transfers, upgrade, upstreams,
     usage, verify, webhooks,
 };
 
@@ -66,7 +66,7 @@ fn all_routes() -> Vec<Route> {
         drills::maintenance::routes(),
         drills::plan::routes(),
         gc::routes(),
-        health::routes(),
+        status::routes(),
         images::recycle_bin::routes(),
         images::blocks::routes(),
         images::contents::routes(),

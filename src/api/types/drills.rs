@@ -6,6 +6,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::health::STALLED_DISK_DRILL;
 use crate::model::proto::state::v1 as pb;
 
 /// The lowest rate, in bytes per second, at which guarantee P1 promises that a push succeeds.
@@ -72,7 +73,7 @@ impl Scenario {
             Scenario::RegionDown => "region-down",
             Scenario::BrokenLink => "broken-link",
             Scenario::SlowLink => "slow-link",
-            Scenario::StalledDisk => "stalled-disk",
+            Scenario::StalledDisk => STALLED_DISK_DRILL,
         }
     }
 

@@ -5,7 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::types::status::{Place, Region};
+use crate::health::types::{PendingJoin, Place, Region};
 use crate::model::topology::Role;
 
 /// A region's status and pending membership changes. Response of `GET /api/v1/regions/{name}`.
@@ -199,25 +199,6 @@ pub struct PreferLeader {
 pub struct PreferredLeader {
     pub region: Option<String>,
     pub warnings: Vec<String>,
-}
-
-/// A region that can join with a token, but is not a member yet.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub(crate) struct PendingJoin {
-    pub region: String,
-    pub role: Role,
-    /// Whether a node has exchanged the token for a certificate.
-    pub has_certificate: bool,
-}
-
-impl PendingJoin {
-    pub fn progress(&self) -> &'static str {
-        if self.has_certificate {
-            "its node has a certificate, but has not completed the join"
-        } else {
-            "its join token is unused"
-        }
-    }
 }
 
 /// Response of `GET /api/v1/regions`.

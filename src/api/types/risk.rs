@@ -1,16 +1,12 @@
 //! API types for the impact of losing a region.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::in_use::UnpullableInUse;
-use crate::model::consumer::Reach;
-
-/// The reason in the status while pulls under `tag-reads=linearizable` fail.
-pub(crate) const TAG_READS_FAIL: &str =
-    "pulls by tag fail where the policy is tag-reads=linearizable";
+use crate::health::types::Blocked;
 
 /// The impact of losing a region. Response of `GET /api/v1/risk?lose=REGION`.
 /// Without `lose`, each region is evaluated separately.
@@ -60,9 +56,6 @@ pub(crate) struct StoreLoss {
     pub impact: Impact,
 }
 
-pub(crate) const LOSS_REMEDY: &str =
-    "push the same content again, or give them up with `roadstead image delete --incomplete`";
-
 /// The pulls and pushes that fail during an outage.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Impact {
@@ -78,21 +71,6 @@ pub(crate) struct Impact {
     pub unpullable_in_use: Option<UnpullableInUse>,
     #[serde(flatten)]
     pub blocked: Blocked,
-}
-
-/// The requests that fail during an outage, wherever their blobs are stored.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Blocked {
-    /// The regions that respond but refuse some or all pulls, with the causes.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub blocked_pulls: BTreeMap<String, String>,
-    /// The prefixes of the policies under which pushes fail.
-    pub blocked_pushes: BTreeSet<String>,
-    /// The prefixes with `tag-reads=linearizable`, if pulls by tag fail for lack of a quorum.
-    pub blocked_tag_reads: BTreeSet<String>,
-    /// The Kubernetes clusters that have no verified path to a region.
-    pub consumers: BTreeMap<String, Reach>,
 }
 
 // A push that was accepted with fewer replicas than its policy requires.

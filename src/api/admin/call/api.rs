@@ -9,6 +9,7 @@ use crate::api::admin::call::error::ApiError;
 use crate::auth::Login;
 use crate::cluster::repair::Repair;
 use crate::consensus::{Metadata, Profile};
+use crate::health::Sources;
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
@@ -46,6 +47,19 @@ impl Default for Walks {
 }
 
 impl Api {
+    /// Returns the components from which the cluster status is collected.
+    pub(crate) fn health_sources(&self) -> Sources {
+        Sources {
+            metadata: self.metadata.clone(),
+            peers: self.peers.clone(),
+            registry: self.registry.clone(),
+            profile: self.profile,
+            login: self.login.clone(),
+            repair: self.repair.clone(),
+            tasks: self.tasks.clone(),
+        }
+    }
+
     /// Runs a long metadata query on a blocking thread, so that it does not stall other requests.
     pub async fn walk<T: Send + 'static>(
         &self,

@@ -5,12 +5,12 @@ use axum::extract::State;
 use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query,
+    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, gather, parse_query,
 };
 use crate::api::admin::drills::running::{MAX_OUTAGE_SECONDS, end, running};
-use crate::api::admin::status::{StatusInputs, gather};
 use crate::api::types;
 use crate::api::types::{Maintenance, MaintenanceRequest, Region, Status, WithEffects};
+use crate::health::StatusInputs;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::rollout::{turn_id, turn_revision};
@@ -259,7 +259,7 @@ async fn stop(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin::status::tests::{placement, policy, with_learner};
+    use crate::health::tests::{placement, policy, with_learner};
 
     #[test]
     fn failure_elsewhere_blocks_maintenance_only_if_a_guarantee_is_at_stake() {

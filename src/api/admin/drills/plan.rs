@@ -7,12 +7,13 @@ use axum::Json;
 use axum::extract::{Query, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Route, active_node, node_statuses, unpullable_in_use,
+    Access, Api, ApiError, ApiResult, Body, Route, active_node, gather, node_statuses,
+    unpullable_in_use,
 };
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
-use crate::api::admin::status::{Outage, StatusInputs, gather, shortfall};
 use crate::api::types;
 use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Force, Region, Scenario, Status};
+use crate::health::{Outage, StatusInputs, shortfall};
 use crate::model::topology::NodeId;
 
 /// The number of images that the details of a check name.
@@ -380,7 +381,7 @@ async fn node_checks(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin::status::tests;
+    use crate::health::tests;
     use crate::model::proto::peer::v1::{Health, StorageHealth};
 
     #[test]

@@ -10,11 +10,11 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_optional, parse_query,
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, gather, parse_optional,
+    parse_query,
 };
 use crate::api::admin::in_use::coverage::{Assessor, summarize};
 use crate::api::admin::in_use::paths;
-use crate::api::admin::status::gather;
 use crate::api::types::{Coverage, Report, ReportedProblem, Reports};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference};

@@ -176,7 +176,7 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
 
 #[test]
 fn an_address_is_shared_if_several_regions_advertise_or_serve_it() {
-    let mut inputs = crate::api::admin::status::tests::three_regions(&[1, 2, 3]);
+    let mut inputs = crate::health::tests::three_regions(&[1, 2, 3]);
     for (id, status) in &mut inputs.statuses {
         status.registry_urls = vec!["all/".to_owned(), format!("own{}", id.0)];
     }

@@ -10,13 +10,13 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, gather};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
 use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::admin::status::{Outage, gather};
 use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest};
+use crate::health::Outage;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{NodeId, Role};

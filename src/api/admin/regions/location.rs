@@ -4,8 +4,8 @@ use axum::Json;
 use axum::extract::Path;
 
 use crate::api::admin::call::{Access, ApiError, ApiResult, Body, Caller, Route};
-use crate::api::admin::locations::{location_record, parse_location, region_location};
 use crate::api::types::{PlaceRequest, Placed};
+use crate::health::locations::{location_record, parse_location, region_location};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;

@@ -10,10 +10,9 @@ use std::io;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, gather};
 use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
 use crate::api::admin::regions::removal::{Obstacle, plan_removal};
-use crate::api::admin::status::gather;
 use crate::api::types::{Drain, Force, Region, RegionList, RegionMember, Removal, Status};
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
@@ -184,7 +183,7 @@ fn removal_blockers(member: &RegionMember) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin::status::tests;
+    use crate::health::tests;
 
     #[test]
     fn lists_removal_blockers() {

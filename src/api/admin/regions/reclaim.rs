@@ -8,9 +8,10 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, unavailable};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Caller, Route, gather, unavailable,
+};
 use crate::api::admin::regions::node::member_node;
-use crate::api::admin::status::gather;
 use crate::api::types::PrefixReclaimed;
 use crate::model::proto::peer::v1::ReclaimBucketRequest;
 use crate::net::peers::PeerError;

@@ -4,10 +4,9 @@
 use axum::Json;
 use axum::extract::{Path, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route};
+use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, gather};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::admin::status::gather;
 use crate::api::types::RegionChanged;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;

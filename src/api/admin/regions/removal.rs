@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::admin::status::StatusInputs;
 use crate::api::types::{Status, Tolerance};
+use crate::health::StatusInputs;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 
@@ -165,7 +165,7 @@ fn dependents(inputs: &StatusInputs, node: &NodeInfo) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin::status::tests::{placement, policy, with_learner};
+    use crate::health::tests::{placement, policy, with_learner};
 
     #[test]
     fn lists_the_settings_that_depend_on_a_region() {

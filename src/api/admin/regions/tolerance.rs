@@ -93,7 +93,7 @@ fn warnings(name: &str, before: u64, after: u64, data_regions: FromTo) -> Vec<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::admin::status::tests;
+    use crate::health::tests;
 
     #[test]
     fn warns_about_even_or_excess_voters() {

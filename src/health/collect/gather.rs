@@ -1,0 +1,208 @@
+//! Gathers the inputs of the cluster status from the local state and from the other nodes.
+
+use std::io;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+
+use crate::consensus::RaftStatus;
+use crate::health::collect::expiries::Expiries;
+use crate::health::collect::own_service;
+use crate::health::collect::sources::Sources;
+use crate::health::inputs::StatusInputs;
+use crate::health::round_trips::RoundTrips;
+use crate::health::types::{PendingJoin, StateHash, StatusReport};
+use crate::health::{logs, object_storage};
+use crate::jobs::replication::rule_status;
+use crate::model::expiry::Expiry;
+use crate::model::service::ServiceReport;
+use crate::model::topology::NodeId;
+use crate::state::query::NodeInfo;
+use crate::util::disk_io::may_block;
+
+/// How far each status advances the search for lost blobs.
+const LOST_BLOB_PAGES: usize = 20;
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The reported number of under-replicated pushes is capped at this value.
+const MAX_UNDER_REPLICATED_PUSHES: usize = 1000;
+
+/// Returns the response of the status route.
+pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<StatusReport> {
+    let inputs = gather(sources, is_for_admin).await?;
+    let status = inputs.evaluate();
+    Ok(StatusReport {
+        pulls: Some(inputs.pulls(&status.regions)),
+        serving: inputs.service_by_region(&status.regions),
+        expiries: inputs.all_expiries(),
+        tolerance_caveats: inputs.tolerance_caveats(&status),
+        status,
+        metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
+        remote_regions: sources.metadata.view().remote_regions()?,
+        rollouts: inputs.rollouts,
+    })
+}
+
+/// Removes upstream errors, which name other teams' registries and repositories, the messages of
+/// object stores, which name cloud accounts and roles, paths, and the savings of deltas, which reveal
+/// how similar the layers of other teams are.
+pub(in crate::health) fn redact(inputs: &mut StatusInputs) {
+    inputs.is_for_admin = false;
+    // A reporter could use the number to find out which repositories exist.
+    inputs.denied_reports = 0;
+    inputs.weak_signers.clear();
+    inputs.unfetched_images = 0;
+    for status in inputs.statuses.values_mut() {
+        object_storage::redact(status);
+        status.savings = None;
+        if !status.upstream_troubles.is_empty() {
+            status.upstream_troubles = vec!["an upstream registry is failing".to_owned()];
+        }
+    }
+}
+
+/// Collects the inputs of the status, which are redacted unless they are for a caller with `*:admin`.
+pub(crate) async fn gather(sources: &Sources, is_for_admin: bool) -> io::Result<StatusInputs> {
+    // Include recent writes through other regions, such as a policy change.
+    sources.metadata.refresh().await;
+    let Expiries { shared, local, .. } = may_block(|| Expiries::scan(sources))?;
+    let mut inputs = Box::pin(observe(sources, (shared, local), Some(LEADER_TIMEOUT))).await?;
+    if is_for_admin {
+        let nearly_full = sources.metadata.view().nearly_full()?;
+        if let Some((prefix, percent)) = nearly_full.iter().max_by_key(|(_, percent)| *percent) {
+            let count = nearly_full.len();
+            inputs.notices.insert(format!(
+                "the quota of {prefix} is at {percent} % (nearly full quotas: {count}); see \
+                 `roadstead usage`"
+            ));
+        }
+    } else {
+        redact(&mut inputs);
+    }
+    Ok(inputs)
+}
+
+/// Collects the inputs of the status. With `leader_timeout`, waits that long to hear from a leader.
+pub(super) async fn observe(
+    sources: &Sources,
+    (expiries, own_expiries): (Vec<Expiry>, Vec<Expiry>),
+    leader_timeout: Option<Duration>,
+) -> io::Result<StatusInputs> {
+    sources.peers.set_service_report(ServiceReport {
+        expiries: own_expiries,
+        ..own_service::report(sources)?
+    });
+    let view = sources.metadata.view();
+    let nodes = with_raft_members(&sources.metadata.status(), view.nodes()?);
+    let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    // A node that has just started should not report a missing leader before it can hear from one.
+    let leader_contact =
+        OptionFuture::from(leader_timeout.map(|it| sources.metadata.probe_leader(it)));
+    let (statuses, _) = tokio::join!(sources.statuses_and_extras(&ids), leader_contact);
+    let ((statuses, extras), raft) = (statuses?, sources.metadata.status());
+    let (index, hash) = view.state_hash()?;
+    let now_ms = sources.metadata.wall_ms();
+    let rules = view.replication_rules()?;
+    let failing_rules = rules.iter().filter(|(name, rule)| {
+        let status = rule_status(name, rule, now_ms);
+        let is_paused = rule
+            .settings
+            .as_ref()
+            .is_some_and(|settings| settings.paused);
+        !is_paused && (status.has_failed || status.is_overdue)
+    });
+    let pending_joins = view
+        .pending_joins(now_ms)?
+        .into_iter()
+        .map(|token| PendingJoin {
+            role: token.role().into(),
+            has_certificate: !token.key_hash.is_empty(),
+            region: token.region,
+        });
+    let policies = view.policies()?.into_iter();
+    let linearizable = policies.filter(|(_, set)| set.linearizable == Some(true));
+    // Read before the counts, which are complete only once it is over.
+    let is_recounting = view.copies_walk()?.is_some();
+    let lost = may_block(|| sources.metadata.lost_blobs(LOST_BLOB_PAGES))?;
+    Ok(StatusInputs {
+        lost_blobs: lost.needed.len(),
+        awaited: view.awaited_nodes()?,
+        expiries,
+        reports: extras
+            .iter()
+            .map(|(id, own)| (*id, own.service.clone()))
+            .collect(),
+        local_id: sources.peers.identity().node(),
+        cluster: view.cluster()?,
+        state_hash: StateHash {
+            index,
+            hash: hex::encode(hash),
+        },
+        placements: lost.placements(&view)?,
+        under_replicated: view.under_replicated()?.saturating_sub(lost.given_up),
+        placement_rules: view.copy_rules()?,
+        under_replicated_pushes: view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?.len() as u64,
+        policies: view.ack_policies()?,
+        is_recounting,
+        rejecting_addresses: sources.peers.rejecting_addresses(),
+        has_upstreams: !view.upstreams()?.is_empty(),
+        pending_joins: pending_joins.collect(),
+        failing_rules: failing_rules.count(),
+        overdue_reports: view.overdue_reports(now_ms)?,
+        denied_reports: view.denied_reports()?,
+        weak_signers: view
+            .signers()?
+            .iter()
+            .filter_map(|it| {
+                it.rules.weak_pattern().map(|(field, fault)| {
+                    format!("change the {field} of signer {}: {fault}", it.name)
+                })
+            })
+            .collect(),
+        frozen: view.frozen_prefixes()?,
+        unfetched_images: sources.metadata.metrics().running_images_unfetched.get(),
+        consumers: view.consumers(now_ms)?,
+        warm_regions: view
+            .in_use_reports()?
+            .into_iter()
+            .flat_map(|(_, report)| report.warm_regions)
+            .collect(),
+        linearizable_prefixes: linearizable.map(|(prefix, _)| prefix).collect(),
+        is_stale: sources.metadata.check_fresh().is_err(),
+        now_ms,
+        round_trips: RoundTrips::from_statuses(&statuses),
+        profile: sources.profile,
+        preferred_leader: view.preferred_region()?.map(|region| region.to_string()),
+        gc_pause: view.collection_pause()?,
+        last_backups: view.last_backups()?,
+        maintenance: view.maintenance()?.map(|(maintenance, _)| maintenance),
+        encryption: view.encryption_progress()?,
+        lost_credentials: view.lost_credentials()?,
+        clock_offsets_ms: sources.peers.clocks_ahead(),
+        peer_address: sources.peers.identity().peer_address().to_owned(),
+        is_for_admin: true,
+        raft,
+        nodes,
+        statuses,
+        stores: extras
+            .iter()
+            .filter_map(|(id, own)| Some((*id, own.store.clone()?)))
+            .collect(),
+        rollouts: extras
+            .values()
+            .filter_map(|own| own.rollout.clone())
+            .collect(),
+        notices: extras.into_values().flat_map(|own| own.notices).collect(),
+    })
+}
+
+/// Adds the Raft members that have no node record in the local state yet.
+fn with_raft_members(raft: &RaftStatus, mut nodes: Vec<NodeInfo>) -> Vec<NodeInfo> {
+    for (id, node) in &raft.members {
+        if nodes.iter().any(|known| known.id == *id) {
+            continue;
+        }
+        let (region, role) = (node.region.clone(), node.role);
+        nodes.push(NodeInfo::new(*id, region, &node.peer, role));
+    }
+    nodes
+}
