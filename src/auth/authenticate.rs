@@ -59,7 +59,8 @@ impl Login {
         };
         let principal = self.check_network(principal?, client)?;
         if let Some(secret) = credentials.secret() {
-            self.record_login(credentials.name().unwrap_or_default(), secret, &principal);
+            let name = credentials.name().unwrap_or_default();
+            self.record_login(name, secret, &principal, client);
         }
         Ok(principal)
     }

@@ -22,7 +22,7 @@ use crate::state::query::accounts::Account;
 /// The username that marks the password as a CI token.
 pub const USERNAME: &str = "oidc";
 const MAX_SUBJECT_CHARS: usize = 300;
-const MAX_TOKEN_BYTES: usize = 16 << 10;
+pub(super) const MAX_TOKEN_BYTES: usize = 16 << 10;
 /// The number of identities that apply to one token. The registry's own token names each of them,
 /// and must fit in a header.
 const MAX_IDENTITIES: usize = 20;

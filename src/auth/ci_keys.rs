@@ -14,6 +14,7 @@ use jsonwebtoken::jwk::JwkSet;
 use crate::auth::error::Denied;
 use crate::auth::issuers::Issuer;
 use crate::auth::state::Login;
+use crate::model::conditions::codes;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::{CiTrust, PutIssuerKeys};
 use crate::state::machine::version::VERSION_WITH_ISSUER_KEYS;
@@ -63,10 +64,10 @@ impl Login {
             "failed to fetch the keys of the token issuer {}; only tokens with its recorded keys work",
             unreachable.join(", ")
         );
-        self.inner
-            .metadata
-            .peers()
-            .set_notice("issuers", (!unreachable.is_empty()).then_some(warning));
+        self.inner.metadata.peers().set_notice(
+            codes::ISSUER_UNREACHABLE,
+            (!unreachable.is_empty()).then_some(warning),
+        );
     }
 
     /// Returns the keys that `trust` contains, or else those of its issuer. `kid` is the ID of the

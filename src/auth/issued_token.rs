@@ -28,6 +28,10 @@ const ALGORITHMS: [Algorithm; 9] = [
 /// The allowed clock skew between the issuer and the cluster.
 const LEEWAY_SECONDS: f64 = 60.0;
 
+/// The reasons for which [`verify`] rejects a token whose signature, issuer and audience are right.
+pub(super) const EXPIRED: &str = "it has expired";
+pub(super) const NOT_YET_VALID: &str = "it is not valid yet";
+
 /// A verified token from an external issuer.
 pub struct IssuedToken {
     pub claims: Value,
@@ -77,11 +81,11 @@ pub fn verify(
     // RFC 7519 allows fractional timestamps.
     let expires_s = claims["exp"].as_f64().unwrap_or_default();
     if expires_s + LEEWAY_SECONDS <= now {
-        return Err(Denied::Token("it has expired"));
+        return Err(Denied::Token(EXPIRED));
     }
     let not_before_s = claims["nbf"].as_f64();
     if not_before_s.is_some_and(|not_before_s| not_before_s > now + LEEWAY_SECONDS) {
-        return Err(Denied::Token("it is not valid yet"));
+        return Err(Denied::Token(NOT_YET_VALID));
     }
     remove_unverified_email(&mut claims);
     if has_claims(&claims, &trust.claims) {

@@ -74,6 +74,7 @@ impl Login {
                     login.bootstrap(data_dir)
                 });
             Loop::restarting(&tasks, "account-usage").run(login.clone(), Login::report_last_used);
+            login.start_storing_addresses();
         }
         login
     }

@@ -1,15 +1,14 @@
 //! The [`Login`] service and the state that its authentication methods share.
 
-use std::collections::HashMap;
-use std::hash::RandomState;
 use std::io;
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::auth::error::Denied;
 use crate::auth::forwarded::{RequestOrigin, ReverseProxies};
 use crate::auth::issuers::Issuers;
 use crate::auth::ldap_outages::LdapOutages;
+use crate::auth::login_history::LoginHistory;
 use crate::auth::passwords::Passwords;
 use crate::auth::rechecks::Rechecks;
 use crate::auth::request_limit::{RequestLimits, RequestPermit};
@@ -20,18 +19,9 @@ use crate::model::access::networks::Networks;
 use crate::model::access::{AccountName, Principal};
 use crate::state::View;
 use crate::util::audit::Audit;
-use crate::util::generations::Cache;
 use crate::util::last_used::LastUsed;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
-
-/// The account and time of the last success and the last rejection of each credential, by fingerprint.
-#[derive(Default)]
-pub(super) struct RecentLogins {
-    pub hasher: RandomState,
-    pub accepted: Cache<u64, (AccountName, u64)>,
-    pub rejected: Mutex<HashMap<u64, (AccountName, u64)>>,
-}
 
 /// Authenticates clients and issues tokens. Clones share the same state.
 #[derive(Clone)]
@@ -53,7 +43,7 @@ pub(super) struct Inner {
     /// The time at which each account was last used on this node.
     pub last_used: LastUsed<AccountName>,
     pub request_limits: RequestLimits,
-    pub recent_logins: RecentLogins,
+    pub recent_logins: LoginHistory,
     /// Accounts are rejected when the node has had no contact with the leader for longer than this.
     pub max_stale: Option<Duration>,
     /// The cached endpoints and keys of OpenID Connect issuers.

@@ -1,8 +1,9 @@
 //! Keeps the docs consistent with the command line.
 //!
 //! `ROADSTEAD_BLESS=1 cargo test --lib docs_tests` regenerates the CLI reference, the table of
-//! policy keys and the JSON Schema of `apply`.
+//! policy keys, the list of conditions and the JSON Schema of `apply`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +13,8 @@ use regex::Regex;
 use crate::api::types::PolicySpec;
 use crate::cli::command::Cli;
 use crate::cli::help::{GROUPS, REGION_GROUPS};
+use crate::model::conditions::{Audience, Code, Severity, codes};
+use crate::model::service::Availability;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -315,5 +318,86 @@ fn unknown_subcommands_and_flags_are_detected() {
         ("hold COMMAND", None),
     ] {
         assert_eq!(unknown_word(&root, words), unknown, "{words}");
+    }
+}
+
+/// Returns the name, severity and condition code of each of the chart's alerts that has a code.
+fn alerts_with_codes() -> Vec<[String; 3]> {
+    let rules =
+        fs::read_to_string(Path::new(ROOT).join("helm/roadstead/files/alerts.yaml")).unwrap();
+    let pattern = Regex::new(r"(?s)^(\w+)\n.*?labels: \{severity: (\w+), code: (\w+)\}").unwrap();
+    let alerts = rules
+        .split("  - alert: ")
+        .filter_map(|rule| pattern.captures(rule));
+    alerts.map(|it| it.extract().1.map(str::to_owned)).collect()
+}
+
+fn condition_section(code: &Code, alerts: &[[String; 3]]) -> String {
+    let own = alerts.iter().filter(|[.., it]| it == code.name);
+    let own = Vec::from_iter(own.map(|[name, severity, _]| match severity.as_str() {
+        "critical" => format!("`{name}` (pages)"),
+        _ => format!("`{name}`"),
+    }));
+    let mut facts = vec![format!("Severity: {}", code.severity.as_str())];
+    for (requests, effect) in [("Pulls", code.pulls), ("Pushes", code.pushes)] {
+        facts.extend(
+            (effect != Availability::Yes).then(|| format!("{requests}: {}", effect.as_str())),
+        );
+    }
+    facts.extend((code.audience == Audience::Admins).then(|| "Visible to: `*:admin`".to_owned()));
+    facts.push(match code.severity {
+        Severity::Notice => "Alert: none".to_owned(),
+        _ if own.is_empty() => "Alert: `RoadsteadCondition`".to_owned(),
+        _ => format!("Alert: {}", own.join(", ")),
+    });
+    format!(
+        "\n### `{}`\n\n{}\n\n{} See [the guide](../{}).\n\n{}.\n",
+        code.name,
+        markdown(code.meaning),
+        markdown(code.next_step),
+        code.guide,
+        facts.join(". ")
+    )
+}
+
+#[test]
+fn reference_of_conditions_is_current() {
+    const MARKER: &str =
+        "<!-- The rest of this page is generated from src/model/conditions/codes.rs. -->\n";
+    let alerts = alerts_with_codes();
+    for [alert, _, code] in &alerts {
+        assert!(
+            codes::all().any(|it| it.name == code),
+            "{alert} has the unknown code {code}"
+        );
+    }
+    assert_generated("docs/reference/conditions.md", |current| {
+        let (introduction, _) = current.split_once(MARKER).unwrap();
+        let mut page = format!("{introduction}{MARKER}\n| Cause | Conditions |\n|---|---|\n");
+        for cause in BTreeSet::from_iter(codes::all().filter_map(|it| it.cause)) {
+            let same = codes::all().filter(|it| it.cause == Some(cause));
+            let links = Vec::from_iter(same.map(|it| format!("[`{0}`](#{0})", it.name)));
+            page += &format!("| `{cause}` | {} |\n", links.join(", "));
+        }
+        for (heading, group) in codes::GROUPS {
+            page += &format!("\n## {heading}\n");
+            page.extend(group.iter().map(|code| condition_section(code, &alerts)));
+        }
+        page
+    });
+}
+
+#[test]
+fn every_alert_links_to_the_reference_of_conditions() {
+    let rules =
+        fs::read_to_string(Path::new(ROOT).join("helm/roadstead/files/alerts.yaml")).unwrap();
+    for rule in rules.split("  - alert: ").skip(1) {
+        let link = rule.split_once("runbook: docs/reference/conditions.md#");
+        let anchor = link
+            .and_then(|(_, rest)| rest.lines().next())
+            .unwrap_or_default();
+        let is_known = ["causes", "{{ $labels.code }}"].contains(&anchor)
+            || codes::all().any(|it| it.name == anchor);
+        assert!(is_known, "{rule}");
     }
 }

@@ -17,6 +17,7 @@ mod certs;
 mod command;
 mod config;
 mod connection;
+mod connection_check;
 mod dev;
 #[cfg(test)]
 mod docs_tests;

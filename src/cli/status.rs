@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::{
-    CANNOT_FOLLOW_LEADER, ObjectStorage, POLICY_IS_BEING_APPLIED, Region, Repair, State, Status,
-    StatusReport, TAG_READS_FAIL, Traffic, WITHOUT_REPLICA,
-};
+use crate::api::types::{ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic};
 use crate::cli::connection::{Client, Connection};
+use crate::cli::connection_check;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::model::conditions::{Code, codes};
 use crate::model::service::Availability;
 use crate::net::server::admin_socket::socket_path;
 
@@ -27,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[command(after_help = "Examples:
   roadstead status --server https://registry.example.com
   roadstead status --wait-healthy --regions 3 --timeout 10m
-  roadstead status --round-trips")]
+  roadstead status --round-trips
+  roadstead status --check-connections")]
 pub struct Args {
     /// Exit with code 1 if the cluster is not healthy
     #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips", "traffic"])]
@@ -47,6 +47,10 @@ pub struct Args {
     /// Show the blob bytes sent and saved between each pair of regions
     #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips"])]
     traffic: bool,
+    /// Test a new connection between each pair of nodes now, as a restart would need it; exit with
+    /// code 1 unless all pass. Requires `*:admin`
+    #[arg(long, conflicts_with_all = ["check", "wait_healthy", "round_trips", "traffic"])]
+    check_connections: bool,
 }
 
 pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(), Failure> {
@@ -60,6 +64,9 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
+    if args.check_connections {
+        return connection_check::run(client, format).await;
+    }
     if !args.wait_healthy {
         let report: StatusReport = client.get("/api/v1/status").await?;
         let status = &report.status;
@@ -77,21 +84,18 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             Err(unhealthy("the cluster is not healthy", status))
         };
     }
-    let is_replicated = |status: &Status| {
-        let is_recounting = status
-            .warnings
-            .iter()
-            .any(|line| line == POLICY_IS_BEING_APPLIED);
-        status.under_replicated_blobs == 0 && !is_recounting
+    let is_replicated = |report: &StatusReport| {
+        report.status.under_replicated_blobs == 0 && !has(report, codes::POLICY_APPLYING)
     };
-    let is_ready = |status: &Status| {
-        status.healthy && is_replicated(status) && Some(regions_up(status)) >= args.regions
+    let is_ready = |report: &StatusReport| {
+        let status = &report.status;
+        status.healthy && is_replicated(report) && Some(regions_up(status)) >= args.regions
     };
     let (mut previous, mut may_warn) = (None, format == Format::Table);
     let report = loop {
         let result = fetch_status(&client, deadline).await;
         match result {
-            Ok(report) if is_ready(&report.status) => break report,
+            Ok(report) if is_ready(&report) => break report,
             _ if Instant::now() + POLL_INTERVAL < deadline => {
                 if let Err(failure) = &result
                     && failure.is_refused()
@@ -110,12 +114,12 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         }
     };
     format.show(&report, render_report)?;
-    let status = report.status;
-    if is_ready(&status) {
+    let status = &report.status;
+    if is_ready(&report) {
         return Ok(());
     }
     let timeout = args.timeout;
-    Err(if status.healthy && !is_replicated(&status) {
+    Err(if status.healthy && !is_replicated(&report) {
         Failure::other(
             format!(
                 "timed out after {timeout:?} with at least {} blob(s) still under-replicated",
@@ -127,16 +131,20 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         Failure::other(
             format!(
                 "timed out after {timeout:?} with only {} region(s) in the cluster that are up",
-                regions_up(&status)
+                regions_up(status)
             ),
             "check the logs of the other regions",
         )
     } else {
         unhealthy(
             &format!("the cluster is still not healthy after {timeout:?}"),
-            &status,
+            status,
         )
     })
+}
+
+fn has(report: &StatusReport, code: Code) -> bool {
+    report.all_conditions().iter().any(|it| code.matches(it))
 }
 
 fn regions_up(status: &Status) -> usize {
@@ -172,16 +180,13 @@ pub fn role(region: &Region, remote: &BTreeMap<String, u64>) -> String {
     }
 }
 
-fn render_report(
-    StatusReport {
+fn render_report(report: &StatusReport) -> String {
+    let StatusReport {
         status,
-        tolerance_caveats,
-        pulls,
         remote_regions,
         serving,
         ..
-    }: &StatusReport,
-) -> String {
+    } = report;
     let is_reachable = |region: &Region| region.state != State::Unreachable;
     let round_trip = |region: &Region| region.round_trip_ms.map(|ms| format!("{ms:.1} ms"));
     let table = output::Columns::of(&status.regions)
@@ -193,18 +198,20 @@ fn render_report(
         .optional("DISK FREE", |region| region.disk_free.map(output::bytes))
         .column("BLOBS MISSING", |region| region.blobs_missing)
         .render();
-    let mut text = format!(
-        "{}\n\n{table}",
-        summary_line(status, *pulls, tolerance_caveats)
-    );
+    let mut text = format!("{}\n\n{table}", summary_line(report));
     let reasons = status.reasons.iter().map(|reason| ("not healthy", reason));
     let warnings = status.warnings.iter().map(|warning| ("warning", warning));
     for (label, line) in reasons.chain(warnings) {
         text.push_str(&format!("\n{label}: {line}"));
     }
+    // The load balancers have removed a region in maintenance, which may stop at any time.
+    let is_in_service = |name: &str| {
+        let mut regions = status.regions.iter();
+        !regions.any(|it| it.name == name && it.out_of_service.is_some())
+    };
     let accepting = serving
         .iter()
-        .filter(|(_, it)| it.pushes == Availability::Yes);
+        .filter(|(name, it)| it.pushes == Availability::Yes && is_in_service(name));
     let accepting = Vec::from_iter(accepting.map(|(region, _)| region.as_str()));
     // A stale node cannot vouch for the others.
     let is_stale = serving
@@ -282,24 +289,25 @@ fn render_repair(repair: &Repair) -> String {
     let eta = repair.eta_seconds.map_or(String::new(), |seconds| {
         format!(", about {:?} left", Duration::from_secs(seconds))
     });
-    format!(
-        "repair: {replicas} to create, {} at {}/s{eta}",
-        output::bytes(repair.bytes_left),
-        output::bytes(repair.bytes_per_second),
-    )
+    let rate = match repair.bytes_per_second {
+        0 => ", none completed in the last ten seconds".to_owned(),
+        rate => format!(" at {}/s", output::bytes(rate)),
+    };
+    let bytes = output::bytes(repair.bytes_left);
+    format!("repair: {replicas} to create, {bytes}{rate}{eta}")
 }
 
 /// Formats the summary line: health, availability, failure tolerance and leader, in a fixed order.
-fn summary_line(status: &Status, pulls: Option<Availability>, caveats: &[String]) -> String {
-    let yes_or_no = |yes| if yes { "yes" } else { "no" };
-    // Release 0.5.0 has only its reasons.
-    let is_degraded = status
-        .reasons
-        .iter()
-        .any(|reason| reason.contains(WITHOUT_REPLICA) || reason == TAG_READS_FAIL);
-    let pulls = pulls
-        .or(is_degraded.then_some(Availability::Degraded))
-        .unwrap_or_default();
+fn summary_line(report: &StatusReport) -> String {
+    let (status, caveats) = (&report.status, &report.tolerance_caveats);
+    // Release 0.5.0 has only its reasons, and 0.6.0 has only `writable` for pushes.
+    let is_degraded = has(report, codes::BLOBS_UNAVAILABLE) || has(report, codes::TAG_READS_FAIL);
+    let pulls = report
+        .pulls
+        .or(is_degraded.then_some(Availability::Degraded));
+    let pushes = report
+        .pushes
+        .or((!status.writable).then_some(Availability::No));
     let mut tolerance = match status.failure_tolerance {
         1 => "1 region".to_owned(),
         n => format!("{n} regions"),
@@ -310,10 +318,7 @@ fn summary_line(status: &Status, pulls: Option<Availability>, caveats: &[String]
     let preferred = status.preferred_leader.as_ref();
     let preferred = preferred.filter(|region| Some(*region) != status.leader.as_ref());
     let preferred = preferred.map_or(String::new(), |region| format!("  preferred {region}"));
-    let is_leader_unknown = status
-        .reasons
-        .iter()
-        .any(|reason| reason == CANNOT_FOLLOW_LEADER);
+    let is_leader_unknown = has(report, codes::LEADER_UNKNOWN);
     let no_leader = if is_leader_unknown { "unknown" } else { "none" };
     format!(
         "{}  pushes {}  pulls {}  survives the loss of {tolerance}  leader {}{preferred}",
@@ -322,8 +327,8 @@ fn summary_line(status: &Status, pulls: Option<Availability>, caveats: &[String]
         } else {
             "NOT HEALTHY"
         },
-        yes_or_no(status.writable),
-        pulls.as_str(),
+        pushes.unwrap_or_default().as_str(),
+        pulls.unwrap_or_default().as_str(),
         status.leader.as_deref().unwrap_or(no_leader),
     )
 }
@@ -387,6 +392,7 @@ mod tests {
     use super::*;
     use crate::api::admin::sample_status;
     use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState, StalledVolume, VolumeKind};
+    use crate::model::conditions::released::CANNOT_FOLLOW_LEADER;
     use crate::model::topology::Role;
 
     fn render(status: &Status) -> String {
@@ -401,6 +407,8 @@ mod tests {
             remote_regions: BTreeMap::new(),
             rollouts: Vec::new(),
             pulls: None,
+            pushes: None,
+            conditions: None,
             serving: BTreeMap::new(),
             expiries: Vec::new(),
         }
@@ -463,23 +471,39 @@ mod tests {
     }
 
     #[test]
+    fn region_in_maintenance_is_not_offered_for_pushes() {
+        let mut report = report(&status(false));
+        report.serving.entry("r2".into()).or_default();
+        assert!(render_report(&report).contains("accept pushes: r2"));
+        report.status.regions[1].out_of_service = Some("maintenance".to_owned());
+        assert!(!render_report(&report).contains("accept pushes"));
+    }
+
+    #[test]
+    fn summary_prefers_the_verdict_for_pushes_to_writable() {
+        let mut frozen = report(&status(true));
+        frozen.pushes = Some(Availability::No);
+        assert!(summary_line(&frozen).starts_with("HEALTHY  pushes no  pulls yes"));
+    }
+
+    #[test]
     fn summary_shows_availability_and_failure_tolerance() {
         assert_eq!(
-            summary_line(&status(true), None, &[]),
+            summary_line(&report(&status(true))),
             "HEALTHY  pushes yes  pulls yes  survives the loss of 1 region  leader r1"
         );
         assert_eq!(
-            summary_line(&status(false), None, &[]),
+            summary_line(&report(&status(false))),
             "NOT HEALTHY  pushes no  pulls yes  survives the loss of 0 regions  leader none"
         );
         let mut stalled = status(false);
         stalled.reasons.push(CANNOT_FOLLOW_LEADER.to_owned());
-        assert!(summary_line(&stalled, None, &[]).ends_with("leader unknown"));
+        assert!(summary_line(&report(&stalled)).ends_with("leader unknown"));
         let mut elsewhere = status(true);
         elsewhere.preferred_leader = Some("r2".to_owned());
-        assert!(summary_line(&elsewhere, None, &[]).ends_with("leader r1  preferred r2"));
+        assert!(summary_line(&report(&elsewhere)).ends_with("leader r1  preferred r2"));
         elsewhere.leader = Some("r2".to_owned());
-        assert!(summary_line(&elsewhere, None, &[]).ends_with("leader r2"));
+        assert!(summary_line(&report(&elsewhere)).ends_with("leader r2"));
     }
 
     #[test]

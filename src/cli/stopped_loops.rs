@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::api::types::Status;
+use crate::api::types::StatusReport;
 use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::util::loop_panics::AfterPanic;
+use crate::model::conditions::codes;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -13,13 +13,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// status is unavailable, because the command's own requests report that.
 pub(super) async fn warn_of_stopped_loops(client: &Client) {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT).quiet();
-    let Ok(status) = client.get::<Status>("/api/v1/status").await else {
+    let Ok(report) = client.get::<StatusReport>("/api/v1/status").await else {
         return;
     };
-    let phrase = AfterPanic::Stopped.phrase();
-    for reason in status.reasons.iter().filter(|it| it.contains(phrase)) {
+    let conditions = report.all_conditions().into_iter();
+    for stopped in conditions.filter(|it| codes::LOOP_PANICKED.matches(it) && it.is_failure()) {
         output::eprint(&format!(
-            "warning: this command may not finish, because {reason}\n"
+            "warning: this command may not finish, because {}\n",
+            stopped.message
         ));
     }
 }

@@ -108,11 +108,8 @@ impl Gauges {
     fn refresh_health(&self) {
         let (raft, metrics) = (self.metadata.status(), &self.metrics);
         let can_store = self.peers.can_store(self.metadata.identity().node());
-        // A stalled disk can keep `serving` from being updated.
-        let is_blocked = metrics
-            .serving
-            .get(&[("requests", "pushes")])
-            .is_some_and(|it| it.get() == 0.0);
+        // A stalled disk can keep this verdict from being updated.
+        let is_blocked = self.peers.findings().blocks_pushes;
         metrics
             .writable
             .set(i64::from(raft.writable && can_store && !is_blocked));

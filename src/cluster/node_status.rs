@@ -4,12 +4,19 @@ use std::io;
 
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
+use crate::model::conditions::{Condition, codes, normalize};
 use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::service::ServiceReport;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::extension::StatusExtras;
 use crate::registry::Registry;
 use crate::util::loop_panics::{AfterPanic, PanickedLoop};
+
+/// Leaves room for the other fields and for Base64 in the 16 KiB of a gRPC response's headers.
+const MAX_CONDITION_BYTES: usize = 7000;
+const MAX_MESSAGE_CHARS: usize = 3200;
+/// Once the messages are this short, the least urgent conditions are dropped instead.
+const MIN_MESSAGE_CHARS: usize = 200;
 
 /// Returns this node's status. `registry` is `None` on a witness, which votes but stores no blobs.
 pub fn node_status(
@@ -51,30 +58,59 @@ pub fn node_status(
     Ok(status)
 }
 
-pub(crate) fn status_extras(metadata: &Metadata, registry: Option<&Registry>) -> StatusExtras {
-    let (mut notices, mut report) = (
-        metadata.peers().notices(),
-        metadata.peers().service_report(),
-    );
-    // Read here, because the loop that updates the stored report may be among those that panicked.
-    let (panicked, identity) = (
-        metadata.metrics().loop_panics.current(),
-        metadata.identity(),
-    );
-    let describe = |state| describe_panics(&panicked, state, identity.region(), identity.node());
-    notices.extend(describe(AfterPanic::Restarted));
-    report.failures.extend(describe(AfterPanic::Stopped));
+/// Returns the fields of this node's status that its protobuf message lacks.
+pub(crate) fn status_extras(
+    metadata: &Metadata,
+    registry: Option<&Registry>,
+    repair: &Repair,
+) -> StatusExtras {
+    let (peers, identity) = (metadata.peers(), metadata.identity());
+    let mut conditions = peers.own_conditions();
+    // Read here, because the loop that polls the other conditions may be among those that panicked.
+    let panicked = metadata.metrics().loop_panics.current();
+    for state in [AfterPanic::Stopped, AfterPanic::Restarted] {
+        let message = describe_panics(&panicked, state, identity.region(), identity.node());
+        let condition = message.map(|it| peers.own_condition(codes::LOOP_PANICKED, it));
+        conditions.extend(condition.map(|it| it.failing_if(state == AfterPanic::Stopped)));
+    }
+    let report = peers.findings().report.clone();
+    let verdict = peers.findings().verdict.clone();
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
-        notices,
+        notices: Vec::new(),
+        conditions: Some(fit_in_header(conditions)),
         service: ServiceReport {
             halt: metadata.halt(),
             has_lease: metadata.is_fresh(),
             serves_pulls: registry.is_some_and(|it| it.check_pulls().is_ok() && !it.is_stopping()),
             is_stuck: metadata.check_not_halted().is_err(),
+            unconnectable: peers.unconnectable().iter().map(|node| node.0).collect(),
+            is_repair_routine: repair.is_routine(),
+            verdict,
             ..report
         },
-        rollout: metadata.peers().rollout().map(|report| report.rollout),
+        rollout: peers.rollout().map(|report| report.rollout),
+    }
+}
+
+/// Shortens the messages until the conditions fit in the header of a status response. A peer that
+/// cannot read that header would report this node as unreachable.
+fn fit_in_header(mut conditions: Vec<Condition>) -> Vec<Condition> {
+    normalize(&mut conditions);
+    let bytes = |it: &Condition| serde_json::json!(it).to_string().len();
+    let mut max_chars = MAX_MESSAGE_CHARS;
+    loop {
+        for condition in &mut conditions {
+            condition.message = format!("{:.max_chars$}", condition.message);
+        }
+        if conditions.iter().map(bytes).sum::<usize>() <= MAX_CONDITION_BYTES {
+            return conditions;
+        }
+        if max_chars > MIN_MESSAGE_CHARS {
+            max_chars /= 2;
+        } else {
+            conditions.pop();
+        }
     }
 }
 
@@ -100,8 +136,25 @@ fn describe_panics(
         AfterPanic::Stopped => "restart the node to resume that work",
     };
     Some(format!(
-        "{subject} {} in region {region} (node {node}); {step}, and report the \
+        "{subject} {} after a panic in region {region} (node {node}); {step}, and report the \
          `panicked at` message in its log as a bug",
-        state.phrase()
+        state.as_str()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_fit_in_the_header_and_the_most_urgent_ones_remain() {
+        let long = codes::all().map(|code| code.of_cluster("ä".repeat(5000)));
+        let mut long = Vec::from_iter(long);
+        long.reverse();
+        let fitted = fit_in_header(long);
+        assert!(serde_json::json!(fitted).to_string().len() < MAX_CONDITION_BYTES + 100);
+        assert!(codes::OTHER_CLUSTER.matches(&fitted[0]) && fitted.len() > 5);
+        let short = vec![codes::DISK_LOW.of_cluster("x".repeat(700))];
+        assert_eq!(fit_in_header(short.clone()), short);
+    }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::conditions::{Condition, codes};
 use crate::model::topology::NodeId;
 
 const MAX_SKEW_MS: u64 = 5000;
@@ -13,11 +14,11 @@ fn seconds(ms: u64) -> u64 {
     (ms + 500) / 1000
 }
 
-/// Returns the skew warnings. Each offset is relative to the median clock.
-pub fn warnings(
+/// Returns the conditions about skew. Each offset is relative to the median clock.
+pub fn conditions(
     offsets_ms: &BTreeMap<NodeId, i64>,
     name: impl Fn(NodeId) -> String,
-) -> Vec<String> {
+) -> Vec<Condition> {
     let hint = "check its time synchronization (NTP)";
     let skewed = offsets_ms
         .iter()
@@ -25,7 +26,8 @@ pub fn warnings(
     let warning = |(node, ms): (&NodeId, &i64)| {
         let (region, seconds) = (name(*node), seconds(ms.unsigned_abs()));
         let direction = if *ms > 0 { "ahead" } else { "behind" };
-        format!("the clock of region {region} is {seconds} s {direction}; {hint}")
+        let message = format!("the clock of region {region} is {seconds} s {direction}; {hint}");
+        codes::CLOCK_SKEW.of_region(region, [*node], message)
     };
     match offsets_ms.len() {
         // With two clocks, there is no way to tell which one is wrong.
@@ -36,7 +38,7 @@ pub fn warnings(
             let apart = (apart > MAX_SKEW_MS).then(|| {
                 format!("the clocks of regions {names} are {seconds} s apart; check their time synchronization (NTP)")
             });
-            apart.into_iter().collect()
+            Vec::from_iter(apart.map(|it| codes::CLOCK_SKEW.of_cluster(it)))
         }
         _ => skewed.map(warning).collect(),
     }
@@ -50,7 +52,7 @@ mod tests {
     fn names_skewed_region_if_identifiable() {
         let warnings_for = |offsets_ms: &[i64]| {
             let ids = (1..).map(NodeId);
-            warnings(&ids.zip(offsets_ms.iter().copied()).collect(), |id| {
+            conditions(&ids.zip(offsets_ms.iter().copied()).collect(), |id| {
                 format!("r{}", id.0)
             })
         };
@@ -59,8 +61,16 @@ mod tests {
         );
         let one = warnings_for(&[0, 0, 3_600_000]);
         assert_eq!(one.len(), 1);
-        assert!(one[0].starts_with("the clock of region r3 is 3600 s ahead"));
+        assert!(
+            one[0]
+                .message
+                .starts_with("the clock of region r3 is 3600 s ahead")
+        );
         let two = warnings_for(&[-1_800_000, 1_800_000]);
-        assert!(two[0].starts_with("the clocks of regions r1 and r2 are 3600 s apart"));
+        assert!(
+            two[0]
+                .message
+                .starts_with("the clocks of regions r1 and r2 are 3600 s apart")
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::health::statuses::NodeStatuses;
 use crate::health::types::MetadataLog;
+use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::state::query::NodeInfo;
 
 /// A snapshot is overdue if the log has grown by this much, and for this long. The alert
@@ -9,17 +10,18 @@ use crate::state::query::NodeInfo;
 const OVERDUE_BYTES: u64 = 320 << 20;
 const OVERDUE_SECONDS: u64 = 900;
 
+pub(super) fn of_node(node: &NodeInfo, status: &NodeStatusResponse) -> Option<MetadataLog> {
+    Some(MetadataLog {
+        region: node.region.to_string(),
+        node: node.id.to_string(),
+        bytes: status.log_bytes?,
+        bytes_since_snapshot: status.log_bytes_since_snapshot,
+        snapshot_age_seconds: status.snapshot_age_seconds,
+    })
+}
+
 pub(super) fn of_nodes(nodes: &[NodeInfo], statuses: &NodeStatuses) -> Vec<MetadataLog> {
-    let describe = |node: &NodeInfo| {
-        let status = statuses.get(&node.id)?;
-        Some(MetadataLog {
-            region: node.region.to_string(),
-            node: node.id.to_string(),
-            bytes: status.log_bytes?,
-            bytes_since_snapshot: status.log_bytes_since_snapshot,
-            snapshot_age_seconds: status.snapshot_age_seconds,
-        })
-    };
+    let describe = |node: &NodeInfo| of_node(node, statuses.get(&node.id)?);
     let mut logs: Vec<MetadataLog> = nodes.iter().filter_map(describe).collect();
     logs.sort_by(|a, b| a.region.cmp(&b.region));
     logs

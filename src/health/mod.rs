@@ -1,15 +1,16 @@
 //! Computes the cluster status as one node sees it.
 //!
-//! The inputs are the local state and one concurrent request to every other node, with a timeout of
-//! one second. The status is therefore available during an outage, when it is needed most.
+//! `collect` gathers the inputs: the local state, and one concurrent request to every other node with
+//! a timeout of one second. The status is therefore available during an outage, when it is needed
+//! most. `checks` finds the conditions in those inputs, and `verdict` derives everything else from
+//! that one list. `outage` computes what a further failure would stop.
 
 mod catching_up;
+mod checks;
 mod clocks;
 mod collect;
-mod guarantees;
 mod inputs;
 mod jobs;
-mod learners;
 mod links;
 pub(crate) mod locations;
 mod logs;
@@ -21,20 +22,21 @@ mod replicas;
 mod rivals;
 mod round_trips;
 pub(crate) mod secrets;
-mod service;
 mod statuses;
 #[cfg(test)]
 pub mod tests;
 mod tolerance;
 mod traffic;
 pub(crate) mod types;
+mod verdict;
 mod volumes;
 
-pub(crate) use collect::gather::{gather, report};
-pub(crate) use collect::metrics::export_service;
+pub(crate) use checks::STALLED_DISK_DRILL;
+pub(crate) use collect::gather::{gather, gather_changes, report};
+pub(crate) use collect::metrics::start;
+pub(crate) use collect::peer_reports::PeerReports;
 pub(crate) use collect::sources::Sources;
 pub(crate) use inputs::{StatusInputs, shortfall};
 pub use jobs::merge_jobs;
 pub(crate) use outage::Outage;
 pub use statuses::NodeStatuses;
-pub(crate) use volumes::STALLED_DISK_DRILL;

@@ -9,15 +9,13 @@ use crate::health::inputs::StatusInputs;
 use crate::health::tolerance::LiveNode;
 use crate::health::types::{Blocked, Region, Status};
 use crate::health::{links, tolerance};
+use crate::model::conditions::{Condition, abridged, codes};
 use crate::model::consumer::{Consumer, Reach};
 use crate::model::service::Availability;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::machine::placement::placements::required_ack_regions;
 use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::{NodeInfo, Serving};
-
-/// The number of prefixes or clusters that a message names.
-const MAX_NAMES: usize = 3;
 
 /// A failure in addition to the current ones. The default is none.
 #[derive(Clone, Default)]
@@ -27,19 +25,6 @@ pub(crate) struct Outage {
     pub is_storage_only: bool,
     /// The voters after a change of the membership.
     pub voters: Option<BTreeSet<NodeId>>,
-}
-
-/// Lists the first of `names`, or returns `None` if there are none.
-pub(super) fn abridged(names: &[&str]) -> Option<String> {
-    match names.len() {
-        0 => None,
-        1..=MAX_NAMES => Some(names.join(", ")),
-        count => Some(format!(
-            "{} and {} more",
-            names[..MAX_NAMES].join(", "),
-            count - MAX_NAMES
-        )),
-    }
 }
 
 impl StatusInputs {
@@ -131,6 +116,16 @@ impl StatusInputs {
             .collect()
     }
 
+    /// Returns the warning for a region that stops storing replicas, if a report needs them there.
+    pub fn warm_warning(&self, region: &str) -> Option<String> {
+        self.warm_regions.contains(region).then(|| {
+            format!(
+                "without replicas in {region}, the images in use lose a warm region; \
+                 name another one in the reports that `roadstead in-use list` shows"
+            )
+        })
+    }
+
     /// Returns the buckets and storage accounts that several regions use, with those regions.
     pub fn shared_stores(&self) -> BTreeMap<&str, Vec<String>> {
         let mut users: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -204,8 +199,11 @@ impl StatusInputs {
 
     /// Selects the regions that serve pulls. One without its blobs fetches them.
     pub fn responding(&self) -> Serving {
-        let serves =
-            |id: NodeId| !self.is_stopping(id) && self.own_service(id).pulls == Availability::Yes;
+        let serves = |id: NodeId| {
+            self.statuses.contains_key(&id)
+                && !self.is_stopping(id)
+                && self.own_service(id).pulls == Availability::Yes
+        };
         Serving::new(&self.nodes, |region| {
             self.nodes
                 .iter()
@@ -324,24 +322,30 @@ impl StatusInputs {
         Reach::None.warning(&names, &format!("without {region}"))
     }
 
-    /// Warns about the consumers that cannot pull now, or could not after one more failure.
-    pub(super) fn fallback_warnings(&self) -> Vec<String> {
+    /// Reports the consumers that cannot pull now, or could not after one more failure.
+    pub(super) fn consumer_conditions(&self) -> Vec<Condition> {
         let up = self.serving_regions(&Outage::default());
         let is_cut_off = |consumer: &Consumer| consumer.reach(&up) == Reach::None;
-        let mut warnings = self.warn_by_reach("now", |consumer| {
+        let cut_off = self.warn_by_reach("now", |consumer| {
             is_cut_off(consumer).then_some(Reach::None)
         });
-        warnings.extend(self.warn_by_reach("if one region fails", |consumer| {
+        let exposed = self.warn_by_reach("if one region fails", |consumer| {
             (up.len() > 1 && !is_cut_off(consumer)).then(|| consumer.fallback(&up))
-        }));
+        });
         let failing = self.name_consumers(|consumer| !consumer.secret_problems().is_empty());
-        warnings.extend(failing.map(|names| {
-            format!(
+        let failing = failing.map(|names| {
+            codes::PULL_SECRET_FAILING.of_cluster(format!(
                 "a pull secret of {names} does not work, or is not being refreshed; see \
                  `roadstead in-use list`"
-            )
-        }));
-        warnings
+            ))
+        });
+        let cut_off = cut_off
+            .iter()
+            .map(|it| codes::CONSUMER_CUT_OFF.of_cluster(it));
+        let exposed = exposed
+            .iter()
+            .map(|it| codes::CONSUMER_WITHOUT_FALLBACK.of_cluster(it));
+        cut_off.chain(exposed).chain(failing).collect()
     }
 
     /// Describes the limits of the status's `failure_tolerance`.
@@ -416,7 +420,11 @@ mod tests {
                 .unwrap()
                 .contains("cluster a cannot")
         );
-        assert!(inputs.fallback_warnings()[0].contains("cluster b cannot reach any region now"));
+        assert!(
+            inputs.consumer_conditions()[0]
+                .message
+                .contains("cluster b cannot reach any region now")
+        );
     }
 
     #[test]

@@ -1,19 +1,10 @@
-//! Status details and warnings about each region's storage and availability: replica repair,
-//! migration, lost blobs, full disks, unreachable nodes and maintenance.
+//! Status details about each region's blobs: repair, migration and integrity checks.
 
 use crate::health::statuses::NodeStatuses;
-use crate::health::types::{MovingBlobs, Region, Repair, ScrubState, State};
-use crate::model::lineage::RESTORE_ACTOR;
+use crate::health::types::{MovingBlobs, Repair, ScrubState};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::{RepairProgress, ScrubStatus};
-use crate::model::proto::state::v1::MaintenanceRecord;
-use crate::model::rollout::turn_revision;
-use crate::model::space::ADVICE;
-use crate::state::query::GcPause;
-use crate::util::durability::{is_too_full_for_blobs, is_too_full_for_manifests};
-
-/// This much free space is enough for metadata, however large the volume is.
-const AMPLE_METADATA_BYTES: u64 = 10 << 30;
+use crate::util::durability::is_too_full_for_blobs;
 
 /// Below this rate, in bytes per second, an estimate would be meaningless: either repair has just
 /// started, or the blobs are so small that their size does not determine the time.
@@ -55,108 +46,8 @@ pub fn scrub_state(scrub: ScrubStatus) -> ScrubState {
     }
 }
 
-/// Warns about blobs that have no intact replica and must be restored from outside the cluster.
-pub fn lost_warning(region: &Region) -> Option<String> {
-    let lost = region.scrub.as_ref().map_or(0, |scrub| scrub.lost);
-    let blobs = match lost {
-        0 => return None,
-        1 => "1 blob".to_owned(),
-        n => format!("{n} blobs"),
-    };
-    let name = &region.name;
-    Some(format!(
-        "region {name} found {blobs} corrupt or missing, and no region has an intact replica; \
-         list the affected images with `roadstead scrub report`"
-    ))
-}
-
-/// Warns about the unreachable nodes of a region that its other nodes keep available.
-pub fn unreachable_node_warnings(region: &Region) -> impl Iterator<Item = String> {
-    let is_available = region.state != State::Unreachable;
-    let nodes = region.nodes.iter();
-    let unreachable = nodes.filter(move |node| is_available && node.state == State::Unreachable);
-    unreachable.map(|node| {
-        let (id, peer, name) = (&node.id, &node.peer, &region.name);
-        format!(
-            "node {id} of region {name} is unreachable at {peer}, but the region is still \
-             available; restart the node, or remove it permanently: `roadstead region remove-node \
-             {name} {id}`"
-        )
-    })
-}
-
-/// Reports a full blob disk. The region still serves the blobs that it stores.
-pub fn full_disk_reason(region: &Region) -> Option<String> {
-    let (total, free) = (region.disk_total?, region.disk_free?);
-    is_too_full_for_blobs(total, free).then(|| {
-        let name = &region.name;
-        format!(
-            "the disk of region {name} is full, so the region accepts no pushes or new replicas; \
-             {ADVICE}"
-        )
-    })
-}
-
-/// Reports a full metadata volume, unless it is the blob volume too.
-pub fn full_metadata_reason(region: &Region) -> Option<String> {
-    let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
-    let is_reported = region.disk_total == Some(total) && full_disk_reason(region).is_some();
-    (is_too_full_for_manifests(total, free) && !is_reported).then(|| {
-        format!(
-            "the metadata volume of region {} is full, so the region accepts no pushes; expand \
-             the volume, or delete images and empty the recycle bin",
-            region.name
-        )
-    })
-}
-
 pub fn is_full_of_blobs(status: &peer::NodeStatusResponse) -> bool {
     status.disk_total > 0 && is_too_full_for_blobs(status.disk_total, status.disk_free)
-}
-
-/// Warns about low metadata space before pushes are rejected.
-pub fn metadata_volume_warning(region: &Region) -> Option<String> {
-    let (total, free) = (region.metadata_disk_total?, region.metadata_disk_free?);
-    (free < (total / 5).min(AMPLE_METADATA_BYTES)).then(|| {
-        let (name, free) = (&region.name, free >> 20);
-        format!(
-            "the metadata volume of region {name} has only {free} MiB free, apart from the space \
-             for its next snapshot; expand the volume"
-        )
-    })
-}
-
-/// Warns about a drill or maintenance, because a forgotten one keeps clients away from the region.
-pub fn out_of_service_warning(maintenance: &MaintenanceRecord) -> String {
-    let (region, kind, actor) = (&maintenance.region, &maintenance.what, &maintenance.actor);
-    let hint = match kind.as_str() {
-        _ if turn_revision(&maintenance.id, region).is_some() => {
-            "; this is its turn in a rollout, which ends by itself"
-        }
-        "maintenance" => "; return it to service with `roadstead maintenance end`",
-        _ => "; if its command is no longer running, end it with `roadstead drill abort`",
-    };
-    // A drill on a link leaves the region in service.
-    let is_link_drill = kind.contains("-link");
-    let state = if is_link_drill {
-        "in a drill"
-    } else {
-        "out of service"
-    };
-    format!("region {region} is {state} ({kind}, started by {actor}){hint}")
-}
-
-/// Warns that garbage collection is paused, because a forgotten pause fills the disks.
-pub fn pause_warning(pause: &GcPause) -> String {
-    let actor = &pause.actor;
-    let review = if actor == RESTORE_ACTOR {
-        "revoke again the secrets that were revoked after the backup, then "
-    } else {
-        ""
-    };
-    format!(
-        "garbage collection was paused in all regions by {actor}; {review}resume it with `roadstead gc resume`"
-    )
 }
 
 #[cfg(test)]

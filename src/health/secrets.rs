@@ -34,17 +34,6 @@ pub fn describe(
     }
 }
 
-/// Reports each node that could not start again, or cannot decrypt the secrets already.
-pub(super) fn failures(secrets: &Secrets) -> Vec<String> {
-    let describe = |node: &NodeKeys| {
-        let key = secrets.key.as_ref()?;
-        (!node.keys.as_ref()?.contains(key)).then(|| {
-            format!("secrets.key_file in region {} lacks key {key}, so that node cannot restart; put the key back", node.region)
-        })
-    };
-    secrets.nodes.iter().filter_map(describe).collect()
-}
-
 pub(super) fn warning(secrets: &Secrets) -> Option<String> {
     let has_keys = |node: &NodeKeys| node.keys.as_ref().is_some_and(|keys| !keys.is_empty());
     let problem = match secrets.key {

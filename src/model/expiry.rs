@@ -75,6 +75,9 @@ pub(crate) struct Expiry {
     pub expires_at_ms: u64,
     /// The step that prevents or ends the failure.
     pub remedy: String,
+    /// Whether it is a user's account, access key or grant, which raises no alert.
+    #[serde(default)]
+    pub is_personal: bool,
 }
 
 impl Expiry {
@@ -84,6 +87,14 @@ impl Expiry {
             subject,
             expires_at_ms,
             remedy: remedy.to_owned(),
+            is_personal: false,
+        }
+    }
+
+    pub fn personal_if(self, is_personal: bool) -> Expiry {
+        Expiry {
+            is_personal,
+            ..self
         }
     }
 

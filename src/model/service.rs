@@ -55,10 +55,12 @@ impl Service {
     }
 }
 
-/// The conditions that only the node itself can detect.
+/// The facts that only the node itself knows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServiceReport {
+    /// The effects of the node's own conditions. This and the next two fields are exchanged only with
+    /// releases up to 0.6.0, which have no conditions.
     pub service: Service,
     /// The reasons for `service`, which every account may read.
     pub failures: Vec<String>,
@@ -72,4 +74,10 @@ pub(crate) struct ServiceReport {
     pub serves_pulls: bool,
     /// Whether this node knows that a halted log stops its writes.
     pub is_stuck: bool,
+    /// The IDs of the peers that this node reaches only over connections that are already open.
+    pub unconnectable: Vec<u64>,
+    /// Whether this node leads, and has found no missing replica that is older than a routine one.
+    pub is_repair_routine: bool,
+    /// The requests that worked through this node at its last periodic evaluation.
+    pub verdict: Option<Service>,
 }

@@ -22,7 +22,6 @@ use crate::cluster::gauges::Gauges;
 use crate::cluster::{gauges, join_audit, latency, replication, under_replicated};
 use crate::consensus::membership::identity::IdentityError;
 use crate::consensus::{Metadata, SNAPSHOTS, StartError};
-use crate::health::export_service;
 use crate::jobs::retention::{cached_images, recycle_bin, tags, untagged};
 use crate::jobs::{gc, replication as replication_rules, scanning, webhooks};
 use crate::model::lineage::Origin;
@@ -268,7 +267,7 @@ impl Node {
             }
             let reporter = peers.clone();
             health.set_rollout(move || reporter.rollout());
-            export_service(&api.health_sources());
+            crate::health::start(&api.health_sources());
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {

@@ -19,6 +19,7 @@ use crate::blobs::Backend;
 use crate::consensus::Metadata;
 use crate::consensus::membership::identity;
 use crate::db::kv::Kv;
+use crate::model::conditions::codes;
 use crate::model::topology::Role;
 use crate::net::certs::{ClientHello, Store};
 use crate::net::peers::Connector;
@@ -146,9 +147,10 @@ pub(super) fn start_watching_list(extended: &Extended, metadata: &Metadata, task
             "in {region}, cluster.regions lacks regions of the cluster ({missing}); add them, or \
              that node may create a second cluster if it loses its data while they are down"
         );
-        metadata
-            .peers()
-            .set_notice("list", (!missing.is_empty()).then_some(warning));
+        metadata.peers().set_notice(
+            codes::REGION_LIST_INCOMPLETE,
+            (!missing.is_empty()).then_some(warning),
+        );
         Ok(())
     });
 }

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::cluster::introductions::compare;
 use crate::consensus::Metadata;
+use crate::model::conditions::codes;
 use crate::model::lineage::Decisions;
 use crate::net::certs::probe_certificate;
 use crate::net::peers::Connector;
@@ -45,7 +46,9 @@ async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()
                 newer.lineage, own.lineage
             )
         });
-        metadata.peers().set_notice("lineage", warning);
+        metadata
+            .peers()
+            .set_notice(codes::LINEAGE_ABANDONED, warning);
         *saved = decisions;
     }
     metadata.peers().claim_addresses(&own).await;
@@ -164,8 +167,9 @@ async fn check_old_cluster(metadata: &Metadata, connector: &Connector) -> anyhow
         .metrics()
         .old_cluster_running
         .set((!found.is_empty()).into());
-    metadata
-        .peers()
-        .set_notice("old cluster", (!found.is_empty()).then_some(warning));
+    metadata.peers().set_notice(
+        codes::OLD_CLUSTER_RUNNING,
+        (!found.is_empty()).then_some(warning),
+    );
     Ok(())
 }

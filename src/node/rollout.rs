@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::api::admin::Api;
 use crate::db::decode::decode_json;
-use crate::health::{StatusInputs, gather};
+use crate::health::{PeerReports, StatusInputs, gather, gather_changes};
 use crate::model::proto::state::v1 as pb;
 use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Turn, Verifier};
 use crate::util::budget::Budget;
@@ -50,6 +50,8 @@ struct Monitor {
     /// The baseline as last stored, to avoid a synced write at every poll.
     saved: Baseline,
     checked_at: Option<Instant>,
+    /// The peers' responses, which the checks between rollouts reuse.
+    peers: PeerReports,
     /// The log time, which stands still while no write is possible.
     log_time_ms: u64,
     log_time_changed_at: Instant,
@@ -77,6 +79,7 @@ pub(super) fn start(api: &Api, metrics: &Metrics) -> std::io::Result<()> {
             verifier: Verifier::new(saved.clone()),
             saved,
             checked_at: None,
+            peers: PeerReports::default(),
             log_time_ms: 0,
             log_time_changed_at: Instant::now(),
         }
@@ -125,7 +128,8 @@ impl Monitor {
                 until_ms: it.until_ms,
             })
         });
-        let is_idle = turn.is_none()
+        let has_turn = turn.is_some();
+        let is_idle = !has_turn
             && self
                 .checked_at
                 .is_some_and(|at| at.elapsed() < IDLE_INTERVAL);
@@ -149,7 +153,12 @@ impl Monitor {
             return Ok(());
         }
         // The reasons are published without authentication, so they must be redacted.
-        let inputs = Box::pin(gather(&self.api.health_sources(), false)).await?;
+        let sources = self.api.health_sources();
+        let inputs = if !has_turn && self.verifier.is_accepted() {
+            gather_changes(&sources, &mut self.peers).await?
+        } else {
+            Box::pin(gather(&sources, false)).await?
+        };
         self.check(&inputs, maintenance.is_some()).await?;
         self.publish(Some(self.report()));
         self.save().await?;
@@ -178,10 +187,15 @@ impl Monitor {
         is_in_maintenance: bool,
     ) -> anyhow::Result<()> {
         self.checked_at = Some(Instant::now());
-        let status = inputs.evaluate();
+        let verdict = inputs.verdict();
+        let status = &verdict.status;
         let own = status.regions.iter().find(|it| it.name == self.region);
         let mut results =
-            inputs.check_own_region(&status, own.context("the region is not a member")?);
+            inputs.check_own_region(&verdict, own.context("the region is not a member")?);
+        // A failing check must not rest on an old response.
+        if results.iter().any(|(_, problem)| problem.is_some()) {
+            self.peers.forget();
+        }
         let urls = self
             .api
             .registry

@@ -68,7 +68,6 @@ pub(crate) use readiness::DRAINING;
 pub(crate) use repository::copy::CopyRequest;
 pub use repository::handle::Repository;
 pub(crate) use repository::reports::Report;
-pub(crate) use space::report::is_full;
 pub use start::Parts;
 pub(crate) use storage::ownership::region_state;
 pub use types::{BlobBody, BlobStat, ManifestPut, Precondition, PutManifest, Source, UploadId};

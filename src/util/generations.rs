@@ -46,6 +46,17 @@ impl<K: Eq + Hash, V: Clone> Cache<K, V> {
         Some(value)
     }
 
+    /// Returns every entry. A key that was inserted again may appear twice.
+    pub fn entries(&self) -> Vec<(K, V)>
+    where
+        K: Clone,
+    {
+        let generations = self.0.locked();
+        let all = generations.previous.iter().chain(&generations.current);
+        all.map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
     pub fn insert(&self, key: K, value: V) {
         let mut generations = self.0.locked();
         generations.insert(key, value);

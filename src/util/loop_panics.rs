@@ -31,14 +31,6 @@ impl AfterPanic {
             AfterPanic::Stopped => "stopped",
         }
     }
-
-    /// Returns the words with which the status describes such a loop. The CLI searches for them.
-    pub fn phrase(self) -> &'static str {
-        match self {
-            AfterPanic::Restarted => "restarted after a panic",
-            AfterPanic::Stopped => "stopped after a panic",
-        }
-    }
 }
 
 /// A loop that has stopped, or that has recently restarted.

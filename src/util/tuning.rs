@@ -60,6 +60,9 @@ pub(crate) struct Tuning {
     gc_interval: Option<Duration>,
     /// The length of a day for the `untagged` and `bin` policies, in log time, and for announcing expiries.
     pub day_ms: u64,
+    /// The length of a minute for the slow checks of the status: the scan for expiries, the test of
+    /// new connections, and the time for which rejected logins count.
+    pub status_minute: Duration,
     /// The interval of the retention jobs, and the delay before they apply a changed rule.
     pub retention_interval: Duration,
     /// Replaces the configured cache limit. The host's free disk space is then ignored.
@@ -119,6 +122,7 @@ impl Default for Tuning {
             gc_grace_ms: DAY_MS,
             gc_interval: None,
             day_ms: DAY_MS,
+            status_minute: Duration::from_secs(60),
             retention_interval: HOUR,
             cache_bytes: None,
             blob_eviction_interval: Duration::from_secs(60),
@@ -205,6 +209,7 @@ impl Tuning {
             "GC_GRACE" => self.gc_grace_ms = seconds_as_ms?,
             "GC_EVERY" => self.gc_interval = Some(millis),
             "DAY" => (self.day_ms, self.retention_interval) = (number, millis),
+            "STATUS_MINUTE" if number > 0 => self.status_minute = millis,
             "CACHE_BYTES" => self.cache_bytes = Some(number),
             "EVICT_EVERY" => {
                 self.blob_eviction_interval = millis;

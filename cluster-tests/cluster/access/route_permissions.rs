@@ -301,6 +301,7 @@ all    DELETE /regions/{name}/place                  /regions/r1/place
 login  GET    /upgrade
 all    POST   /upgrade
 all    POST   /probe
+all    POST   /connection-check
 all    GET    /backup
 all    PUT    /backup
 all    GET    /backup/metadata

@@ -164,6 +164,7 @@ async fn responses_match_openapi_document() {
         ("post", "/api/v1/session", "", Value::Null),
         ("delete", "/api/v1/session", "", Value::Null),
         ("post", "/api/v1/probe", "", Value::Null),
+        ("post", "/api/v1/connection-check", "", Value::Null),
         (
             "put",
             "/api/v1/upstreams/{name}",

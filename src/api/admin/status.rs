@@ -1,10 +1,10 @@
-//! Routes for the cluster status and the write probe.
+//! Routes for the cluster status, the test of new connections and the write probe.
 
 use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{Access, Api, ApiResult, Caller, Route, internal_error};
-use crate::api::types::{Probe, StatusReport};
+use crate::api::types::{ConnectionCheck, Probe, StatusReport};
 use crate::health;
 use crate::model::proto::state::v1 as pb;
 use crate::util::budget::Budget;
@@ -14,6 +14,13 @@ pub fn routes() -> Vec<Route> {
         Route::get("/api/v1/status", status, Access::Authenticated)
             .summary("Get the cluster status")
             .response::<StatusReport>(),
+        Route::post(
+            "/api/v1/connection-check",
+            check_connections,
+            Access::GlobalAdmin("probe"),
+        )
+        .summary("Make every node open a new connection to every other one")
+        .response::<ConnectionCheck>(),
         Route::post("/api/v1/probe", probe, Access::GlobalAdmin("probe"))
             .summary("Test that the cluster accepts writes, without changing any data")
             .response::<Probe>(),
@@ -25,6 +32,10 @@ async fn status(State(api): State<Api>, caller: Caller) -> ApiResult<StatusRepor
     let status =
         status.map_err(|error| internal_error("read metadata for the cluster status", &error))?;
     Ok(Json(status))
+}
+
+async fn check_connections(State(api): State<Api>) -> ApiResult<ConnectionCheck> {
+    Ok(Json(api.health_sources().check_connections().await?))
 }
 
 /// Commits a no-op command, which shows that the cluster accepts writes.

@@ -48,6 +48,8 @@ pub struct AccessLogEntry {
     pub sent: u64,
     /// Response body bytes not yet sent. Nonzero at the end means that the response was cut short.
     pub unsent: u64,
+    /// Whether a replication rule sent the request, rather than a client.
+    pub is_background: bool,
     pub metrics: HttpMetrics,
 }
 
@@ -65,6 +67,9 @@ impl Drop for AccessLogEntry {
         } = self;
         let (status, elapsed) = (self.status.as_u16(), self.started_at.elapsed());
         self.metrics.record(route, status, elapsed);
+        if self.is_background && self.status.is_server_error() {
+            self.metrics.record_background_failure(route);
+        }
         let attributes = || {
             [
                 ("http.request.method", method.to_string()),
@@ -199,6 +204,7 @@ mod tests {
             received: Arc::new(AtomicU64::new(3)),
             sent: 0,
             unsent: 0,
+            is_background: false,
             metrics: Metrics::new().http(),
         }
     }

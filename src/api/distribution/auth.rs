@@ -163,7 +163,9 @@ pub fn login_failed(
         Denied::Io(error) => return Failure::internal(error),
     };
     if failure.status() == StatusCode::UNAUTHORIZED {
-        failure.lapsed = credentials.and_then(|it| login.lapsed(it)).map(Box::new);
+        failure.lapsed = credentials
+            .and_then(|it| login.lapsed(it, denied, origin.client))
+            .map(Box::new);
     }
     let account = credentials.and_then(Credentials::name).unwrap_or("token");
     let event = Event::new(account, "login", "", Outcome::Denied);

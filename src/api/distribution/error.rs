@@ -12,8 +12,9 @@ use crate::api::distribution::headers;
 use crate::api::distribution::path::RouteError;
 use crate::api::distribution::query::PageInvalid;
 use crate::api::distribution::range::uploaded_range;
-use crate::auth::recent_logins::Lapsed;
+use crate::auth::login_history::Lapsed;
 use crate::model::oci::{AlgorithmInvalid, Digest, DigestInvalid, TagInvalid};
+use crate::model::topology::RegionName;
 use crate::registry;
 use crate::util::request_id::RequestId;
 
@@ -68,6 +69,14 @@ impl Failure {
         Failure {
             cause: Some(error_chain(error)),
             ..Failure::new(status, "UNKNOWN", "internal error")
+        }
+    }
+
+    /// Adds the responding region to the message of a 507, because a client behind a load balancer
+    /// cannot tell which region has refused its push.
+    pub(super) fn name_region(&mut self, region: &RegionName) {
+        if self.status == StatusCode::INSUFFICIENT_STORAGE {
+            self.message = format!("region {region} refused the request: {}", self.message);
         }
     }
 

@@ -24,6 +24,7 @@ use crate::api::distribution::route::Route;
 use crate::api::distribution::{access_log, headers, ollama, resolve};
 use crate::auth::Login;
 use crate::model::access::{Principal, Who};
+use crate::model::topology::AdminSocket;
 use crate::model::topology::Client;
 use crate::registry::Registry;
 use crate::util::request_id::RequestId;
@@ -75,6 +76,8 @@ async fn serve(
         received,
         sent: 0,
         unsent: 0,
+        is_background: request.extensions.get::<AdminSocket>().is_some()
+            && request.headers.contains_key(Who::RULE_HEADER),
         metrics: metrics.clone(),
     };
     let is_blob = matches!(parsed_route, Some(Route::GetBlob(..)));
@@ -86,6 +89,7 @@ async fn serve(
         };
         result.unwrap_or_else(|mut failure| {
             log_entry.cause = failure.take_cause();
+            failure.name_region(registry.region());
             failure.into_response(id)
         })
     };

@@ -19,6 +19,7 @@ use crate::api::distribution::error::Failure;
 use crate::api::distribution::handlers::{WithHeader, json_response};
 use crate::api::distribution::resolve::resolve_scopes;
 use crate::api::distribution::{auth, headers};
+use crate::auth::CI_USERNAME;
 use crate::auth::{Credentials, IssuedTokens, Login, RequestOrigin};
 use crate::model::access::{Principal, Scope, Who, parse_scopes};
 use crate::registry::Registry;
@@ -211,8 +212,12 @@ pub async fn post(
             )
         }
         Some(TOKEN_EXCHANGE_GRANT) => {
-            let token = secret("subject_token")?;
-            (None, login.by_ci_token(&token, origin.client).await)
+            let credentials = Credentials::Basic {
+                name: CI_USERNAME.to_owned(),
+                password: secret("subject_token")?,
+            };
+            let principal = login.principal(&credentials, origin.client).await;
+            (Some(credentials), principal)
         }
         Some(_) => {
             return Err(bad_request(

@@ -26,7 +26,7 @@ impl Login {
     ) -> Result<Principal, Denied> {
         self.recheck(self.check_network(self.by_refresh_token(token)?, client)?)
             .await
-            .inspect(|principal| self.record_login("", token, principal))
+            .inspect(|principal| self.record_login("", token, principal, client))
     }
 
     /// Verifies a console session, including its user's status in the directory.

@@ -260,6 +260,12 @@ impl<'a> Planner<'a> {
         }))
     }
 
+    /// Returns whether replicas have been missing for no longer than is usual after a push.
+    pub(super) fn is_routine(&self) -> bool {
+        self.pending_since
+            .is_none_or(|since| since.elapsed() < self.contact_timeout)
+    }
+
     /// Returns whether replicas are missing, and their creation has stopped progressing.
     pub fn is_stalled(&self) -> bool {
         let is_stalled = |since| {

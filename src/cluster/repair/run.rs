@@ -26,6 +26,7 @@ pub struct Repair {
 struct Report {
     progress: Option<RepairProgress>,
     is_stalled: bool,
+    is_routine: bool,
 }
 
 impl Repair {
@@ -37,6 +38,11 @@ impl Repair {
     /// Returns whether repair has stopped progressing, or `None` if this node does not run it.
     pub(crate) fn is_stalled(&self) -> Option<bool> {
         Some(self.report()?.is_stalled)
+    }
+
+    /// Returns whether this node runs repair, and no replica has been missing for long.
+    pub(crate) fn is_routine(&self) -> bool {
+        self.report().is_some_and(|report| report.is_routine)
     }
 
     fn report(&self) -> Option<Report> {
@@ -71,8 +77,8 @@ impl Repair {
                     },
                     _ = tick.tick() => match planner.run_round().await {
                         Ok(progress) => {
-                            let is_stalled = planner.is_stalled();
-                            self.set_report(Some(Report { progress, is_stalled }));
+                            let (is_stalled, is_routine) = (planner.is_stalled(), planner.is_routine());
+                            self.set_report(Some(Report { progress, is_stalled, is_routine }));
                         }
                         Err(error) => {
                             tracing::warn!(%error, "failed to scan for under-replicated blobs");

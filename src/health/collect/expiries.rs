@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::auth::issued_token::unverified_claims;
+use crate::consensus::Metadata;
 use crate::db::decode::decode_json;
 use crate::health::collect::sources::Sources;
 use crate::model::access::has_expired;
@@ -44,8 +45,23 @@ pub(super) struct Expiries<'a> {
     pub local: Vec<Expiry>,
 }
 
+/// Stores the result of [`Expiries::unsaved_lifetimes`]. May block.
+pub(super) fn save_lifetimes(metadata: &Metadata, lifetimes: Vec<u8>) -> io::Result<()> {
+    metadata.local().put(LIFETIMES_KEY, lifetimes)
+}
+
+/// An account or group that has grants.
+struct Holder<'a> {
+    description: String,
+    grants: &'a [GrantRecord],
+    expires_at_ms: u64,
+    is_in_use: bool,
+    /// Whether no robot account or CI identity that is in use depends on the grants.
+    is_personal: bool,
+}
+
 impl Expiries<'_> {
-    /// Finds the expiries that are due. Stores nothing until [`Self::save`] is called.
+    /// Finds the expiries that are due. Stores nothing.
     pub fn scan(sources: &Sources) -> io::Result<Expiries<'_>> {
         let known = sources.metadata.local().get(LIFETIMES_KEY)?;
         let mut found = Expiries {
@@ -63,19 +79,15 @@ impl Expiries<'_> {
         found.scan_issuers();
         found.scan_access()?;
         found.scan_settings()?;
+        found.local.sort_by_key(|it| it.is_personal);
         found.local.truncate(MAX_LOCAL);
         Ok(found)
     }
 
-    /// Stores the lifetimes of this scan, if they have changed. May block.
-    pub fn save(&self) -> io::Result<()> {
-        if self.seen != self.known {
-            self.sources
-                .metadata
-                .local()
-                .put(LIFETIMES_KEY, serde_json::to_vec(&self.seen)?)?;
-        }
-        Ok(())
+    /// Returns the lifetimes of this scan for [`save_lifetimes`], if they have changed.
+    pub fn unsaved_lifetimes(&self) -> io::Result<Option<Vec<u8>>> {
+        let changed = Some(&self.seen).filter(|seen| **seen != self.known);
+        Ok(changed.map(serde_json::to_vec).transpose()?)
     }
 
     /// Records the lifetime of an account, grant or exception, and lists its expiry if that is due.
@@ -143,6 +155,7 @@ impl Expiries<'_> {
                 users.extend([account.name.as_str(), &account.record.owner]);
             }
         }
+        let mut machine_groups = BTreeSet::new();
         let keys_in_use = accounts
             .iter()
             .filter(|it| users.contains(it.name.as_str()));
@@ -151,7 +164,9 @@ impl Expiries<'_> {
             let (name, record) = (account.name.as_str(), &account.record);
             let is_in_use = users.contains(name);
             if is_in_use {
-                groups.extend(self.view.groups_of(account)?);
+                let joined = self.view.groups_of(account)?;
+                machine_groups.extend(joined.iter().filter(|_| account.is_machine()).cloned());
+                groups.extend(joined);
             }
             // An expired SSO user only has to sign in again. Their access keys stop working until
             // then, so the user is listed only if one of those keys is in use.
@@ -159,21 +174,22 @@ impl Expiries<'_> {
                 account,
                 is_in_use && (record.identity.is_none() || key_owners.contains(name)),
             );
-            self.add_grants(
-                &format!("account {name}"),
-                &record.grants,
-                record.expires_at_ms,
+            self.add_grants(&Holder {
+                description: format!("account {name}"),
+                grants: &record.grants,
+                expires_at_ms: record.expires_at_ms,
                 is_in_use,
-            );
+                is_personal: !account.is_machine(),
+            });
         }
         for group in self.view.groups()? {
-            let is_in_use = groups.contains(group.name.as_str());
-            self.add_grants(
-                &format!("group {}", group.name),
-                &group.record.grants,
-                NEVER,
-                is_in_use,
-            );
+            self.add_grants(&Holder {
+                description: format!("group {}", group.name),
+                grants: &group.record.grants,
+                expires_at_ms: NEVER,
+                is_in_use: groups.contains(group.name.as_str()),
+                is_personal: !machine_groups.contains(group.name.as_str()),
+            });
         }
         Ok(())
     }
@@ -193,8 +209,9 @@ impl Expiries<'_> {
                     format!("the old secret of {name}"),
                     "it was used recently, so give its clients the new one",
                 );
+                let due = self.due(ExpiryKind::Secret, subject, Some(overlap), remedy);
                 self.local
-                    .extend(self.due(ExpiryKind::Secret, subject, Some(overlap), remedy));
+                    .extend(due.map(|it| it.personal_if(!account.is_machine())));
             }
         }
         if record.expires_at_ms == NEVER {
@@ -221,19 +238,15 @@ impl Expiries<'_> {
             record.expires_at_ms,
             &remedy,
         );
+        let expiry = expiry.personal_if(!account.is_machine());
         self.add(expiry, start_ms.unwrap_or(record.created_at_ms), is_in_use);
     }
 
     /// Adds the grants whose expiry takes a permission away from `holder`. A grant is not listed if
     /// the holder expires no later than the grant, or if longer-lasting grants give the same
     /// permissions.
-    fn add_grants(
-        &mut self,
-        holder: &str,
-        grants: &[GrantRecord],
-        holder_end_ms: u64,
-        is_in_use: bool,
-    ) {
+    fn add_grants(&mut self, holder: &Holder<'_>) {
+        let grants = holder.grants;
         for record in grants.iter().filter(|it| it.expires_at_ms != NEVER) {
             // If extending the grant by 1 ms would widen the holder's access, no other grant covers
             // it after its expiry.
@@ -241,16 +254,17 @@ impl Expiries<'_> {
                 expires_at_ms: record.expires_at_ms.saturating_add(1),
                 ..record.clone()
             };
-            let is_needed = !has_expired(holder_end_ms, record.expires_at_ms)
+            let is_needed = !has_expired(holder.expires_at_ms, record.expires_at_ms)
                 && Extent::of_grants(&[later]).widens(&Extent::of_grants(grants));
-            let subject = format!("the grant for {} of {holder}", record.pattern);
+            let subject = format!("the grant for {} of {}", record.pattern, holder.description);
             let expiry = Expiry::new(
                 ExpiryKind::Grant,
                 subject,
                 record.expires_at_ms,
                 "grant it again, or remove it",
             );
-            self.add(expiry, self.now_ms, is_in_use && is_needed);
+            let expiry = expiry.personal_if(holder.is_personal);
+            self.add(expiry, self.now_ms, holder.is_in_use && is_needed);
         }
     }
 

@@ -6,17 +6,16 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 
 use crate::consensus::RaftStatus;
-use crate::health::collect::expiries::Expiries;
-use crate::health::collect::own_service;
+use crate::health::collect::peer_reports::PeerReports;
 use crate::health::collect::sources::Sources;
 use crate::health::inputs::StatusInputs;
 use crate::health::round_trips::RoundTrips;
 use crate::health::types::{PendingJoin, StateHash, StatusReport};
+use crate::health::verdict::Verdict;
 use crate::health::{logs, object_storage};
 use crate::jobs::replication::rule_status;
-use crate::model::expiry::Expiry;
-use crate::model::service::ServiceReport;
 use crate::model::topology::NodeId;
+use crate::net::peers::findings::Scan;
 use crate::state::query::NodeInfo;
 use crate::util::disk_io::may_block;
 
@@ -29,10 +28,12 @@ const MAX_UNDER_REPLICATED_PUSHES: usize = 1000;
 /// Returns the response of the status route.
 pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<StatusReport> {
     let inputs = gather(sources, is_for_admin).await?;
-    let status = inputs.evaluate();
+    let Verdict { status, conditions } = inputs.verdict();
     Ok(StatusReport {
-        pulls: Some(inputs.pulls(&status.regions)),
-        serving: inputs.service_by_region(&status.regions),
+        pulls: Some(inputs.pulls(&conditions)),
+        pushes: Some(inputs.service(&conditions, inputs.local_id).pushes),
+        serving: inputs.service_by_region(&conditions),
+        conditions: Some(inputs.visible(&conditions).cloned().collect()),
         expiries: inputs.all_expiries(),
         tolerance_caveats: inputs.tolerance_caveats(&status),
         status,
@@ -47,10 +48,6 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
 /// how similar the layers of other teams are.
 pub(in crate::health) fn redact(inputs: &mut StatusInputs) {
     inputs.is_for_admin = false;
-    // A reporter could use the number to find out which repositories exist.
-    inputs.denied_reports = 0;
-    inputs.weak_signers.clear();
-    inputs.unfetched_images = 0;
     for status in inputs.statuses.values_mut() {
         object_storage::redact(status);
         status.savings = None;
@@ -64,40 +61,48 @@ pub(in crate::health) fn redact(inputs: &mut StatusInputs) {
 pub(crate) async fn gather(sources: &Sources, is_for_admin: bool) -> io::Result<StatusInputs> {
     // Include recent writes through other regions, such as a policy change.
     sources.metadata.refresh().await;
-    let Expiries { shared, local, .. } = may_block(|| Expiries::scan(sources))?;
-    let mut inputs = Box::pin(observe(sources, (shared, local), Some(LEADER_TIMEOUT))).await?;
-    if is_for_admin {
-        let nearly_full = sources.metadata.view().nearly_full()?;
-        if let Some((prefix, percent)) = nearly_full.iter().max_by_key(|(_, percent)| *percent) {
-            let count = nearly_full.len();
-            inputs.notices.insert(format!(
-                "the quota of {prefix} is at {percent} % (nearly full quotas: {count}); see \
-                 `roadstead usage`"
-            ));
-        }
+    // Only an administrator sees the results of a scan.
+    let scan = if is_for_admin {
+        Some(sources.current_scan().await?)
     } else {
+        sources.peers.findings().scan.clone()
+    };
+    let mut none = PeerReports::default();
+    let observed = observe(sources, scan.as_deref(), &mut none, Some(LEADER_TIMEOUT));
+    let mut inputs = Box::pin(observed).await?;
+    if !is_for_admin {
         redact(&mut inputs);
     }
+    Ok(inputs)
+}
+
+/// Like [`gather`] for a caller without `*:admin`, but asks only the peers that have changed since
+/// their response in `known`. This keeps a periodic check cheap.
+pub(crate) async fn gather_changes(
+    sources: &Sources,
+    known: &mut PeerReports,
+) -> io::Result<StatusInputs> {
+    let scan = sources.peers.findings().scan.clone();
+    let mut inputs = Box::pin(observe(sources, scan.as_deref(), known, None)).await?;
+    redact(&mut inputs);
     Ok(inputs)
 }
 
 /// Collects the inputs of the status. With `leader_timeout`, waits that long to hear from a leader.
 pub(super) async fn observe(
     sources: &Sources,
-    (expiries, own_expiries): (Vec<Expiry>, Vec<Expiry>),
+    scan: Option<&Scan>,
+    known: &mut PeerReports,
     leader_timeout: Option<Duration>,
 ) -> io::Result<StatusInputs> {
-    sources.peers.set_service_report(ServiceReport {
-        expiries: own_expiries,
-        ..own_service::report(sources)?
-    });
+    sources.update_own_findings(scan)?;
     let view = sources.metadata.view();
     let nodes = with_raft_members(&sources.metadata.status(), view.nodes()?);
     let ids: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     // A node that has just started should not report a missing leader before it can hear from one.
     let leader_contact =
         OptionFuture::from(leader_timeout.map(|it| sources.metadata.probe_leader(it)));
-    let (statuses, _) = tokio::join!(sources.statuses_and_extras(&ids), leader_contact);
+    let (statuses, _) = tokio::join!(sources.statuses_and_extras(&ids, known), leader_contact);
     let ((statuses, extras), raft) = (statuses?, sources.metadata.status());
     let (index, hash) = view.state_hash()?;
     let now_ms = sources.metadata.wall_ms();
@@ -126,7 +131,9 @@ pub(super) async fn observe(
     Ok(StatusInputs {
         lost_blobs: lost.needed.len(),
         awaited: view.awaited_nodes()?,
-        expiries,
+        expiries: scan
+            .map(|it| it.shared_expiries.clone())
+            .unwrap_or_default(),
         reports: extras
             .iter()
             .map(|(id, own)| (*id, own.service.clone()))
@@ -159,7 +166,8 @@ pub(super) async fn observe(
             })
             .collect(),
         frozen: view.frozen_prefixes()?,
-        unfetched_images: sources.metadata.metrics().running_images_unfetched.get(),
+        nearly_full_quotas: view.nearly_full()?,
+        unfetched_images: sources.metadata.metrics().running_images_unfetched.get() as usize,
         consumers: view.consumers(now_ms)?,
         warm_regions: view
             .in_use_reports()?
@@ -176,7 +184,9 @@ pub(super) async fn observe(
         last_backups: view.last_backups()?,
         maintenance: view.maintenance()?.map(|(maintenance, _)| maintenance),
         encryption: view.encryption_progress()?,
-        lost_credentials: view.lost_credentials()?,
+        lost_credentials: scan
+            .map(|it| it.lost_credentials.clone())
+            .unwrap_or_default(),
         clock_offsets_ms: sources.peers.clocks_ahead(),
         peer_address: sources.peers.identity().peer_address().to_owned(),
         is_for_admin: true,
@@ -191,7 +201,10 @@ pub(super) async fn observe(
             .values()
             .filter_map(|own| own.rollout.clone())
             .collect(),
-        notices: extras.into_values().flat_map(|own| own.notices).collect(),
+        reported: extras
+            .iter()
+            .map(|(id, own)| (*id, own.own_conditions()))
+            .collect(),
     })
 }
 

@@ -1,8 +1,11 @@
 //! Collects the inputs of the status, and exports its verdicts as metrics. No other part of `health`
 //! performs I/O.
 
+mod connections;
 mod expiries;
 pub(super) mod gather;
 pub(super) mod metrics;
-mod own_service;
+mod own_conditions;
+pub(super) mod peer_reports;
+mod scan;
 pub(super) mod sources;

@@ -2,22 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
-
-use futures_util::future::join_all;
 
 use crate::auth::Login;
 use crate::cluster::node_status::{node_status, status_extras};
 use crate::cluster::repair::Repair;
 use crate::consensus::{Metadata, Profile};
+use crate::health::collect::peer_reports::PeerReports;
 use crate::health::statuses::NodeStatuses;
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
 use crate::net::peers::extension::StatusExtras;
 use crate::registry::Registry;
 use crate::util::tasks::Tasks;
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles to the components that report on their health. Cheap to clone.
 #[derive(Clone)]
@@ -34,30 +30,25 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Requests the status of the other `nodes` concurrently, and adds this node's own.
-    pub(crate) async fn statuses_and_extras(
+    /// Returns the status of this node, and of the other `nodes` that respond. Asks only those whose
+    /// response in `known` is out of date.
+    pub async fn statuses_and_extras(
         &self,
         nodes: &[NodeId],
+        known: &mut PeerReports,
     ) -> io::Result<(NodeStatuses, BTreeMap<NodeId, StatusExtras>)> {
-        let local_id = self.peers.identity().node();
-        let others = nodes.iter().filter(|id| **id != local_id);
-        let others = others
-            .map(|&id| async move { (id, self.peers.status_and_extras(id, STATUS_TIMEOUT).await) });
-        let (mut statuses, mut extras) = (NodeStatuses::new(), BTreeMap::new());
-        for (id, response) in join_all(others).await {
-            match response {
-                Ok((status, own)) => {
-                    statuses.insert(id, status);
-                    extras.insert(id, own);
-                }
-                Err(error) => tracing::debug!(%error, "failed to get a node's status"),
-            }
-        }
-        let local_status = node_status(&self.metadata, self.registry.as_ref(), &self.repair)?;
-        statuses.insert(local_id, local_status);
+        let reports = known.update(&self.peers, nodes).await.iter();
+        let (mut statuses, mut extras): (NodeStatuses, BTreeMap<_, _>) = reports
+            .map(|(id, it)| ((*id, it.status.clone()), (*id, it.extras.clone())))
+            .unzip();
+        let (local_id, registry) = (self.peers.identity().node(), self.registry.as_ref());
+        statuses.insert(
+            local_id,
+            node_status(&self.metadata, registry, &self.repair)?,
+        );
         extras.insert(
             local_id,
-            status_extras(&self.metadata, self.registry.as_ref()),
+            status_extras(&self.metadata, registry, &self.repair),
         );
         Ok((statuses, extras))
     }

@@ -1,5 +1,6 @@
 //! Tests of the cluster status.
 
+mod conditions;
 mod fixtures;
 mod health;
 mod recorded;

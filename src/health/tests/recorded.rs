@@ -17,6 +17,7 @@ use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1::{EncryptionRecord, MaintenanceRecord};
 use crate::model::rollout::{Phase, Rollout};
 use crate::model::topology::{NodeId, Role};
+use crate::net::peers::extension::StatusExtras;
 use crate::state::query::{GcPause, NodeInfo};
 
 const RECORDED: &str = "src/health/tests/recorded.json";
@@ -41,8 +42,15 @@ fn add(inputs: &mut StatusInputs, region: &str, role: Role) {
 
 /// Sets the report of a node that runs release 0.6.0.
 fn report(inputs: &mut StatusInputs, node: u64, report: Value) {
-    let report = serde_json::from_value(report).unwrap();
-    inputs.reports.insert(NodeId(node), report);
+    extras(inputs, node, json!({"service": report}));
+}
+
+fn extras(inputs: &mut StatusInputs, node: u64, extras: Value) {
+    let extras: StatusExtras = serde_json::from_value(extras).unwrap();
+    inputs
+        .reported
+        .insert(NodeId(node), extras.own_conditions());
+    inputs.reports.insert(NodeId(node), extras.service);
 }
 
 fn halt(inputs: &mut StatusInputs, node: u64) {
@@ -96,8 +104,10 @@ fn disks(inputs: &mut StatusInputs, node: u64, [total, free, meta_total, meta_fr
     (it.meta_total, it.meta_free) = (meta_total << 20, meta_free << 20);
 }
 
-/// Each fault changes r2's view of three voters that r1 leads.
-const FAULTS: &[(&str, fn(&mut StatusInputs))] = &[
+/// A change to r2's view of three voters that r1 leads.
+type Fault = fn(&mut StatusInputs);
+
+const FAULTS: &[(&str, Fault)] = &[
     ("none", |_| ()),
     ("a follower is down", |it| stop(it, &[3])),
     ("the leader is down", |it| stop(it, &[1])),
@@ -342,20 +352,20 @@ const FAULTS: &[(&str, fn(&mut StatusInputs))] = &[
         let service =
             json!({"pulls": "yes", "pushes": "degraded", "causes": ["full_disk", "credentials"]});
         let own = json!({"service": service, "failures": ["the disk of region r3 is nearly full"], "warnings": ["region r3 rejected credentials of ci"]});
-        report(it, 3, own);
-        it.notices
-            .insert("region r3 has adopted the blobs of another cluster".to_owned());
+        let notices = ["region r3 has adopted the blobs of another cluster"];
+        extras(it, 3, json!({"service": own, "notices": notices}));
     }),
 ];
 
 /// Returns the verdicts, without the fields that are empty or have their healthy value.
 fn verdicts(inputs: &StatusInputs) -> Value {
-    let mut status = inputs.evaluate();
+    let verdict = inputs.verdict();
+    let (mut status, conditions) = (verdict.status.clone(), &verdict.conditions);
     let own = status.regions.iter().find(|it| it.name == "r2").unwrap();
-    let checks = inputs.check_own_region(&status, own).into_iter();
+    let checks = inputs.check_own_region(&verdict, own).into_iter();
     let checks = checks.filter_map(|(check, problem)| Some((format!("{check:?}"), problem?)));
     let checks = BTreeMap::from_iter(checks);
-    let serving = inputs.service_by_region(&status.regions).into_iter();
+    let serving = inputs.service_by_region(conditions).into_iter();
     let serving = serving.map(|(region, mut it)| {
         it.causes.sort();
         let (pulls, pushes) = (it.pulls.as_str(), it.pushes.as_str());
@@ -370,7 +380,7 @@ fn verdicts(inputs: &StatusInputs) -> Value {
         "healthy {}, writable {}, pulls {}, tolerance {}",
         status.healthy,
         status.writable,
-        inputs.pulls(&status.regions).as_str(),
+        inputs.pulls(conditions).as_str(),
         status.failure_tolerance
     );
     status.warnings.sort();

@@ -7,10 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::Reach;
 
-/// The reason in the status while pulls under `tag-reads=linearizable` fail.
-pub(crate) const TAG_READS_FAIL: &str =
-    "pulls by tag fail where the policy is tag-reads=linearizable";
-
 pub(crate) const LOSS_REMEDY: &str =
     "push the same content again, or give them up with `roadstead image delete --incomplete`";
 

@@ -6,20 +6,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::conditions::{Condition, released};
 use crate::model::expiry::Expiry;
 use crate::model::rollout::Rollout;
 use crate::model::service::{Availability, Service};
 use crate::model::topology::Role;
-
-/// The entry of [`Status::reasons`] that explains why `leader` is null although one may exist.
-pub(crate) const CANNOT_FOLLOW_LEADER: &str = "this node cannot follow the leader because its \
-    metadata volume is stalled; use another region for pushes and for the current status";
-
-/// The entry of [`Status::warnings`] that says that `under_replicated_blobs` is not final.
-pub(crate) const POLICY_IS_BEING_APPLIED: &str = "a changed policy is still being applied to existing images, so more blobs may be under-replicated";
-
-/// Part of the entry of [`Status::reasons`] that counts the blobs whose pulls can fail.
-pub(crate) const WITHOUT_REPLICA: &str = "without a replica in a working region";
 
 /// The cluster status. Response of `GET /api/v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -362,6 +353,13 @@ pub(crate) struct StatusReport {
     /// Whether pulls work in the regions that respond.
     #[serde(default)]
     pub pulls: Option<Availability>,
+    /// Whether pushes work through the responding node. Unlike `writable`, this also reflects a freeze of `*`.
+    #[serde(default)]
+    pub pushes: Option<Availability>,
+    /// Everything that is wrong, most urgent first. `reasons` and `warnings` have the same messages. Null from
+    /// releases up to 0.6.0.
+    #[serde(default)]
+    pub conditions: Option<Vec<Condition>>,
     /// The requests that work in each region that responds.
     #[serde(default)]
     pub serving: BTreeMap<String, Service>,
@@ -380,6 +378,39 @@ pub(crate) struct StatusReport {
     /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<Rollout>,
+}
+
+impl StatusReport {
+    /// Returns the conditions, whichever release has sent the report.
+    pub fn all_conditions(&self) -> Vec<Condition> {
+        let translate = || released::from_sentences(&self.status.reasons, &self.status.warnings);
+        self.conditions.clone().unwrap_or_else(translate)
+    }
+}
+
+/// The results of a test of new connections. Response of `POST /api/v1/connection-check`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ConnectionCheck {
+    /// One entry for each direction between two nodes.
+    pub connections: Vec<TestedConnection>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct TestedConnection {
+    /// The region that opens the connection.
+    pub from: String,
+    pub to: String,
+    pub result: ConnectionResult,
+    /// Why the connection failed or was not tested.
+    pub reason: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ConnectionResult {
+    Passed,
+    Failed,
+    NotTested,
 }
 
 /// The size of a node's Raft log, and the age of its metadata snapshot.

@@ -27,7 +27,7 @@ use crate::net::peers::client::Peers;
 use crate::net::peers::dial::Path;
 use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::extension::{Extras, StatusExtras};
+use crate::net::peers::extension::{Extras, PingExtras, StatusExtras, StatusQuery};
 use crate::net::peers::health::fingerprint;
 use crate::net::peers::route::{Channel, Route};
 
@@ -99,18 +99,33 @@ impl Peers {
         vouched: BlobsClient, Calls, VouchedRequest -> VouchedResponse;
     }
 
-    /// Requests a node's status, and the name of its bucket or storage account if it reports one.
+    /// Requests a node's status, with the fields that its protobuf message lacks.
     pub(crate) async fn status_and_extras(
         &self,
         to: NodeId,
         timeout: Duration,
     ) -> Result<(pb::NodeStatusResponse, StatusExtras), PeerError> {
+        let query = StatusQuery {
+            reads_conditions: true,
+            ..StatusQuery::default()
+        };
+        self.query_status(to, query, timeout).await
+    }
+
+    /// Requests a node's status, and reads the extras that `query` selects.
+    pub(super) async fn query_status<E: Extras + Send>(
+        &self,
+        to: NodeId,
+        query: StatusQuery,
+        timeout: Duration,
+    ) -> Result<(pb::NodeStatusResponse, E), PeerError> {
         let mut client = MetadataClient::new(self.channel(to, Channel::Calls)?)
             .max_decoding_message_size(MAX_MESSAGE_SIZE);
-        let request = self.request(Some(to), pb::NodeStatusRequest {});
+        let mut request = self.request(Some(to), pb::NodeStatusRequest {});
+        query.add_to(request.metadata_mut());
         let call = async move {
             let response = client.node_status(request).await?;
-            let extras = StatusExtras::of(response.metadata());
+            let extras = E::of(response.metadata());
             Ok(response.map(|status| (status, extras)))
         };
         self.await_response(to, timeout, call).boxed().await
@@ -215,9 +230,13 @@ impl Peers {
                 .metadata_mut()
                 .insert(envelope::KNOWN_HEALTH_HEADER, value);
         }
-        let mut hello = self
-            .await_response(to, timeout, client.hello(request))
-            .await?;
+        let call = async move {
+            let response = client.hello(request).await?;
+            let extras = PingExtras::of(response.metadata());
+            Ok(response.map(|hello| (hello, extras)))
+        };
+        let (mut hello, PingExtras { digest }) = self.await_response(to, timeout, call).await?;
+        self.update_link(to, |link| link.digest = digest);
         // Every release names its profile in a full response.
         if hello.raft_profile.is_empty() {
             hello.health = hello.health.or(known);

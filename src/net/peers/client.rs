@@ -1,6 +1,6 @@
 //! The [`Peers`] client and its table of peer addresses and connections.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -8,12 +8,12 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::model::proto::peer::v1 as pb;
 use crate::model::rollout::NodeReport;
-use crate::model::service::ServiceReport;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::PeerTls;
 use crate::net::peers::claims::Claims;
 use crate::net::peers::dial::{Dialer, Path};
 use crate::net::peers::error::PeerError;
+use crate::net::peers::findings::OwnFindings;
 use crate::net::peers::identity::Identity;
 use crate::net::peers::isolation::Isolation;
 use crate::net::peers::link::{Link, Links};
@@ -50,9 +50,8 @@ pub(super) struct Inner {
     /// from the one in the membership.
     pub new_address_confirmed: AtomicBool,
     pub claims: Claims,
-    pub notices: Mutex<BTreeMap<&'static str, String>>,
+    pub findings: Mutex<OwnFindings>,
     pub rollout: Mutex<Option<NodeReport>>,
-    pub service: Mutex<ServiceReport>,
 }
 
 impl Peers {

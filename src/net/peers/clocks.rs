@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::model::conditions::codes;
 use crate::model::topology::NodeId;
 use crate::net::peers::client::Peers;
 use crate::util::clock::{Clock, wall_ms};
@@ -63,7 +64,7 @@ impl Peers {
         let warning = (!regions.is_empty()).then(|| format!(
         "TLS between {} and {regions} fails, because a certificate has expired or is not valid yet; check the clock of {regions} and of {0}", self.identity().region()
     ));
-        self.set_notice("certificate dates", warning);
+        self.set_notice(codes::PEER_CERTIFICATE_DATES, warning);
     }
 
     /// Returns the cluster time in milliseconds since the Unix epoch.

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::model::conditions::{Condition, released};
 use crate::model::pulls::{NodePulls, PullQuery};
 use crate::model::rollout::Rollout;
 use crate::model::service::ServiceReport;
@@ -38,18 +39,73 @@ pub(crate) trait Extras: Default + Serialize + DeserializeOwned {
     }
 }
 
-/// The additional fields of `NodeStatusResponse`.
+/// The additional fields of `NodeStatusRequest`.
 #[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusQuery {
+    /// Whether the caller reads conditions. The header has no room for the released sentences too.
+    pub reads_conditions: bool,
+    /// Whether the node should test new connections to its peers, and respond with [`ConnectionTests`].
+    /// A [`JsonCall`] could not ask for this, because it may itself need a new connection.
+    pub tests_connections: bool,
+}
+
+impl Extras for StatusQuery {}
+
+/// The additional fields of `NodeStatusResponse`.
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StatusExtras {
     /// The node's bucket or storage account.
     pub store: Option<String>,
+    /// The warnings that every account may read. Exchanged only with releases up to 0.6.0.
     pub notices: Vec<String>,
     pub rollout: Option<Rollout>,
     pub service: ServiceReport,
+    /// The conditions that only the node itself can detect, or `None` from releases up to 0.6.0.
+    pub conditions: Option<Vec<Condition>>,
 }
 
 impl Extras for StatusExtras {}
+
+impl StatusExtras {
+    /// Returns the form that the caller of `query` reads.
+    pub fn for_caller(mut self, query: &StatusQuery) -> StatusExtras {
+        if let Some(conditions) = self.conditions.take_if(|_| !query.reads_conditions) {
+            released::add_to_report(conditions, &mut self.service, &mut self.notices);
+        }
+        self
+    }
+
+    /// Returns the node's own conditions, whichever release it runs.
+    pub fn own_conditions(&self) -> Vec<Condition> {
+        let translate = || released::from_report(&self.service, &self.notices);
+        self.conditions.clone().unwrap_or_else(translate)
+    }
+}
+
+/// The ID of each peer that a node has tested, with the error if it accepted no new connection.
+pub(crate) type TestedPeers = Vec<(u64, Option<String>)>;
+
+/// Replaces [`StatusExtras`] in the response to `tests_connections`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ConnectionTests {
+    /// `None` from releases up to 0.6.0.
+    pub tested: Option<TestedPeers>,
+}
+
+impl Extras for ConnectionTests {}
+
+/// The additional fields of `HelloResponse`. They are sent only if they differ from their defaults.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PingExtras {
+    /// Changes whenever the conditions that the node exports do.
+    pub digest: u64,
+}
+
+impl Extras for PingExtras {}
 
 /// The request of a call that has no gRPC method.
 pub(crate) trait JsonCall: Serialize + DeserializeOwned + Send + Sync + 'static {

@@ -49,6 +49,15 @@ impl Peers {
         self.link(node, |link| link.reported_health().cloned())?
     }
 
+    /// Returns a value that changes when the peer restarts, or when its health or its conditions
+    /// change. Returns `None` if the peer is unreachable or does not report its health.
+    pub(crate) fn health_stamp(&self, node: NodeId) -> Option<String> {
+        self.link(node, |link| {
+            let health = fingerprint(link.reported_health()?);
+            Some(format!("{} {} {health}", link.boot, link.digest))
+        })?
+    }
+
     /// Returns `false` if `node`, which may be this node, reports a stalled volume or a failing
     /// bucket. Returns `true` for a node without a report.
     pub fn can_store(&self, node: NodeId) -> bool {

@@ -58,6 +58,12 @@ pub struct Link {
     pub(super) has_date_error: bool,
     /// The peer's boot number in its last ping response.
     pub(super) boot: u64,
+    /// Identifies the conditions that the peer exported at its last ping response.
+    pub(super) digest: u64,
+    /// When a new connection to the peer was last tested.
+    pub(super) connection_tested_at: Instant,
+    /// The peer's boot number, if that test failed although the open connections worked.
+    pub(super) unconnectable_at_boot: Option<u64>,
     /// When each standby channel last worked. Cleared when its connection may have ended.
     pub(super) warmed_at: HashMap<Channel, Instant>,
 }
@@ -89,6 +95,9 @@ impl Link {
             is_rejecting: false,
             has_date_error: false,
             boot: 0,
+            digest: 0,
+            connection_tested_at: Instant::now(),
+            unconnectable_at_boot: None,
             warmed_at: HashMap::new(),
         }
     }

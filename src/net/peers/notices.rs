@@ -1,30 +1,43 @@
 //! The parts of the status that only this node can detect, such as mistakes in its configuration.
+//!
+//! They are stored here because every layer has the peer client, and peers request them.
 
+use std::sync::MutexGuard;
+
+use crate::model::conditions::{Code, Condition};
 use crate::model::rollout::NodeReport;
-use crate::model::service::ServiceReport;
 use crate::net::peers::client::Peers;
+use crate::net::peers::findings::OwnFindings;
 use crate::util::locks::Locked;
 
 impl Peers {
-    /// Sets or clears the warning about `subject`. Every account can read it.
-    pub(crate) fn set_notice(&self, subject: &'static str, warning: Option<String>) {
-        let mut notices = self.inner.notices.locked();
-        let Some(warning) = warning else {
-            notices.remove(subject);
+    /// Returns a condition that concerns this node.
+    pub(crate) fn own_condition(&self, code: Code, message: String) -> Condition {
+        let identity = self.identity();
+        code.of_region(identity.region(), [identity.node()], message)
+    }
+
+    /// Sets or clears this node's condition with `code`, and logs a new message.
+    pub(crate) fn set_notice(&self, code: Code, message: Option<String>) {
+        let notices = &mut self.findings().notices;
+        let Some(message) = message else {
+            notices.remove(code.name);
             return;
         };
-        if notices.get(subject) != Some(&warning) {
-            tracing::warn!("{warning}");
-            notices.insert(subject, warning);
+        if notices.get(code.name).map(|it| &it.message) != Some(&message) {
+            tracing::warn!("{message}");
+            notices.insert(code.name, self.own_condition(code, message));
         }
     }
 
-    pub(crate) fn set_service_report(&self, report: ServiceReport) {
-        *self.inner.service.locked() = report;
+    pub(crate) fn findings(&self) -> MutexGuard<'_, OwnFindings> {
+        self.inner.findings.locked()
     }
 
-    pub(crate) fn service_report(&self) -> ServiceReport {
-        self.inner.service.locked().clone()
+    /// Returns the conditions that were set as notices or were last polled.
+    pub(crate) fn own_conditions(&self) -> Vec<Condition> {
+        let own = self.findings();
+        own.notices.values().chain(&own.polled).cloned().collect()
     }
 
     pub(crate) fn set_rollout(&self, report: Option<NodeReport>) {
@@ -34,10 +47,5 @@ impl Peers {
     /// Returns the state of this node's last rollout, if its Helm release takes turns.
     pub(crate) fn rollout(&self) -> Option<NodeReport> {
         self.inner.rollout.locked().clone()
-    }
-
-    pub(crate) fn notices(&self) -> Vec<String> {
-        let notices = self.inner.notices.locked();
-        notices.values().cloned().collect()
     }
 }

@@ -68,9 +68,8 @@ impl Peers {
             isolation: Isolation::default(),
             new_address_confirmed: AtomicBool::default(),
             claims: Claims::default(),
-            notices: Default::default(),
+            findings: Default::default(),
             rollout: Default::default(),
-            service: Default::default(),
         };
         let peers = Peers {
             inner: share(inner),

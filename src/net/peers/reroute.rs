@@ -130,7 +130,11 @@ impl Peers {
         Ok((route, hello))
     }
 
-    async fn ping_over(&self, node: NodeId, route: &Route) -> Result<pb::HelloResponse, PeerError> {
+    pub(super) async fn ping_over(
+        &self,
+        node: NodeId,
+        route: &Route,
+    ) -> Result<pb::HelloResponse, PeerError> {
         let timeout = self.path(node, route)?.connect_timeout() + PROBE_TIMEOUT;
         let connection = self.channel_on(node, route, Channel::Calls)?;
         self.send_hello(node, connection, timeout).await

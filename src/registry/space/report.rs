@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::blobs::HEADROOM_BYTES;
+use crate::model::conditions::codes;
 use crate::model::proto::peer::v1::{NodeStatusRequest, NodeStatusResponse};
 use crate::model::space::{ADVICE, VolumeUse};
 use crate::registry::error::Error;
@@ -40,7 +41,7 @@ struct CachedCopies {
 }
 
 /// Returns whether a node rejects pushes because one of its volumes is full.
-pub(crate) fn is_full(status: &NodeStatusResponse) -> bool {
+fn is_full(status: &NodeStatusResponse) -> bool {
     status.disk_total > 0 && is_too_full_for_blobs(status.disk_total, status.disk_free)
         || status.meta_total > 0 && is_too_full_for_manifests(status.meta_total, status.meta_free)
 }
@@ -158,18 +159,23 @@ impl Registry {
         );
         let low = low_percent(total, free + cached.bytes).filter(|_| is_low);
         node.peers.set_notice(
-            "space",
+            codes::DISK_LOW,
             low.map(|percent| {
+                // A cached copy is evicted only while its blob has enough replicas elsewhere.
+                let caveat = match low_percent(total, free).filter(|it| *it < percent) {
+                    Some(free) => format!(" ({free} % until cached copies have been evicted)"),
+                    None => String::new(),
+                };
                 format!(
-                    "only {percent} % of the blob volume of region {region} is left for pushes; \
-                     expand it, or see what uses it with `roadstead gc plan`"
+                    "only {percent} % of the blob volume of region {region} is left for \
+                     pushes{caveat}; expand it, or see what uses it with `roadstead gc plan`"
                 )
             }),
         );
 
         let is_crowded = self.inner.uploads.sessions.count() > WARNING_SESSIONS;
         node.peers.set_notice(
-            "uploads",
+            codes::UPLOADS_NEAR_LIMIT,
             is_crowded.then(|| {
                 format!(
                     "region {region} is close to its limit of {MAX_SESSIONS} open uploads; find \
@@ -188,7 +194,7 @@ impl Registry {
         })
         .await?;
         node.peers.set_notice(
-            "inodes",
+            codes::INODES_LOW,
             inodes
                 .filter(|percent| *percent < WARNING_PERCENT)
                 .map(|percent| {

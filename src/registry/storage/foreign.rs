@@ -4,6 +4,7 @@
 //! the loss of a cache volume.
 
 use crate::blobs::foreign;
+use crate::model::conditions::codes;
 use crate::registry::error::Error;
 use crate::registry::storage::backend::StorageBackend;
 use crate::state::machine::extension::Extension;
@@ -16,7 +17,7 @@ impl StorageBackend {
     pub(super) async fn report_foreign_blobs(&self) -> Result<(), Error> {
         let node = &self.node;
         node.peers
-            .set_notice("foreign blobs", node.foreign_blobs_warning()?);
+            .set_notice(codes::ADOPTED_BLOBS, node.foreign_blobs_warning()?);
         if may_block(|| foreign::is_marked(node.blobs.root()))?
             && node.view().supports(VERSION_WITH_FOREIGN_BLOBS)?
         {
@@ -46,7 +47,7 @@ impl StorageBackend {
             may_block(|| foreign::set_marked(node.blobs.root(), false))?;
         }
         node.peers
-            .set_notice("foreign blobs", node.foreign_blobs_warning()?);
+            .set_notice(codes::ADOPTED_BLOBS, node.foreign_blobs_warning()?);
         Ok(())
     }
 }

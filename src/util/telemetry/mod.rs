@@ -395,6 +395,10 @@ metrics! {
     serving_problem: Family<[(&'static str, String); 1], Gauge> = "Whether the cause stops requests through this node, or may do so";
     expiry_timestamp_seconds: Family<[(&'static str, &'static str); 1], Gauge> = "Unix time of the earliest expiry of this kind that needs attention, or 0 if there is none";
     credentials_rejected: Counter = "Number of client requests that failed with a credential that recently worked";
+    condition: Family<[(&'static str, String); 2], Gauge> = "Number of conditions with this code and severity that concern this node or the whole cluster";
+    failure_tolerance: Gauge = "Number of regions that can fail while the rest keep a quorum and can serve every image";
+    regions: Family<[(&'static str, String); 1], Gauge> = "Number of regions in the cluster, as seen from this node's region";
+    background_failures: Family<Route, Counter> = "Number of requests by replication rules that failed with a 5xx response, by route";
     drill_active: Gauge = "Whether a drill simulates a fault on this node";
     old_cluster_running: Gauge = "Whether a node from before the last restore responds at its old address";
     rollout_failed: Gauge = "Whether the last Helm rollout has left this region worse than before";
@@ -412,6 +416,7 @@ fn latencies() -> Histogram {
 pub struct HttpMetrics {
     requests: Family<Request, Counter>,
     seconds: Family<Route, Histogram, fn() -> Histogram>,
+    background_failures: Family<Route, Counter>,
 }
 
 impl HttpMetrics {
@@ -424,6 +429,12 @@ impl HttpMetrics {
         let seconds = self.seconds.get_or_create(&Route { route });
         seconds.observe(elapsed.as_secs_f64());
     }
+
+    /// Records that a request that failed with a 5xx response came from the node's own work.
+    pub(crate) fn record_background_failure(&self, route: &'static str) {
+        let failures = self.background_failures.get_or_create(&Route { route });
+        failures.inc();
+    }
 }
 
 impl Metrics {
@@ -431,6 +442,7 @@ impl Metrics {
         HttpMetrics {
             requests: self.http_requests.clone(),
             seconds: self.http_request_seconds.clone(),
+            background_failures: self.background_failures.clone(),
         }
     }
 
@@ -445,6 +457,7 @@ impl Metrics {
             "append-upload",
             "finish-upload",
         ] {
+            drop(self.background_failures.get_or_create(&Route { route }));
             for status in [500, 503, 507] {
                 drop(self.http_requests.get_or_create(&Request { route, status }));
             }

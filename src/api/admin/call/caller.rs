@@ -177,6 +177,12 @@ async fn principal(
         Err(denied) => denied,
     };
     let credentials = credentials.ok();
+    if let Some(lapsed) = credentials
+        .as_ref()
+        .and_then(|it| login.lapsed(it, &denied, client_ip))
+    {
+        login.record_rejection(&lapsed);
+    }
     let actor = credentials
         .as_ref()
         .and_then(Credentials::name)

@@ -5,13 +5,14 @@ use std::io;
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::error::ApiError;
 pub use crate::health::NodeStatuses;
-use crate::health::{self, StatusInputs};
+use crate::health::{self, PeerReports, StatusInputs};
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::NodeInfo;
 
 /// Requests the status of the other `nodes` concurrently, and adds this node's own.
 pub async fn node_statuses(api: &Api, nodes: &[NodeId]) -> io::Result<NodeStatuses> {
-    Ok(api.health_sources().statuses_and_extras(nodes).await?.0)
+    let (sources, mut none) = (api.health_sources(), PeerReports::default());
+    Ok(sources.statuses_and_extras(nodes, &mut none).await?.0)
 }
 
 /// Returns the nodes that store blobs, sorted by region. With `only`, returns that region's nodes,

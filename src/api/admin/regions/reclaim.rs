@@ -13,6 +13,8 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::regions::node::member_node;
 use crate::api::types::PrefixReclaimed;
+use crate::health::StatusInputs;
+use crate::model::conditions::codes;
 use crate::model::proto::peer::v1::ReclaimBucketRequest;
 use crate::net::peers::PeerError;
 use crate::util::audit::Outcome;
@@ -51,10 +53,13 @@ async fn run(
         let reason = format!("region {name} does not store blobs");
         return Err(ApiError::conflict(reason, HINT));
     }
-    let has_adopted = |notice: &String| notice.starts_with(&format!("region {name} has adopted"));
+    let has_adopted = |inputs: StatusInputs| {
+        let mut all = inputs.verdict().conditions.into_iter();
+        all.any(|it| codes::ADOPTED_BLOBS.matches(&it) && it.subject == format!("region {name}"))
+    };
     if uri.query() != Some("delete_adopted=true")
         && (api.metadata.view().has_foreign_blobs(node.store)?
-            || gather(&api, true).await?.notices.iter().any(has_adopted))
+            || has_adopted(gather(&api, true).await?))
     {
         let reason = format!(
             "this would delete every blob that {name} has adopted from another cluster, unless an image here uses it"

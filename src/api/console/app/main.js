@@ -54,7 +54,8 @@ function useRoute() {
 function news(before, now) {
   const told = [];
   if (before.leader !== now.leader) told.push(now.leader ? `${now.leader} is the leader` : 'No leader; pushes are blocked');
-  if (before.writable !== now.writable) told.push(now.writable ? 'Pushes are available' : 'Pushes are blocked');
+  const [couldPush, canPush] = [before, now].map(status => status.writable && status.pushes !== 'no');
+  if (couldPush !== canPush) told.push(canPush ? 'Pushes are available' : 'Pushes are blocked');
   if (now.pulls && before.pulls !== now.pulls) told.push({ yes: 'Pulls are available', degraded: 'Some pulls are failing', no: 'Pulls are failing' }[now.pulls]);
   const was = Object.fromEntries(before.regions.map(region => [region.name, region.state]));
   for (const { name, state } of now.regions) {

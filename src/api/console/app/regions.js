@@ -32,10 +32,10 @@ function Health({ status, isAdmin }) {
     : 'The cluster cannot currently tolerate a region failure';
   const hasStorageFailure = regions.some(region => hasFailingBucket(region) || hasStalledDisk(region));
   const title = status.pulls === 'no' ? 'Pulls are failing' : !status.healthy ? (status.writable || (status.leader && hasStorageFailure) ? 'Cluster degraded' : 'Cluster read-only')
-    : problems.length ? 'Cluster needs attention' : isLoading ? 'Loading cluster health …' : 'Cluster healthy';
-  return html`<section class="health ${status.healthy && !problems.length ? 'well' : 'ill'}" aria-label="Health">
+    : status.pushes === 'no' ? 'Pushes are frozen' : problems.length ? 'Cluster needs attention' : isLoading ? 'Loading cluster health …' : 'Cluster healthy';
+  return html`<section class="health ${status.healthy && status.pushes !== 'no' && !problems.length ? 'well' : 'ill'}" aria-label="Health">
     <h1>${title}</h1>
-    <p>${counted(regions.length, 'region')}${status.leader ? `, leader: ${status.leader}` : ', no leader'}. ${survives}.${status.pulls === 'degraded' && ' Some pulls are failing.'}</p>
+    <p>${counted(regions.length, 'region')}${status.leader ? `, leader: ${status.leader}` : ', no leader'}. ${survives}.${status.pulls === 'degraded' && ' Some pulls are failing.'}${status.pushes === 'degraded' && ' Some pushes can fail.'}</p>
     ${status.reasons.length > 0 && html`<ul>${status.reasons.map(reason => html`<li>${withCode(reason)}</li>`)}</ul>`}
     ${problems.length > 0 && html`<ul class="response">${problems.map(problem => html`<li>${problem}</li>`)}</ul>`}
     ${status.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}

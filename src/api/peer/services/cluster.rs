@@ -15,6 +15,7 @@ use crate::model::topology::{NodeId, Role};
 use crate::net::certs::{PeerCertificate, Wire};
 use crate::net::peers::envelope::KNOWN_HEALTH_HEADER;
 use crate::net::peers::envelope::{Invitation, KINSHIP_HEADER};
+use crate::net::peers::extension::{Extras, PingExtras};
 use crate::net::peers::fingerprint;
 use crate::net::peers::{Identity, Peers};
 use crate::util::budget::Budget;
@@ -69,6 +70,10 @@ impl Cluster for ClusterService {
             (hello.raft_profile, hello.health) = (self.raft_profile.clone(), Some(health));
         }
         let mut response = Response::new(hello);
+        let digest = self.peers.findings().digest;
+        if digest != 0 {
+            PingExtras { digest }.add_to(response.metadata_mut());
+        }
         let writer = request.metadata().get(KINSHIP_HEADER);
         if let Some(writer) = writer.and_then(|id| id.to_str().ok()?.parse().ok()) {
             let read = self

@@ -1,5 +1,7 @@
 //! The `Metadata` gRPC service: forwarded proposals, commit and applied indexes, and node status.
 
+use std::time::Duration;
+
 use tonic::{Request, Response, Status};
 
 use crate::api::peer::services::request::{Reply, caller};
@@ -8,7 +10,7 @@ use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::metadata_server::Metadata as MetadataRpc;
-use crate::net::peers::extension::Extras;
+use crate::net::peers::extension::{ConnectionTests, Extras, StatusQuery};
 use crate::registry::Registry;
 
 pub struct MetadataService {
@@ -46,12 +48,20 @@ impl MetadataRpc for MetadataService {
 
     async fn node_status(
         &self,
-        _request: Request<pb::NodeStatusRequest>,
+        request: Request<pb::NodeStatusRequest>,
     ) -> Reply<pb::NodeStatusResponse> {
         let status = node_status(&self.metadata, self.registry.as_ref(), &self.repair);
         let status = status.map_err(|error| Status::internal(error.to_string()))?;
         let mut response = Response::new(status);
-        status_extras(&self.metadata, self.registry.as_ref()).add_to(response.metadata_mut());
+        let query = StatusQuery::of(request.metadata());
+        if query.tests_connections {
+            let tests = self.metadata.peers().test_new_connections(Duration::ZERO);
+            let tested = Some(Box::pin(tests).await);
+            ConnectionTests { tested }.add_to(response.metadata_mut());
+        } else {
+            let extras = status_extras(&self.metadata, self.registry.as_ref(), &self.repair);
+            extras.for_caller(&query).add_to(response.metadata_mut());
+        }
         Ok(response)
     }
 }

@@ -55,6 +55,11 @@ impl Account {
         self.record.kind()
     }
 
+    /// Returns whether this is a robot account or a CI identity, rather than a user or a user's key.
+    pub(crate) fn is_machine(&self) -> bool {
+        matches!(self.kind(), pb::AccountKind::Token | pb::AccountKind::Ci)
+    }
+
     pub fn is_expired(&self, now_ms: u64) -> bool {
         has_expired(self.record.expires_at_ms, now_ms)
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::health::inputs::StatusInputs;
+use crate::health::inputs::{StatusInputs, about_node};
+use crate::model::conditions::{Condition, codes};
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
 
@@ -10,13 +11,21 @@ use crate::state::query::NodeInfo;
 const MIN_DELAY: Duration = Duration::from_millis(150);
 
 impl StatusInputs {
-    pub(super) fn learner_warnings(&self) -> impl Iterator<Item = String> {
+    pub(super) fn learner_conditions(&self) -> impl Iterator<Item = Condition> {
         let learners = self.nodes.iter().filter(|node| node.role == Role::Learner);
         learners.filter_map(|node| {
             if node.is_remote() {
-                self.handover(node)
+                Some(about_node(
+                    codes::LEARNER_HANDOVER,
+                    node,
+                    self.handover(node)?,
+                ))
             } else {
-                self.distance(node)
+                Some(about_node(
+                    codes::LEARNER_DISTANT,
+                    node,
+                    self.distance(node)?,
+                ))
             }
         })
     }
@@ -72,16 +81,16 @@ mod tests {
             });
             inputs.statuses.get_mut(&NodeId(1)).unwrap().round_trips = times.into();
             inputs.round_trips = RoundTrips::from_statuses(&inputs.statuses);
-            assert_eq!(inputs.learner_warnings().count(), expected);
+            assert_eq!(inputs.learner_conditions().count(), expected);
         }
         let learner = inputs.nodes.last_mut().unwrap();
         (learner.draining, learner.grace_ms) = (true, REMOTE_GRACE_MS);
-        assert_eq!(inputs.learner_warnings().count(), 0);
+        assert_eq!(inputs.learner_conditions().count(), 0);
         assert!(inputs.evaluate().healthy);
         inputs.placements.push(placement(&[1, 2, 4], 5, 500));
-        let warnings = Vec::from_iter(inputs.learner_warnings());
+        let warnings = Vec::from_iter(inputs.learner_conditions());
         assert!(
-            warnings[0].contains("hand over 5 replica(s)"),
+            warnings[0].message.contains("hand over 5 replica(s)"),
             "{warnings:?}"
         );
     }

@@ -1,0 +1,109 @@
+//! The volumes of a node: stalled, full or running low.
+//!
+//! The fault of a standby is only a warning, because its region keeps working.
+
+use crate::health::inputs::{StatusInputs, about_node};
+use crate::health::types::{StalledVolume, VolumeKind};
+use crate::health::{logs, replicas, volumes};
+use crate::model::conditions::{Condition, codes};
+use crate::model::proto::peer::v1::NodeStatusResponse;
+use crate::model::space::ADVICE;
+use crate::model::topology::Role;
+use crate::state::query::NodeInfo;
+use crate::util::durability::is_too_full_for_manifests;
+
+/// The name of the drill scenario that stalls a blob volume.
+pub(crate) const STALLED_DISK_DRILL: &str = "stalled-disk";
+/// This much free space is enough for metadata, however large the volume is.
+const AMPLE_METADATA_BYTES: u64 = 10 << 30;
+
+impl StatusInputs {
+    /// Adds to `all`, which has the conditions that the node reports itself.
+    pub(super) fn check_disks(
+        &self,
+        node: &NodeInfo,
+        status: &NodeStatusResponse,
+        all: &mut Vec<Condition>,
+    ) {
+        let is_active = node.target_role() != Role::Standby;
+        let is_nearly_full = all.iter().any(|it| codes::DISK_NEARLY_FULL.matches(it));
+        // The failure says more than the warning that preceded it.
+        all.retain(|it| !(is_nearly_full && codes::DISK_LOW.matches(it)));
+        let mut add =
+            |code, message| all.push(about_node(code, node, message).failing_if(is_active));
+        for volume in volumes::stalled(status) {
+            add(
+                codes::VOLUME_STALLED,
+                self.describe_stall(node, status, &volume),
+            );
+        }
+        let (owner, refuser) = if is_active {
+            (format!("region {}", node.region), "the region")
+        } else {
+            (
+                format!("standby {} of region {}", node.id, node.region),
+                "the standby",
+            )
+        };
+        let is_full = replicas::is_full_of_blobs(status);
+        if is_full {
+            let message = format!(
+                "the disk of {owner} is full, so {refuser} accepts no pushes or new replicas; \
+                 {ADVICE}"
+            );
+            add(codes::DISK_FULL, message);
+        }
+        // One condition is enough for a volume that holds both blobs and metadata.
+        let (total, free) = (status.meta_total, status.meta_free);
+        let is_shared = status.disk_total == total;
+        if total > 0 && is_too_full_for_manifests(total, free) {
+            if !(is_shared && is_full) {
+                let message = format!(
+                    "the metadata volume of {owner} is full, so {refuser} accepts no pushes; \
+                     expand the volume, or delete images and empty the recycle bin"
+                );
+                add(codes::METADATA_VOLUME_FULL, message);
+            }
+        } else if free < (total / 5).min(AMPLE_METADATA_BYTES)
+            && !(is_shared && (is_full || is_nearly_full))
+        {
+            let message = format!(
+                "the metadata volume of {owner} has only {} MiB free, apart from the space for its \
+                 next snapshot; expand the volume",
+                free >> 20
+            );
+            add(codes::METADATA_VOLUME_LOW, message);
+        }
+        if let Some(message) = logs::of_node(node, status).as_ref().and_then(logs::warning) {
+            add(codes::SNAPSHOT_OVERDUE, message);
+        }
+    }
+
+    fn describe_stall(
+        &self,
+        node: &NodeInfo,
+        status: &NodeStatusResponse,
+        volume: &StalledVolume,
+    ) -> String {
+        let (region, id) = (&node.region, node.id);
+        let directory = volume.directory.as_ref().filter(|_| self.is_for_admin);
+        let directory = directory.map_or(String::new(), |path| format!(", directory {path}"));
+        if status.is_blob_volume_absent && volume.kind == VolumeKind::Blobs {
+            return format!(
+                "the blob volume of region {region} is not mounted (node {id}{directory}), so the \
+                 node accepts no pushes; mount it again"
+            );
+        }
+        let maintenance = self.maintenance_of(region.as_str());
+        let is_drill = maintenance.is_some_and(|it| it.what == STALLED_DISK_DRILL);
+        let (kind, advice) = match volume.kind {
+            VolumeKind::Blobs if is_drill => ("blob", "a drill simulates the stall"),
+            VolumeKind::Blobs => ("blob", "check the disk, or replace the node"),
+            VolumeKind::Metadata => ("metadata", "check the disk, or replace the node"),
+        };
+        format!(
+            "the {kind} volume of region {region} is stalled (node {id}{directory}): writes to it \
+             hang, so the node accepts no pushes; {advice}"
+        )
+    }
+}

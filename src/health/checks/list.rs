@@ -1,0 +1,46 @@
+//! Combines the checks into the one list from which every verdict follows.
+
+use crate::health::inputs::StatusInputs;
+use crate::health::types::Region;
+use crate::model::conditions::{Condition, normalize};
+use crate::state::query::NodeInfo;
+
+impl StatusInputs {
+    /// Returns everything that is wrong, most urgent first, whoever may see it.
+    pub(in crate::health) fn conditions(&self, regions: &[Region]) -> Vec<Condition> {
+        let mut all = Vec::new();
+        for node in &self.nodes {
+            all.extend(self.node_conditions(node));
+        }
+        self.check_quorum(&mut all);
+        self.check_members(regions, &mut all);
+        self.check_network(regions, &mut all);
+        self.check_buckets(regions, &mut all);
+        self.check_replication(regions, &mut all);
+        self.check_expiries(&mut all);
+        self.check_settings(&mut all);
+        normalize(&mut all);
+        all
+    }
+
+    /// Returns the conditions that follow from the report of `node` alone. They stay the same whichever
+    /// other nodes fail, so the outage calculation builds on them.
+    pub(in crate::health) fn node_conditions(&self, node: &NodeInfo) -> Vec<Condition> {
+        let Some(status) = self.statuses.get(&node.id) else {
+            return Vec::new();
+        };
+        let reported = self.reported.get(&node.id).into_iter().flatten();
+        let mut all = Vec::from_iter(reported.cloned().map(|mut condition| {
+            condition.nodes = Some([node.id].into());
+            // An earlier release names no subject.
+            if condition.subject == "cluster" {
+                condition.subject = format!("region {}", node.region);
+            }
+            condition
+        }));
+        self.check_process(node, status, &mut all);
+        self.check_disks(node, status, &mut all);
+        self.check_certificates(node, status, &mut all);
+        all
+    }
+}

@@ -1,0 +1,142 @@
+//! Whether the cluster can commit writes, and whether each node receives them.
+
+use std::collections::BTreeSet;
+
+use crate::health::inputs::{StatusInputs, about_node};
+use crate::health::types::VolumeKind;
+use crate::health::{rivals, volumes};
+use crate::model::conditions::released::{CANNOT_FOLLOW_LEADER, TAG_READS_FAIL};
+use crate::model::conditions::{Condition, codes};
+use crate::model::halt::HALT_REMEDY;
+use crate::model::service::Availability::{Degraded, No, Yes};
+
+impl StatusInputs {
+    pub(super) fn check_quorum(&self, all: &mut Vec<Condition>) {
+        let has_quorum = self.has_quorum();
+        let needs_quorum_for_tags = !self.linearizable_prefixes.is_empty();
+        let pulls = if needs_quorum_for_tags { Degraded } else { Yes };
+        let lost_quorum = (!has_quorum).then(|| self.lost_quorum());
+        let without_writes = self.halted_log().into_iter().chain(lost_quorum);
+        all.extend(without_writes.map(|it| it.with_effect(pulls, No)));
+        if !has_quorum && needs_quorum_for_tags {
+            all.push(codes::TAG_READS_FAIL.of_cluster(TAG_READS_FAIL));
+        }
+        for (code, message) in [
+            (codes::OTHER_CLUSTER, rivals::describe(&self.statuses, true)),
+            (
+                codes::OTHER_LINEAGE_RUNNING,
+                rivals::describe(&self.statuses, false),
+            ),
+            (
+                codes::EXCLUDED_NODE_RETURNED,
+                rivals::describe_excluded(&self.statuses),
+            ),
+        ] {
+            all.extend(message.map(|it| code.of_cluster(it)));
+        }
+        self.check_freshness(all);
+    }
+
+    fn halted_log(&self) -> Option<Condition> {
+        let halts = self.reports.values().filter_map(|it| it.halt.as_ref());
+        let halt = halts.max_by_key(|it| it.index)?;
+        let halted = self.nodes.iter().filter(|it| self.is_halted(it.id));
+        let regions = BTreeSet::from_iter(halted.clone().map(|it| it.region.as_str()));
+        let regions = Vec::from_iter(regions).join(", ");
+        let lagging = self
+            .statuses
+            .iter()
+            .filter(|(_, it)| it.applied + 1 < halt.index);
+        let lagging = String::from_iter(lagging.map(|(id, _)| {
+            format!(
+                "; {} lacks earlier changes, which may include revocations",
+                self.name_of(*id)
+            )
+        }));
+        let message =
+            format!("the log has halted in {regions}, because {halt}{lagging}; {HALT_REMEDY}");
+        Some(if self.has_quorum() {
+            codes::LOG_HALTED.of_region(regions, halted.map(|it| it.id), message)
+        } else {
+            codes::LOG_HALTED.of_cluster(message)
+        })
+    }
+
+    fn lost_quorum(&self) -> Condition {
+        let (voters, (reachable, needed)) = (&self.raft.voters, self.voter_counts());
+        let local = self.statuses.get(&self.local_id);
+        let stalled = local.map(volumes::stalled).unwrap_or_default();
+        let effect = self.without_quorum();
+        if self.leader().is_some() {
+            let message = format!("this region has no contact with a quorum: {effect}");
+            codes::NO_QUORUM.of_cluster(message)
+        } else if stalled.iter().any(|it| it.kind == VolumeKind::Metadata) {
+            codes::LEADER_UNKNOWN.of_cluster(CANNOT_FOLLOW_LEADER)
+        } else if voters.is_empty() {
+            codes::NOT_JOINED.of_cluster(format!(
+                "this node has not joined a cluster yet and is waiting to be contacted at {} \
+                 (`peer.advertise`)",
+                self.peer_address
+            ))
+        } else if reachable < needed {
+            codes::NO_QUORUM.of_cluster(format!(
+                "no leader: this node can reach {reachable} of {} voters, but a quorum requires \
+                 {needed}; {effect}; bring the other voters back online or, if they are \
+                 permanently lost, see `roadstead recover --help`",
+                voters.len()
+            ))
+        } else {
+            codes::NO_QUORUM.of_cluster(format!("no leader: {effect}"))
+        }
+    }
+
+    /// Describes the effect of a lost quorum on this node.
+    fn without_quorum(&self) -> &'static str {
+        let local = self.reports.get(&self.local_id);
+        if self.own_service(self.local_id).pulls != Yes {
+            "pushes are blocked"
+        } else if local.is_some_and(|it| it.logins_need_quorum) {
+            "pushes are blocked, and private pulls stop after registry.auth_max_stale"
+        } else {
+            "pulls continue, but pushes are blocked"
+        }
+    }
+
+    /// Reports the nodes that respond, but receive no Raft log or cannot send writes to the leader.
+    fn check_freshness(&self, all: &mut Vec<Condition>) {
+        let Some(leader) = self.raft.leader.filter(|id| self.statuses.contains_key(id)) else {
+            return;
+        };
+        let responding = self
+            .nodes
+            .iter()
+            .filter(|node| self.statuses.contains_key(&node.id));
+        for node in responding {
+            let is_local = node.id == self.local_id;
+            let is_stale = self.lacks_lease(node.id);
+            // Without a quorum, another condition already stops all pushes.
+            let stops_pushes = is_stale && self.has_quorum();
+            if self.lacks_route(leader, node.id) {
+                let message = format!(
+                    "region {} receives no updates, because the leader cannot connect to its peer \
+                     address {}; check the firewall and `peer.advertise`",
+                    node.region, node.peer
+                );
+                let condition = about_node(codes::NO_UPDATES, node, message);
+                let condition = condition.failing_if(is_local || node.role.votes());
+                all.push(condition.effective_if(stops_pushes));
+            } else if !is_local && stops_pushes && self.lacks_route(node.id, leader) {
+                let message = format!(
+                    "region {} cannot connect to the leader in {}, so it accepts no pushes; check \
+                     the firewall in front of the leader",
+                    node.region,
+                    self.name_of(leader)
+                );
+                all.push(about_node(codes::NO_QUORUM, node, message).failing_if(node.role.votes()));
+            } else if is_local && is_stale && (stops_pushes || node.id != leader) {
+                let message = "this node is stale: no leader has confirmed that it is up to date";
+                all.push(about_node(codes::STALE, node, message).effective_if(stops_pushes));
+            }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Conditions: everything that is wrong with a cluster, each with a stable code.
+//!
+//! `health` derives the verdicts of the status from one list of them. The types are here because
+//! every layer can report a condition, and because nodes and the CLI exchange them.
+
+mod code;
+pub(crate) mod codes;
+mod condition;
+mod order;
+pub(crate) mod released;
+
+pub(crate) use code::Code;
+pub(crate) use condition::{Audience, Condition, Severity, abridged};
+pub(crate) use order::normalize;

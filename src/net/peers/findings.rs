@@ -1,0 +1,44 @@
+//! The results that a node stores about its own health between two evaluations of the status.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::model::conditions::Condition;
+use crate::model::expiry::Expiry;
+use crate::model::service::{Service, ServiceReport};
+
+/// The latest findings of this node about itself.
+#[derive(Default)]
+pub(crate) struct OwnFindings {
+    /// The conditions that components set when they notice them, by code.
+    pub(super) notices: BTreeMap<&'static str, Condition>,
+    /// The conditions that the last evaluation of the status found by querying the components.
+    pub polled: Vec<Condition>,
+    pub report: ServiceReport,
+    pub scan: Option<Arc<Scan>>,
+    /// Identifies the conditions that this node exports, or is 0 if there are none. Every ping
+    /// response has it, so that peers know when to request this node's status again.
+    pub digest: u64,
+    /// The requests that worked through this node at its last periodic evaluation.
+    pub verdict: Option<Service>,
+    /// Whether a condition other than a freeze stops all pushes through this node.
+    pub blocks_pushes: bool,
+}
+
+/// The results of the queries whose cost grows with the number of accounts, blocks or secrets.
+pub(crate) struct Scan {
+    pub at: Instant,
+    /// The log index up to which the queries saw the state.
+    pub applied: u64,
+    /// The expiries that follow from the replicated state.
+    pub shared_expiries: Vec<Expiry>,
+    /// The expiries that only this node knows.
+    pub local_expiries: Vec<Expiry>,
+    /// The blocked IDs of images that are still served.
+    pub ineffective_blocks: Vec<String>,
+    pub lost_credentials: Vec<String>,
+    /// The record of when each expiry date was first seen, if it differs from the stored one.
+    pub unsaved_lifetimes: Option<Vec<u8>>,
+}

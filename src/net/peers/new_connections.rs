@@ -1,0 +1,106 @@
+//! Tests whether peers accept new connections, which the next restart of either side needs.
+//!
+//! Firewalls and load balancers apply a change only to new connections, and TLS checks a certificate
+//! only in the handshake. The pings cannot notice such a fault, because their connections stay open.
+//!
+//! A test uses a route of its own and then drops it. Its result changes neither the route in use nor
+//! the peer's reachability, so it cannot cause a failover.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use crate::model::topology::NodeId;
+use crate::net::peers::client::Peers;
+use crate::net::peers::error::PeerError;
+use crate::net::peers::extension::{ConnectionTests, StatusQuery, TestedPeers};
+use crate::net::peers::link::Link;
+use crate::net::peers::route::Route;
+use crate::util::locks::RwLocked;
+
+/// A test fails only if this many connections fail in a row.
+const ATTEMPTS: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time that a test can take, through up to two relays.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+/// The errors for all peers travel in one header.
+const MAX_ERROR_CHARS: usize = 160;
+
+/// Returns whether the last test failed, and still describes the running peer.
+fn is_unconnectable(link: &Link) -> bool {
+    link.is_reachable() && link.unconnectable_at_boot == Some(link.boot)
+}
+
+impl Peers {
+    /// Returns the peers that this node reaches only over connections that are already open.
+    pub(crate) fn unconnectable(&self) -> Vec<NodeId> {
+        let links = self.inner.links.read_locked();
+        let failing = links.iter().filter(|(_, link)| is_unconnectable(link));
+        failing.map(|(node, _)| *node).collect()
+    }
+
+    /// Tests each reachable peer whose last test has failed or is at least `max_age` old. Returns
+    /// those peers, each with the error if it accepted no connection.
+    pub(crate) async fn test_new_connections(&self, max_age: Duration) -> TestedPeers {
+        let is_due = |link: &Link| {
+            is_unconnectable(link)
+                || link.is_reachable() && link.connection_tested_at.elapsed() >= max_age
+        };
+        let mut due = self.by_distance();
+        due.retain(|node| self.link(*node, is_due) == Some(true));
+        let tests = due.into_iter().map(|node| self.test_new_connection(node));
+        join_all(tests).await.into_iter().flatten().collect()
+    }
+
+    /// Makes `node` test all of its peers now. Returns `None` if its release has no such test.
+    pub(crate) async fn request_connection_check(
+        &self,
+        node: NodeId,
+    ) -> Result<Option<TestedPeers>, PeerError> {
+        let query = StatusQuery {
+            tests_connections: true,
+            ..StatusQuery::default()
+        };
+        let (_, ConnectionTests { tested }) = self.query_status(node, query, CHECK_TIMEOUT).await?;
+        Ok(tested)
+    }
+
+    /// Returns `None` if the peer has stopped or restarted during a failed test.
+    async fn test_new_connection(&self, node: NodeId) -> Option<(u64, Option<String>)> {
+        let (boot, relays) = self.link(node, |link| (link.boot, link.route.relays.clone()))?;
+        let mut error = None;
+        for _ in 0..ATTEMPTS {
+            let route = Route::through(relays.clone());
+            error = self.ping_over(node, &route).await.err();
+            // Ends an attempt that is still connecting.
+            route.close();
+            if error.is_none() {
+                break;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        // A stopped peer refuses connections before the pings show that it is gone.
+        let has_stopped = error.is_some() && !self.responds_on_open_connection(node, boot).await;
+        let error = error
+            .filter(|_| !has_stopped)
+            .map(|it| format!("{:.MAX_ERROR_CHARS$}", it.to_string()));
+        let is_new = self.update_link(node, |link| {
+            link.connection_tested_at = Instant::now();
+            let failed_at_boot = error.as_ref().map(|_| boot);
+            std::mem::replace(&mut link.unconnectable_at_boot, failed_at_boot) != failed_at_boot
+        })?;
+        if let (true, Some(error)) = (is_new, &error) {
+            tracing::warn!(%node, error, "failed to open a new connection to a peer");
+        }
+        (!has_stopped).then_some((node.0, error))
+    }
+
+    async fn responds_on_open_connection(&self, node: NodeId, boot: u64) -> bool {
+        let Ok(route) = self.route(node) else {
+            return false;
+        };
+        let hello = self.ping_over(node, &route).await;
+        hello.is_ok_and(|hello| hello.boot == boot)
+    }
+}
