@@ -1,5 +1,6 @@
 //! Each way to stop clients raises an alert and appears in `status`. Planned work raises no critical alert.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -7,7 +8,7 @@ use reqwest::Method;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::{Prometheus, TIMEOUT};
+use super::{FAST_STATUS, Prometheus, TIMEOUT};
 use crate::harness::admin::{call, expect_ok, put_policy};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
@@ -32,7 +33,7 @@ enum Break {
     LateImage,
 }
 
-/// Each fault, with the alerts that fire, the cause in the metrics, and parts of `status`.
+/// Each fault, with the alerts that fire, of which only the last may page, the cause in the metrics, and parts of `status`.
 const CASES: [(Break, &str, &str, [&str; 2]); 10] = [
     (
         Break::LateImage,
@@ -78,13 +79,13 @@ const CASES: [(Break, &str, &str, [&str; 2]); 10] = [
     ),
     (
         Break::Disk,
-        "NoPushes ErrorBudgetBurning",
+        "NoPushes",
         "full_disk",
         ["is full", "pushes no"],
     ),
     (
         Break::Bucket,
-        "NoPushes StoreFailing",
+        "StoreFailing",
         "bucket",
         ["bucket of region r1 is failing", "pushes no"],
     ),
@@ -146,7 +147,7 @@ async fn expect_announcement(cluster: &Cluster, prometheus: &Prometheus, client:
 async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
     let mut bucket = None;
     let mut cluster = match fault {
-        Break::Robot => Cluster::start_with_accounts(1, &[]).await,
+        Break::Robot => Cluster::start_with_accounts(1, &[FAST_STATUS]).await,
         Break::Witness => Cluster::start_with_witness(2).await,
         Break::StaleLogins => {
             Cluster::start_with_accounts(2, &[("ROADSTEAD_REGISTRY__AUTH_MAX_STALE", "5s")]).await
@@ -158,6 +159,7 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
             bucket = Some((flaky, store));
             Cluster::start_each(&[settings], &[]).await
         }
+        Break::LateImage => Cluster::start_with(1, &[FAST_STATUS]).await,
         _ => Cluster::start(1).await,
     };
     let (mut client, prometheus) = (cluster.client(0), Prometheus::start(&cluster, ""));
@@ -281,6 +283,20 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
         .then_some(())
     })
     .await;
+    if !matches!(fault, Break::Renewal | Break::Root) {
+        let page = format!("Roadstead{}", alerts.rsplit(' ').next().unwrap());
+        eventually(&format!("{fault:?} pages as {page}"), TIMEOUT, || async {
+            if matches!(fault, Break::Robot) {
+                works().await;
+            }
+            prometheus
+                .fired("critical")
+                .await
+                .contains(&page)
+                .then_some(())
+        })
+        .await;
+    }
     for text in texts {
         expect_status(&cluster, text).await;
     }
@@ -370,15 +386,6 @@ async fn drills_restarts_probes_and_logins_raise_no_critical_alert() {
         cluster.wait_healthy(TIMEOUT).await;
     }
     traffic.abort_all();
-    for (severity, has_fired) in [("warning", true), ("critical", false)] {
-        let query = format!(
-            "query?query=max_over_time(ALERTS{{alertstate='firing',severity='{severity}'}}[1h])"
-        );
-        let fired = &prometheus.get(&query).await.unwrap()["data"]["result"];
-        assert_eq!(
-            !fired.as_array().unwrap().is_empty(),
-            has_fired,
-            "{severity}: {fired}"
-        );
-    }
+    assert!(!prometheus.fired("warning").await.is_empty());
+    assert_eq!(prometheus.fired("critical").await, BTreeSet::new());
 }

@@ -1,9 +1,11 @@
 //! The chart's alerts, evaluated by a real Prometheus while regions fail and recover.
 
 mod clients;
+mod paging;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -17,6 +19,9 @@ use crate::harness::ports::free_port;
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Speeds up the nodes' slow checks as `accelerated` does the rules.
+const FAST_STATUS: (&str, &str) = ("ROADSTEAD_TEST__STATUS_MINUTE", "2000");
 
 /// Speeds up the durations in `rules`: a minute becomes a second, or ten with a `scale` of "0".
 fn accelerated(rules: &str, scale: &str) -> String {
@@ -68,14 +73,19 @@ impl Drop for Prometheus {
 
 impl Prometheus {
     fn start(cluster: &Cluster, scale: &str) -> Prometheus {
-        let dir: PathBuf = cluster.dir().join("prometheus");
+        Prometheus::scraping(cluster, 0..cluster.len(), scale)
+    }
+
+    /// Starts a Prometheus that scrapes only these `regions`.
+    fn scraping(cluster: &Cluster, regions: Range<usize>, scale: &str) -> Prometheus {
+        let dir: PathBuf = cluster.dir().join(format!("prometheus-{}", regions.len()));
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join("rules.yaml"), accelerated(&rule_file(), scale)).unwrap();
         let target = |i| {
             let (ops, region) = (cluster.ops(i), cluster.name(i));
             format!("  - {{targets: ['{ops}'], labels: {{region: {region}}}}}\n")
         };
-        let targets: String = (0..cluster.len()).map(target).collect();
+        let targets: String = regions.map(target).collect();
         let config = format!(
             "global: {{scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 500ms}}\n\
              rule_files: [rules.yaml]\nscrape_configs:\n- job_name: roadstead\n  static_configs:\n{targets}"
@@ -119,6 +129,26 @@ impl Prometheus {
         let firing = alerts.filter(|alert| alert["state"] == "firing");
         let name = |alert: &Value| alert["labels"]["alertname"].as_str().unwrap().to_owned();
         Some(firing.map(name).collect())
+    }
+
+    /// Returns the names of the alerts with this severity that have fired since the first scrape.
+    async fn fired(&self, severity: &str) -> BTreeSet<String> {
+        let alerts = format!("ALERTS{{alertstate='firing',severity='{severity}'}}");
+        // Prometheus takes seconds to start scraping, which the accelerated rules would report.
+        let alerts =
+            format!("({alerts} and on () last_over_time(roadstead_writable[1h] offset 2s))");
+        let response = self
+            .get(&format!(
+                "query?query=max_over_time({alerts}[1h:500ms]) or {alerts}"
+            ))
+            .await;
+        let name = |it: &Value| it["metric"]["alertname"].as_str().unwrap().to_owned();
+        response.unwrap()["data"]["result"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(name)
+            .collect()
     }
 
     async fn wait_until_firing(&self, wanted: &[&str]) {
@@ -182,8 +212,13 @@ async fn alerts_fire_during_outage_and_clear_on_recovery() {
     prometheus
         .wait_until_firing(&["RoadsteadRegionDown", "RoadsteadNoPushes"])
         .await;
+    assert_eq!(
+        prometheus.fired("critical").await,
+        ["RoadsteadNoPushes".to_owned()].into()
+    );
     cluster.kill(0);
     prometheus.wait_until_firing(&["RoadsteadDown"]).await;
+    assert!(prometheus.fired("critical").await.contains("RoadsteadDown"));
     (0..3).for_each(|i| cluster.run(i));
     prometheus.wait_until_cleared().await;
 }
@@ -205,9 +240,9 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 20m
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadJobFailing",alertstate="firing",severity="warning",region="r1",name="retention"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadJobStalled",alertstate="firing",severity="warning",region="r1",name="scanning"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadLoopPanicked",alertstate="firing",severity="warning",region="r2",name="repair",state="restarted"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadJobFailing",code="job_failing",alertstate="firing",severity="warning",region="r1",name="retention"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadJobStalled",code="job_stalled",alertstate="firing",severity="warning",region="r1",name="scanning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadLoopPanicked",code="loop_panicked",alertstate="firing",severity="warning",region="r2",name="repair",state="restarted"}', value: 1}
   - {expr: ALERTS, eval_time: 22m, exp_samples: []}
 "#;
 
@@ -251,8 +286,8 @@ tests:
   - expr: ALERTS
     eval_time: 49h
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadBackupOld",alertstate="firing",severity="warning",c="masked"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadBackupOld",alertstate="firing",severity="warning",c="metadata"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadBackupOld",code="backup_old",alertstate="firing",severity="warning",c="masked"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadBackupOld",code="backup_old",alertstate="firing",severity="warning",c="metadata"}', value: 1}
 "#;
 
 #[test]
@@ -277,9 +312,9 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 10m
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadVolumeStalled",alertstate="firing",severity="critical",region="r1",volume="blobs"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadLinkBroken",alertstate="firing",severity="warning",region="r1",to="r3"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadRegionStale",alertstate="firing",severity="warning",region="r1"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadVolumeStalled",code="volume_stalled",alertstate="firing",severity="critical",region="r1",volume="blobs"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadLinkBroken",code="link_broken",alertstate="firing",severity="warning",region="r1",to="r3"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadRegionStale",code="stale",alertstate="firing",severity="warning",region="r1"}', value: 1}
   - {expr: ALERTS, eval_time: 22m, exp_samples: []}
 "#;
 
@@ -331,8 +366,8 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 20m
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadTransferOverdue",alertstate="firing",severity="warning",name="rule late"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadTransferFailing",alertstate="firing",severity="warning",name="rule denied"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadTransferOverdue",code="replication_rule_failing",alertstate="firing",severity="warning",name="rule late"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadTransferFailing",code="replication_rule_failing",alertstate="firing",severity="warning",name="rule denied"}', value: 1}
   - {expr: ALERTS, eval_time: 22m, exp_samples: []}
 "#;
 
@@ -352,8 +387,8 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 10m
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadInUseReportDenied",alertstate="firing",severity="warning"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadInUseReportOverdue",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadInUseReportDenied",code="reports_denied",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadInUseReportOverdue",code="reports_overdue",alertstate="firing",severity="warning"}', value: 1}
   - {expr: ALERTS, eval_time: 15m, exp_samples: []}
 - interval: 1m
   input_series:
@@ -366,10 +401,10 @@ tests:
   - expr: ALERTS
     eval_time: 30m
     exp_samples:
-    - {labels: 'ALERTS{alertname="RoadsteadPullSecretFailing",alertstate="firing",severity="warning"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadRunningImagesNotCached",alertstate="firing",severity="warning"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadPrefixFrozen",alertstate="firing",severity="warning"}', value: 1}
-    - {labels: 'ALERTS{alertname="RoadsteadClusterWithoutFallback",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadPullSecretFailing",code="pull_secret_failing",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadRunningImagesNotCached",code="running_images_not_cached",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadPrefixFrozen",code="frozen",alertstate="firing",severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="RoadsteadClusterWithoutFallback",code="consumer_without_fallback",alertstate="firing",severity="warning"}', value: 1}
 "#;
 
 #[test]

@@ -35,8 +35,21 @@ spec:
   groups:
     - name: roadstead
       rules:
-        {{- range (.Files.Get "files/alerts.yaml" | fromYaml).alerts }}
-        {{- if not (has .alert $.Values.metrics.prometheusRule.disabled) }}
+        {{- $alerts := (.Files.Get "files/alerts.yaml" | fromYaml).alerts }}
+        {{- $disabled := .Values.metrics.prometheusRule.disabled }}
+        {{- /* RoadsteadCondition must not report what a disabled alert would have. */}}
+        {{- $muted := list }}
+        {{- range $alerts }}
+        {{- if and (has .alert $disabled) (.labels).code }}
+        {{- $muted = append $muted .labels.code }}
+        {{- end }}
+        {{- end }}
+        {{- range $alerts }}
+        {{- if not (has .alert $disabled) }}
+        {{- if and $muted (eq (.alert | default "") "RoadsteadCondition") }}
+        {{- $selector := printf "roadstead_condition{code!~%q," (join "|" $muted) }}
+        {{- $_ := set . "expr" (replace "roadstead_condition{" $selector .expr) }}
+        {{- end }}
         - {{- toYaml . | nindent 10 }}
         {{- end }}
         {{- end }}
