@@ -235,7 +235,8 @@ pub fn outage(bed: &Testbed) {
 
 /// Measures the traffic of 25 idle regions.
 pub fn idle(bed: &Testbed) {
-    // This covers every periodic request at least once.
+    // This covers every periodic request at least once, except the tests of new connections and the
+    // status requests, which are minutes apart.
     const PERIOD: Duration = Duration::from_secs(45);
     let cluster = bed.mixed_cluster([5, 20], 0, &[]);
     pause(SETTLE_TIME * 2);

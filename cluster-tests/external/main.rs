@@ -54,3 +54,4 @@ mod store_faults;
 mod transfer;
 mod trivy;
 mod tutorial;
+mod verdicts;

@@ -52,6 +52,8 @@ struct Loss {
     data: HashSet<Pair>,
     /// No data flows in either direction on connections that the source dials.
     dials: HashSet<Pair>,
+    /// The connections that the source dials from now on hang. Its open ones keep working.
+    new_dials: HashSet<Pair>,
 }
 
 /// One direction of one connection.
@@ -145,6 +147,12 @@ impl Links {
     pub fn drop_dials(&self, from: IpAddr, to: IpAddr) {
         self.loss
             .send_modify(|loss| loss.dials.extend([(from, to)]));
+    }
+
+    /// Black-holes only the new connections that `from` dials to `to`, like a stateful firewall.
+    pub fn drop_new_dials(&self, from: IpAddr, to: IpAddr) {
+        self.loss
+            .send_modify(|loss| loss.new_dials.extend([(from, to)]));
     }
 
     /// Limits the total bandwidth from `from` to `to`. A rate of 0 removes the limit.
@@ -282,6 +290,11 @@ impl Links {
         let forward = async {
             // A dead link also drops connection attempts, so the caller times out.
             self.wait_until_intact(outbound).await;
+            let mut loss = self.loss.subscribe();
+            drop(
+                loss.wait_for(|loss| !loss.new_dials.contains(&dialed))
+                    .await,
+            );
             let handshake = self.shape().round_trip_of(dialed);
             wait_until(Some(Instant::now() + handshake)).await;
             let Ok(server) = TcpStream::connect(target).await else {

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backup;
+mod conditions;
 mod dev_command;
 mod docs;
 mod health;

@@ -192,6 +192,16 @@ impl Cluster {
         Cluster::launch(links, nodes, &env, true).await
     }
 
+    /// Prepares one region for each role, with accounts, for [`Self::run_all`].
+    pub async fn allocate(roles: &[&'static str], env: &[(&str, &str)]) -> Cluster {
+        let links = Links::new();
+        let mut nodes = Cluster::allocate_regions(&links, roles.len(), true).await;
+        for (node, role) in nodes.iter_mut().zip(roles) {
+            node.role = role;
+        }
+        Cluster::stopped(links, nodes, env, true)
+    }
+
     async fn start_with_options(
         links: Links,
         regions: usize,
@@ -250,7 +260,8 @@ impl Cluster {
         }
     }
 
-    async fn run_all(&mut self) {
+    /// Starts every region, and waits until the cluster is ready.
+    pub async fn run_all(&mut self) {
         for i in 0..self.len() {
             self.run(i);
         }

@@ -34,6 +34,14 @@ impl Cluster {
         self.links.drop_dials(self.peer_ip(from), self.peer_ip(to));
     }
 
+    /// Puts a firewall in front of region `i` that drops new connections from the other regions.
+    pub fn refuse_new_connections(&self, i: usize) {
+        for other in (0..self.len()).filter(|other| *other != i) {
+            self.links
+                .drop_new_dials(self.peer_ip(other), self.peer_ip(i));
+        }
+    }
+
     /// Drops the data that flows from `from` to `to` on all connections, like a lost route.
     pub fn drop_data(&self, from: usize, to: usize) {
         self.links.drop_data(self.peer_ip(from), self.peer_ip(to));
