@@ -180,3 +180,14 @@ fn only_the_region_that_cannot_call_the_leader_refuses_pushes() {
     cut_off.reports.entry(NodeId(3)).or_default().has_lease = true;
     assert_eq!(pushes(&cut_off), [No, Yes]);
 }
+
+#[test]
+fn corrupt_replica_is_a_warning_until_it_is_repaired() {
+    for (waiting, expected) in [(2, &["replicas_corrupt"][..]), (0, &[])] {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        let status = inputs.statuses.get_mut(&NodeId(3)).unwrap();
+        status.scrub.get_or_insert_default().waiting = waiting;
+        assert_eq!(codes_of(&inputs), expected);
+        assert!(inputs.evaluate().healthy);
+    }
+}
