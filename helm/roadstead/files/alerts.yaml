@@ -1,6 +1,6 @@
 # Prometheus recording and alerting rules. The chart installs them as a PrometheusRule.
 #
-# A critical alert pages: clients are failing, or data or failover is at risk. One cause raises one of them.
+# A critical alert pages: clients are failing, or data or failover is at risk. On each node, one cause raises one of them.
 # The label `code` names the condition that an alert reports. RoadsteadCondition reports all the others.
 alerts:
   # Only a 5xx response to a client is a failure. Login challenges, missing tags and refusals count neither way.
