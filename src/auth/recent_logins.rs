@@ -199,7 +199,7 @@ impl Login {
         })
     }
 
-    /// Explains a rejection to an administrator, who may know more than the client is told.
+    /// Returns the detailed reason for a rejection. Only administrators see it; clients get a generic error.
     fn rejection_reason(
         &self,
         name: &AccountName,

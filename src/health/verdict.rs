@@ -120,7 +120,7 @@ impl StatusInputs {
                 && self.statuses.contains_key(&it.id)
                 && !self.is_stopping(it.id)
         });
-        // A node that is cut off from the leader cannot judge one that is not.
+        // A node that is partitioned from the leader uses the verdict that a peer with a lease reports.
         let service = |id: NodeId| {
             let is_better_informed = id != self.local_id && !self.has_quorum();
             let report = self
@@ -147,7 +147,7 @@ impl StatusInputs {
         let Some(leader) = self.leader().filter(|_| self.has_quorum()) else {
             return 0;
         };
-        // A node that responds, but is cut off from the leader in either direction, has failed.
+        // A node that responds, but is partitioned from the leader in either direction, has failed.
         let is_cut_off = |id: NodeId| {
             self.lacks_route(leader, id) || self.lacks_route(id, leader) && self.lacks_lease(id)
         };

@@ -6,7 +6,7 @@ use crate::model::conditions::{Condition, normalize};
 use crate::state::query::NodeInfo;
 
 impl StatusInputs {
-    /// Returns everything that is wrong, most urgent first, whoever may see it.
+    /// Returns all conditions, most urgent first, without filtering by audience.
     pub(in crate::health) fn conditions(&self, regions: &[Region]) -> Vec<Condition> {
         let mut all = Vec::new();
         for node in &self.nodes {

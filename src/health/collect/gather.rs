@@ -76,7 +76,7 @@ pub(crate) async fn gather(sources: &Sources, is_for_admin: bool) -> io::Result<
     Ok(inputs)
 }
 
-/// Like [`gather`] for a caller without `*:admin`, but asks only the peers that have changed since
+/// Like [`gather`] for a caller without `*:admin`, but queries only the peers that have changed since
 /// their response in `known`. This keeps a periodic check cheap.
 pub(crate) async fn gather_changes(
     sources: &Sources,

@@ -26,12 +26,12 @@ pub(super) struct PeerReport {
     received_at: Instant,
 }
 
-/// The last response of each peer. The default has none, so every peer is asked.
+/// The last response of each peer. The default has none, so every peer is queried.
 #[derive(Default)]
 pub(crate) struct PeerReports(BTreeMap<NodeId, PeerReport>);
 
 impl PeerReports {
-    /// Makes the next evaluation ask every peer. A failure must not rest on an old response.
+    /// Makes the next evaluation query every peer. A failure must not rest on an old response.
     pub fn forget(&mut self) {
         self.0.clear();
     }

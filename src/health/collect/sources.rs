@@ -30,7 +30,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Returns the status of this node, and of the other `nodes` that respond. Asks only those whose
+    /// Returns the status of this node, and of the other `nodes` that respond. Queries only those whose
     /// response in `known` is out of date.
     pub async fn statuses_and_extras(
         &self,

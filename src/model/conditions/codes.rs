@@ -40,8 +40,8 @@ codes! {
     NO_QUORUM = Code::failure("no_quorum").with_cause("quorum", Yes, No).described(
         "A node has no contact with a leader that has a majority of the voters. For another \
          region's learner or standby, this is only a warning.",
-        "Bring the other voters back, or repair the network. If they are lost for good, see \
-         `roadstead recover --help`.",
+        "Restart the other voters, or repair the network. To recover from a permanent loss of \
+         the quorum, see `roadstead recover --help`.",
         "operate/troubleshooting.md#pushes-fail-with-503",
     );
     LEADER_UNKNOWN = Code::failure("leader_unknown").with_cause("quorum", Yes, No).described(
@@ -70,8 +70,8 @@ codes! {
     .described(
         "No node of a region responds, or all of them are shutting down. For a learner, this is \
          only a warning.",
-        "Start the region's node, or repair its network. If the region is lost for good, \
-         replace or remove it.",
+        "Start the region's node, or repair its network. Replace or remove a region that has \
+         failed permanently.",
         "operate/troubleshooting.md#a-region-is-unreachable",
     );
     REGION_JOINING = Code::failure("region_joining").described(
@@ -98,8 +98,8 @@ codes! {
     METADATA_VOLUME_FULL = Code::failure("metadata_volume_full")
     .with_cause("full_disk", Yes, No)
     .described(
-        "A metadata volume has no room for further manifests. On a standby, this is only a \
-         warning.",
+        "A metadata volume lacks the free space for further manifests. On a standby, this is \
+         only a warning.",
         "Expand the volume, or delete images and empty the recycle bin.",
         "operate/troubleshooting.md#pushes-fail-with-507-disk-full",
     );
@@ -178,7 +178,7 @@ codes! {
          replication progresses. The first minute of routine replication after a push is not \
          reported.",
         "If replication has stopped, restore the regions that should store the replicas, or \
-         give them room.",
+         expand their volumes.",
         "operate/troubleshooting.md#blobs-are-under-replicated",
     );
     BELOW_ACK = Code::failure("below_ack").described(
@@ -201,7 +201,7 @@ codes! {
     DISK_NEARLY_FULL = Code::failure("disk_nearly_full")
     .with_cause("full_disk", Yes, Degraded)
     .described(
-        "A blob volume has room only for small layers.",
+        "A blob volume has too little free space for large layers.",
         "Expand the volume, or free space. `roadstead gc plan` shows what uses it.",
         "operate/troubleshooting.md#pushes-fail-with-507-disk-full",
     );
