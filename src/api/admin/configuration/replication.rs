@@ -4,7 +4,7 @@ use std::io;
 
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
-    format_duration, format_size, parse_duration, parse_size,
+    format_duration, format_size, parse_ca, parse_duration, parse_size,
 };
 use crate::api::types::{ReplicationDirection, ReplicationSpec};
 use crate::model::proto::state::v1 as pb;
@@ -130,7 +130,7 @@ impl Kind for ReplicationSpec {
             paused: self.paused.unwrap_or(stays_paused),
             user: self.user.clone(),
             password: object.secret("password", self.password.as_ref(), stored, is_moved)?,
-            ca: self.ca.clone(),
+            ca: parse_ca(&self.ca, &old.ca)?,
         };
         let validation = StoredRule::new(&settings).map(drop);
         validation.map_err(|error| invalid("", error))?;

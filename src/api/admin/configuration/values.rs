@@ -88,15 +88,24 @@ pub fn format_grants(records: &[pb::GrantRecord]) -> Vec<String> {
     sorted(texts.collect())
 }
 
-/// Rejects a new value that is not a certificate, such as the path of one.
+/// Rejects a new value that is not a certificate, such as the path of one. Drops private keys, because
+/// a CA is not treated as a secret.
 pub fn parse_ca(text: &str, old: &str) -> Result<String, Error> {
-    if text.is_empty() || text == old || text.contains("-----BEGIN CERTIFICATE-----") {
-        return Ok(text.to_owned());
+    if !text.is_empty() && text != old && !text.contains("-----BEGIN CERTIFICATE-----") {
+        return Err(invalid(
+            "ca",
+            "the CA must be one or more certificates in PEM format",
+        ));
     }
-    Err(invalid(
-        "ca",
-        "the CA must be one or more certificates in PEM format",
-    ))
+    let (mut kept, mut is_in_key) = (String::new(), false);
+    for line in text.split_inclusive('\n') {
+        let is_key_boundary = line.contains("PRIVATE KEY-----");
+        if !is_in_key && !is_key_boundary {
+            kept += line;
+        }
+        is_in_key = (is_in_key || is_key_boundary) && !line.contains("-----END ");
+    }
+    Ok(kept)
 }
 
 /// Returns the canonical form of a list whose order does not matter.
@@ -126,6 +135,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_ca_keeps_only_its_certificates() {
+        let block = |label| format!("-----BEGIN {label}-----\r\nAAAA\r\n-----END {label}-----\r\n");
+        let (certificate, key) = (block("CERTIFICATE"), block("EC PRIVATE KEY"));
+        let combined = format!("{certificate}{key}{certificate}");
+        assert_eq!(parse_ca(&combined, "").ok(), Some(certificate.repeat(2)));
+        assert!(parse_ca(&key, "").is_err() && parse_ca("junk", "").is_err());
+        assert_eq!(parse_ca(&key, &key).ok(), Some(String::new()));
+    }
 
     proptest! {
         #[test]
