@@ -70,6 +70,23 @@ fn started_image(pod: &Value, spec: &Value, status: &Value) -> Option<RunningIma
     })
 }
 
+/// Describes the image volumes of a container that has started. The kubelet pulls them first, and a
+/// Pod's author can change neither its volumes nor its mounts.
+fn mounted_images<'a>(
+    pod: &'a Value,
+    container: &'a Value,
+) -> impl Iterator<Item = RunningImage> + 'a {
+    let is_mounted =
+        |volume: &&Value| items(&container["volumeMounts"]).any(|it| it["name"] == volume["name"]);
+    let volumes = items(&pod["spec"]["volumes"]).filter(is_mounted);
+    let references = volumes.filter_map(|volume| volume["image"]["reference"].as_str());
+    references.map(|reference| RunningImage {
+        reference: reference.to_owned(),
+        has_run: true,
+        ..RunningImage::default()
+    })
+}
+
 /// Collects the running images from the Pods and nodes of a listing.
 #[derive(Debug, Default)]
 pub struct Containers {
@@ -108,15 +125,22 @@ impl Containers {
                 {
                     self.gateways.insert(image.reference.clone());
                 }
-                let (known, nodes) = self
-                    .images
-                    .entry(image.id())
-                    .or_insert((image.clone(), BTreeSet::new()));
-                known.has_run |= image.has_run;
-                known.is_bootstrap |= ["roadstead", "roadstead-agent"].contains(&app);
-                nodes.extend(pod["spec"]["nodeName"].as_str().map(str::to_owned));
+                for mut image in mounted_images(pod, spec).chain([image]) {
+                    image.is_bootstrap = ["roadstead", "roadstead-agent"].contains(&app);
+                    self.add_image(image, pod["spec"]["nodeName"].as_str());
+                }
             }
         }
+    }
+
+    fn add_image(&mut self, image: RunningImage, node: Option<&str>) {
+        let (known, nodes) = self
+            .images
+            .entry(image.id())
+            .or_insert((image.clone(), BTreeSet::new()));
+        known.has_run |= image.has_run;
+        known.is_bootstrap |= image.is_bootstrap;
+        nodes.extend(node.map(str::to_owned));
     }
 
     /// Records a node's platform and its sandbox images. No Pod names the sandbox image, so it is
@@ -273,4 +297,23 @@ fn only_the_status_of_a_container_proves_that_it_has_run_a_reference() {
             "{case}: {status}"
         );
     }
+}
+
+#[test]
+fn an_image_volume_has_run_once_a_container_that_mounts_it_has_started() {
+    use serde_json::json;
+    let names = ["started", "waiting", "unmounted"];
+    let volumes =
+        names.map(|name| json!({"name": name, "image": {"reference": format!("r/{name}:1")}}));
+    let container =
+        |name: &str| json!({"name": name, "image": "r/app:1", "volumeMounts": [{"name": name}]});
+    let pod = json!({
+        "spec": {"volumes": volumes, "containers": [container("started"), container("waiting")]},
+        "status": {"containerStatuses": [{"name": "started", "imageID": "sha256:1"}, {"name": "waiting", "imageID": ""}]},
+    });
+    let mut containers = Containers::default();
+    containers.add_pod(&pod, false);
+    let running = containers.running(&names.map(|name| format!("r/{name}:1")).into());
+    let running = Vec::from_iter(running.iter().map(|it| (it.reference.as_str(), it.has_run)));
+    assert_eq!(running, [("r/started:1", true)]);
 }
