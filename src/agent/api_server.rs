@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use reqwest::{Certificate, Method, StatusCode, redirect};
+use reqwest::{Method, StatusCode};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::Value;
 
 use crate::agent::listing::{Listing, Page};
-use crate::util::http_client::describe_chain;
+use crate::util::http_client::{self, SystemRoots};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,13 +65,8 @@ impl ApiServer {
             std::fs::read_to_string(&path)
                 .map_err(|error| format!("failed to read {}: {error}", path.display()))
         };
-        let http = Certificate::from_pem_bundle(read("ca.crt")?.as_bytes()).and_then(|ca| {
-            let builder = reqwest::Client::builder().tls_certs_only(ca).no_proxy();
-            builder
-                .redirect(redirect::Policy::none())
-                .timeout(REQUEST_TIMEOUT)
-                .build()
-        });
+        let http = http_client::external(&read("ca.crt")?, SystemRoots::Replaced)
+            .and_then(|http| Ok(http.no_proxy().timeout(REQUEST_TIMEOUT).build()?));
         let host = if host.contains(':') {
             format!("[{host}]")
         } else {
@@ -79,12 +74,8 @@ impl ApiServer {
         };
         Ok(Some(ApiServer {
             url: format!("https://{host}:{port}"),
-            http: http.map_err(|error| {
-                format!(
-                    "failed to create the Kubernetes client: {}",
-                    describe_chain(&error)
-                )
-            })?,
+            http: http
+                .map_err(|error| format!("failed to create the Kubernetes client: {error:#}"))?,
             token: read("token")?.trim().into(),
         }))
     }

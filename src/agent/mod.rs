@@ -4,6 +4,7 @@
 pub mod api_server;
 pub mod failover;
 pub mod host;
+pub mod hosts_file;
 pub mod listing;
 pub mod listing_file;
 pub mod node_files;

@@ -7,9 +7,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use serde_json::json;
-
 use crate::agent::host::Host;
+use crate::agent::hosts_file::HostsFile;
 use crate::util::atomic_file::{self, OnSyncFailure};
 
 /// The first line of every `hosts.toml` that the agent writes.
@@ -18,11 +17,6 @@ const MARKER: &str =
 const HOSTS_FILE: &str = "hosts.toml";
 /// containerd reads `*.crt` files on its own, so this name differs.
 const CA_FILE: &str = "roadstead-ca.pem";
-/// Replaces a default of 30 s in containerd 2.1 and later. Earlier versions ignore the key.
-/// A pull waits for it about four times. A connection around the world takes a third of it.
-const DIAL_TIMEOUT: &str = "1s";
-/// For the host that containerd tries last. It allows for a DNS retry, which would fail all the others.
-const LAST_DIAL_TIMEOUT: &str = "10s";
 
 /// Gives the file at `path` this content, unless it has it already.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
@@ -85,28 +79,14 @@ impl Routes {
             replace(&dir.join(CA_FILE), ca, 0o644)?;
             trusted.push(CA_FILE.to_owned());
         }
-        let ca = if trusted.is_empty() {
-            String::new()
-        } else {
-            format!("ca = {}\n", json!(trusted))
+        let file = HostsFile {
+            servers: &self.servers,
+            enforces,
+            peer_mirror,
+            certificates: &trusted,
+            ..HostsFile::default()
         };
-        // Without `server`, containerd tries the host itself last.
-        let mut text = format!("{MARKER}dial_timeout = \"{LAST_DIAL_TIMEOUT}\"\n{ca}");
-        if let Some(last) = self.servers.last().filter(|_| enforces) {
-            text += &format!("server = {}\n", json!(last));
-        }
-        if let Some(url) = peer_mirror {
-            text += &format!(
-                "\n[host.{}]\ncapabilities = [\"pull\"]\ndial_timeout = \"{DIAL_TIMEOUT}\"\n",
-                json!(url)
-            );
-        }
-        for server in &self.servers {
-            text += &format!(
-                "\n[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\ndial_timeout = \"{DIAL_TIMEOUT}\"\n{ca}",
-                json!(server)
-            );
-        }
+        let text = format!("{MARKER}{}", file.render());
         replace(&dir.join(HOSTS_FILE), text.as_bytes(), 0o644)
     }
 }

@@ -496,4 +496,10 @@ impl Upstream {
     pub fn name_there<'a>(&self, repository: &'a RepositoryName) -> Option<&'a str> {
         self.remote_name(repository)
     }
+
+    /// Returns the local repository for a name that may include the prefix or not. A name that
+    /// starts with the prefix is taken as local, although the upstream may have it too.
+    pub fn local_name(&self, requested: &RepositoryName) -> Option<RepositoryName> {
+        self.readings(requested, None).into_iter().next()
+    }
 }

@@ -72,6 +72,8 @@ pub struct StatusInputs {
     pub nearly_full_quotas: Vec<(String, u64)>,
     /// The running images that an upstream should cache, but has not.
     pub unfetched_images: usize,
+    /// The hosts without an upstream that a cluster pulls through this registry, with that cluster.
+    pub missing_upstreams: Vec<(String, String)>,
     pub consumers: Vec<Consumer>,
     /// The regions that reports ask to store the images in use.
     pub warm_regions: BTreeSet<String>,

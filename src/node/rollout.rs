@@ -306,8 +306,9 @@ async fn check_url(url: &str) -> Vec<(Check, Option<String>)> {
 /// Sends a request without credentials, on a new connection. Without credentials, it is safe to
 /// skip the verification of the certificate.
 async fn probe(url: &str, verifies: bool) -> Result<(), String> {
+    let builder =
+        http_client::external("", SystemRoots::Kept).map_err(|error| error.to_string())?;
     let request = async {
-        let builder = http_client::external("", SystemRoots::Kept)?;
         let client = may_block(|| builder.tls_danger_accept_invalid_certs(!verifies).build())?;
         client
             .get(format!("{url}/v2/"))

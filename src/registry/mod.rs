@@ -78,3 +78,4 @@ pub use crate::blobs::ByteStream;
 #[doc(hidden)]
 pub use crate::compat::aliases::registry::*;
 pub use crate::model::access::Action;
+pub(crate) use upstream::readings::{Reading, Requested};

@@ -186,11 +186,16 @@ impl Source {
         match &self.kind {
             Kind::Registry(addresses) => match addresses.current().digest(repository, tag).await {
                 Ok(Some(digest)) => Ok(digest),
-                // Only the response to a GET has the reason for a refusal.
-                Ok(None) | Err(RemoteError::Denied(..)) => {
-                    Ok(addresses.current().manifest(repository, tag).await?.digest)
+                // Roadstead's responses to HEAD are final, but only that to a GET has the reason
+                // for a refusal.
+                Err(error)
+                    if !error.may_be_specific_to_head()
+                        || addresses.current().is_own()
+                            && !matches!(error, RemoteError::Denied(..)) =>
+                {
+                    Err(error.into())
                 }
-                Err(error) => Err(error.into()),
+                _ => Ok(addresses.current().manifest(repository, tag).await?.digest),
             },
             Kind::Storage(store) => store.digest(repository, tag).await,
             Kind::Layouts(layouts) => layouts.digest(repository, tag),

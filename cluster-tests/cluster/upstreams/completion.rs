@@ -87,10 +87,13 @@ async fn completion_resumes_after_restart_and_outage() {
     cluster.wait_ready(TIMEOUT).await;
     eventually("an attempt has failed", TIMEOUT, || async {
         let log = std::fs::read_to_string(cluster.log_file(0)).ok()?;
-        log.contains("failed to complete a cached image")
+        log.contains("failed to complete a cached image; will retry job=blobs hub/app@")
             .then_some(())
     })
     .await;
+    // A failed HEAD is repeated as a GET, which the outage has refused too.
+    let base_layer = format!("GET /v2/app/blobs/{}", amd.blobs[1].0);
+    let refused = upstream.count_requests(&base_layer);
     upstream.set_behavior(Behavior::Healthy);
     let (client, images) = (
         cluster.client(0),
@@ -110,8 +113,8 @@ async fn completion_resumes_after_restart_and_outage() {
         "nobody pulled this platform"
     );
     assert_eq!(
-        upstream.count_requests(&format!("GET /v2/app/blobs/{}", amd.blobs[1].0)),
-        0,
+        upstream.count_requests(&base_layer),
+        refused,
         "the base layer was here"
     );
     let referrers = async |image: &Image| {

@@ -5,25 +5,31 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
+use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
+    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, update_field,
+    update_fields,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
 use crate::api::types;
 use crate::api::types::{
     Allowance, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
-    UpstreamRequest, UpstreamTest,
+    UpstreamRequest, UpstreamTest, UpstreamTestReport,
 };
 use crate::api::types::{DeclaredUpstream, WithEffects};
+use crate::model::oci::ImageName;
 use crate::model::proto::state::v1 as pb;
-use crate::model::upstream::{EcrApi, Upstream, parse_address};
+use crate::model::upstream::{EcrApi, RemoteName, StepResult, Upstream, parse_address};
+use crate::transfer::reference::{parse_runtime_reference, split_host};
 use crate::util::budget::REQUEST_BUDGET;
 
 const UPSTREAM_PATH: &str = "/api/v1/upstreams/{name}";
 const NAME_DESCRIPTION: &str = "Upstream name";
 const EXAMPLE_NAME: &str = "hub";
+/// How long the figure of a rate limit is shown if the upstream states no window.
+const DEFAULT_WINDOW_SECONDS: u64 = 3600;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -58,8 +64,9 @@ pub fn routes() -> Vec<Route> {
             test,
             Access::GlobalAdmin("upstream-test"),
         )
-        .summary("Test the connection and credentials of an upstream registry")
-        .response::<UpstreamTest>()
+        .summary("Test a pull from an upstream registry")
+        .response::<UpstreamTestReport>()
+        .query_param("image", "The image to test. Defaults to a cached one")
         .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
     ]
 }
@@ -82,13 +89,20 @@ fn pin(pin: pb::Pin) -> UpstreamPin {
 
 fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamDetails> {
     let running = api.metadata.view().running_cache(&upstream.name)?;
+    let token_hosts = api.metadata.view().token_hosts(&upstream.name)?;
     let registry = api.registry.as_ref();
     let last_error = registry.and_then(|registry| registry.upstream_cache().last_error(&upstream));
     let settings = upstream.settings;
     let ecr = EcrApi::of(&settings).ok().flatten();
     let (ecr_region, ecr_endpoint) = ecr.map(|api| (api.region, api.endpoint)).unzip();
     // The upstream's rate limit for each region: `left` of `most` requests remain in the window.
-    let rate_limits = settings.allowances.into_iter().map(|limit| Allowance {
+    let rate_limits = settings.allowances.into_iter().filter(|limit| {
+        let window_s = Some(limit.window_s)
+            .filter(|it| *it > 0)
+            .unwrap_or(DEFAULT_WINDOW_SECONDS);
+        api.metadata.wall_ms().saturating_sub(limit.at_ms) / 1000 < window_s
+    });
+    let rate_limits = rate_limits.map(|limit| Allowance {
         region: limit.region,
         left: limit.left,
         most: limit.most,
@@ -116,7 +130,11 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamD
         ecr_region,
         ecr_endpoint,
     };
-    Ok(UpstreamDetails { upstream, running })
+    Ok(UpstreamDetails {
+        upstream,
+        running,
+        token_hosts,
+    })
 }
 
 async fn list(State(api): State<Api>) -> ApiResult<UpstreamList> {
@@ -146,6 +164,7 @@ async fn set(
     update_field(&mut edit.spec.cache_running, change.cache_running);
     update_field(&mut edit.spec.platforms, change.platforms);
     apply_request(&mut edit, change.request)?;
+    update_field(&mut edit.spec.token_hosts, change.token_hosts);
     let mut checked = edit.check(&api, HINT).await?;
     let deadline = tokio::time::Instant::now() + REQUEST_BUDGET;
     let mut images = Vec::new();
@@ -220,6 +239,7 @@ fn apply_request(
             ));
         }
         (spec.user, spec.ecr_region, spec.ecr_endpoint) = Default::default();
+        spec.token_hosts.clear();
         spec.ecr = request.ecr == Some(true);
     }
     let duration = |seconds: u64| Some(format!("{seconds}s"));
@@ -245,8 +265,42 @@ async fn remove(
     respond(UpstreamRemoved { name, prefix }, effects)
 }
 
-async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<UpstreamTest> {
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TestParams {
+    image: Option<String>,
+}
+
+/// Parses the image of a test: a name with the upstream's prefix, or a reference with its host.
+fn image_to_test(upstream: &Upstream, text: &str) -> Result<ImageName, ApiError> {
+    let local = parse_runtime_reference(text).and_then(|(host, image)| {
+        let remote = match split_host(text).0 {
+            Some(_) if upstream.serves_host(host) => RemoteName::from_reference(&image.repository),
+            _ => upstream.source_of(&image.repository)?,
+        };
+        let repository = upstream.cache_of(&remote)?;
+        Some(ImageName {
+            repository,
+            ..image
+        })
+    });
+    local.ok_or_else(|| {
+        let (name, prefix, host) = (&upstream.name, &upstream.prefix, &upstream.settings.host);
+        ApiError::invalid(
+            format!("{text:?} is not an image of upstream {name}"),
+            &format!("write it as {prefix}/REPOSITORY:TAG or {host}/REPOSITORY:TAG"),
+        )
+    })
+}
+
+async fn test(
+    State(api): State<Api>,
+    Path(name): Path<String>,
+    params: QueryParams<TestParams>,
+) -> ApiResult<UpstreamTestReport> {
     let upstream = find(&api, &name)?;
+    let TestParams { image } = parse_query(params, "see `roadstead upstream test --help`")?;
+    let image = image.map(|it| image_to_test(&upstream, &it)).transpose()?;
     let Some(registry) = &api.registry else {
         let hint = "use `--server` to connect to a data region";
         return Err(ApiError::conflict(
@@ -254,12 +308,14 @@ async fn test(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<Ups
             hint,
         ));
     };
-    let error = registry
-        .upstream_cache()
-        .test_connection(&upstream)
-        .await
-        .err();
-    Ok(Json(UpstreamTest { name, why: error }))
+    let steps = Box::pin(registry.upstream_cache().test_pull(&upstream, image)).await;
+    let steps = steps.map_err(|error| ApiError::service_unavailable(error.to_string(), HINT))?;
+    let failed = steps.iter().find(|it| it.result == StepResult::Failed);
+    let why = failed.map(|it| it.detail.clone());
+    Ok(Json(UpstreamTestReport {
+        test: UpstreamTest { name, why },
+        steps,
+    }))
 }
 
 #[cfg(test)]
@@ -272,10 +328,11 @@ mod tests {
         record: Option<pb::UpstreamRecord>,
         request: &Value,
     ) -> Option<pb::UpstreamRecord> {
-        Edit::simulate(record.map(|record| (record, Default::default())), |edit| {
-            apply_request(edit, serde_json::from_value(request.clone()).unwrap())
-        })
-        .map(|(record, _)| record)
+        Edit::simulate(
+            record.map(|record| (record, Default::default(), Vec::new())),
+            |edit| apply_request(edit, serde_json::from_value(request.clone()).unwrap()),
+        )
+        .map(|(record, ..)| record)
     }
 
     #[test]

@@ -6,6 +6,7 @@ use http::request::Parts;
 use http::{StatusCode, header};
 use serde_json::json;
 
+use crate::api::distribution::access_log::AccessLogEntry;
 use crate::api::distribution::audit::{Auditor, image_name};
 use crate::api::distribution::auth::{Caller, RequiredAccess};
 use crate::api::distribution::body::Incoming;
@@ -13,6 +14,7 @@ use crate::api::distribution::error::Failure;
 use crate::api::distribution::handlers::*;
 use crate::api::distribution::headers::add_warnings;
 use crate::api::distribution::path::RouteError;
+use crate::api::distribution::resolve::Resolved;
 use crate::api::distribution::route::Route;
 use crate::api::distribution::uploads::{
     chunk_from_headers, finish_upload, run_step, start_upload, upload_response,
@@ -22,7 +24,7 @@ use crate::auth::{Login, RequestOrigin};
 use crate::model::access::{Principal, Rights, Who};
 use crate::model::oci::{Reference, RepositoryName};
 use crate::registry;
-use crate::registry::{Registry, Repository, Step};
+use crate::registry::{Reading, Registry, Repository, Requested, Step};
 use crate::util::budget::Budget;
 use crate::util::{disk_reads, push_pacing};
 
@@ -30,14 +32,18 @@ use crate::util::{disk_reads, push_pacing};
 #[derive(Clone)]
 pub struct NetworkOnly;
 
-/// Handles a routed request. Sets `account` for the access log as soon as the caller is known.
+/// Handles a routed request. Completes `log_entry` as soon as the caller is known.
 pub async fn dispatch(
     registry: &Registry,
     login: &Login,
-    route: Route,
+    Resolved {
+        mut route,
+        other_reading,
+        ..
+    }: Resolved,
     (request, origin): (&Parts, &RequestOrigin),
     body: Incoming,
-    account: &mut String,
+    log_entry: &mut AccessLogEntry,
 ) -> HandlerResult {
     // A rejected credential is recorded only if the request fails, because the request may still
     // succeed with anonymous access.
@@ -61,7 +67,7 @@ pub async fn dispatch(
     let caller = auth::authenticate(login, request, origin, &required)
         .await
         .inspect_err(record_rejection)?;
-    caller.principal.as_str().clone_into(account);
+    caller.principal.as_str().clone_into(&mut log_entry.account);
     // Uploads take no request permit: they can run for a long time, and sessions have own limits.
     let _permit = if auth::is_upload(&route) {
         None
@@ -76,16 +82,33 @@ pub async fn dispatch(
         };
     };
     disk_reads::wait_for_capacity().await;
-    let (mut authorized, mut is_by_network) =
-        (registry.authorize(&caller.principal, action, name), false);
-    if let Err(registry::Error::NotAllowed { .. }) = authorized
-        && let client = login.rule_address(origin.client)
-        && let Some(repository) =
-            registry.authorize_by_network(&caller.principal, action, name, client)?
+    let client = login.rule_address(origin.client);
+    let authorize =
+        |name: &RepositoryName| match registry.authorize(&caller.principal, action, name) {
+            Err(denial @ registry::Error::NotAllowed { .. }) => registry
+                .authorize_by_network(&caller.principal, action, name, client)?
+                .ok_or(denial),
+            authorized => authorized,
+        };
+    let mut name = name.clone();
+    if let Some(other) = other_reading
+        && let Some(requested) = requested_content(&route)
     {
-        (authorized, is_by_network) = (Ok(repository), true);
+        let readings = [name, other].map(|name| Reading {
+            authorized: authorize(&name).ok(),
+            name,
+        });
+        name = Box::pin(
+            registry
+                .upstream_cache()
+                .choose_reading(readings, requested),
+        )
+        .await?;
+        log_entry.repository = name.to_string();
+        route = route.with_repository(name.clone());
     }
-    let repository = match authorized {
+    let name = &name;
+    let repository = match authorize(name) {
         Ok(mut repository) => {
             repository.is_probe = request.method == axum::http::Method::HEAD
                 && request.headers.contains_key(headers::PROBE);
@@ -111,6 +134,7 @@ pub async fn dispatch(
         }
         Err(error) => return Err(error.into()),
     };
+    let is_by_network = repository.is_admitted_by_network;
     // A node whose state is too old may have missed revocations, so it serves only public content.
     if let Err(stale_login) = login.check_age(&caller.principal).await
         && !is_by_network
@@ -139,6 +163,19 @@ pub async fn dispatch(
         response.extensions_mut().insert(NetworkOnly);
     }
     Ok(response)
+}
+
+/// Returns what a read requests from its repository, or `None` for a write.
+fn requested_content(route: &Route) -> Option<Requested<'_>> {
+    Some(match route {
+        Route::GetManifest(_, Reference::Tag(tag)) => Requested::Tag(tag),
+        Route::GetManifest(_, Reference::Digest(digest)) | Route::Referrers(_, digest) => {
+            Requested::Manifest(digest)
+        }
+        Route::GetBlob(_, digest) => Requested::Blob(digest),
+        Route::Tags(_) => Requested::TagList,
+        _ => return None,
+    })
 }
 
 /// Returns the `Cache-Control` of an anonymous blob read. The lifetime is short, because a repository can become private.

@@ -2,6 +2,7 @@
 //!
 //! A client can select an upstream registry by a path before `/v2/`, the `ns` parameter, the `Host`
 //! header or a prefix of the repository name. Every form maps to the same local repository.
+//! Only a request with `ns` and without `Roadstead-Names` can have two readings.
 
 use http::request::Parts;
 use http::{HeaderMap, header};
@@ -13,19 +14,37 @@ use crate::api::distribution::route::Route;
 use crate::auth::Login;
 use crate::model::access::Scope;
 use crate::model::oci::RepositoryName;
-use crate::model::upstream::{Upstream, UpstreamSelector, owner, select_upstream};
+use crate::model::upstream::{
+    NAMES_HEADER, NameKind, UpstreamSelector, canonical_name, select_upstream,
+};
 use crate::registry::Registry;
 
-/// Parses the request's route and, for an upstream, substitutes the local repository name. Also
-/// returns the name of the upstream that the URL or host selects.
+/// A request whose repository name has been resolved.
+pub struct Resolved {
+    /// The route, with the local repository name.
+    pub route: Route,
+    /// The other local repository that the request may mean.
+    pub other_reading: Option<RepositoryName>,
+    /// How the request has selected an upstream, if it has.
+    pub selection: Option<Selection>,
+}
+
+/// The upstream that a request selects.
+pub struct Selection {
+    upstream: String,
+    /// On a mirror host, the start of a path with the local name, and with the requested one.
+    paths: Option<[String; 2]>,
+}
+
+/// Parses the request's route and, for an upstream, substitutes the local repository name.
 pub fn resolve_route(
     registry: &Registry,
     login: &Login,
     request: &Parts,
-) -> Result<(Route, Option<String>), RouteError> {
+) -> Result<Resolved, RouteError> {
     let (method, uri) = (&request.method, &request.uri);
     let upstreams = registry.upstream_cache().list();
-    let (path, parsed) = match Route::from_uri(method, uri) {
+    let (path, route) = match Route::from_uri(method, uri) {
         Err(RouteError::NotFound) if !upstreams.is_empty() => {
             let (prefix, parsed) =
                 Route::from_prefixed_uri(method, uri).ok_or(RouteError::NotFound)?;
@@ -33,8 +52,13 @@ pub fn resolve_route(
         }
         parsed => (None, parsed?),
     };
+    let mut resolved = Resolved {
+        route,
+        other_reading: None,
+        selection: None,
+    };
     if upstreams.is_empty() {
-        return Ok((parsed, None));
+        return Ok(resolved);
     }
     let ns = Query::new(uri.query()).first("ns");
     let selector = UpstreamSelector {
@@ -46,56 +70,81 @@ pub fn resolve_route(
             .or(uri.authority().map(http::uri::Authority::as_str)),
     };
     let selected = match select_upstream(&upstreams, &selector) {
-        Err(_) if parsed.repository().is_some() => return Err(RouteError::UpstreamUnknown),
+        Err(_) if resolved.route.repository().is_some() => return Err(RouteError::UpstreamUnknown),
         selected => selected.unwrap_or_default(),
     };
-    let route = match parsed
-        .repository()
-        .and_then(|name| local_name(&upstreams, selected, name))
-    {
-        Some(name) => parsed.with_repository(name),
-        None => parsed,
-    };
-    Ok((route, selected.map(|upstream| upstream.name.clone())))
+    let mut paths = None;
+    if let Some(requested) = resolved.route.repository() {
+        let stated = request.headers.get(NAMES_HEADER);
+        let stated = stated.and_then(|it| NameKind::parse(it.to_str().ok()?));
+        // Only with `ns` do clients send both kinds of names.
+        let kind = stated.or((path.is_some() || ns.is_none()).then_some(NameKind::Upstream));
+        let mut readings = match selected {
+            Some(upstream) => upstream.readings(requested, kind).into_iter(),
+            None => vec![canonical_name(&upstreams, requested)].into_iter(),
+        };
+        let local = readings.next().ok_or(RouteError::UpstreamUnknown)?;
+        if selected.is_some_and(|it| {
+            selector
+                .host
+                .is_some_and(|host| it.matches_mirror_host(host))
+        }) {
+            paths = selected
+                .and_then(|it| it.source_of(&local))
+                .map(|remote| [format!("/v2/{local}/"), format!("/v2/{remote}/")]);
+        }
+        resolved.other_reading = readings.next();
+        resolved.route = resolved.route.with_repository(local);
+    }
+    resolved.selection = selected.map(|it| Selection {
+        upstream: it.name.clone(),
+        paths,
+    });
+    Ok(resolved)
 }
 
-fn local_name(
-    upstreams: &[Upstream],
-    selected: Option<&Upstream>,
-    name: &RepositoryName,
-) -> Option<RepositoryName> {
-    selected
-        .or_else(|| owner(upstreams, name))?
-        .local_name(name)
-}
-
-/// Adds the selected upstream to the realm of a challenge, for [`resolve_scopes`].
-pub fn name_in_challenge(response: &mut HeaderMap, upstream: &str) {
-    if let Some(challenge) = headers::text(response, header::WWW_AUTHENTICATE) {
-        let challenge = challenge.replacen("/token\"", &format!("/token?upstream={upstream}\""), 1);
-        response.insert(header::WWW_AUTHENTICATE, headers::value(challenge));
+impl Selection {
+    /// Adapts the URLs in a response, so that the client's next request selects the same repository.
+    pub fn adapt(&self, response: &mut HeaderMap) {
+        let mut replace = |name: header::HeaderName, from: &str, to: &str| {
+            if let Some(text) = headers::text(response, name.clone()) {
+                let text = text.replacen(from, to, 1);
+                response.insert(name, headers::value(text));
+            }
+        };
+        // For [`resolve_scopes`].
+        let realm_end = format!("/token?upstream={}\"", self.upstream);
+        replace(header::WWW_AUTHENTICATE, "/token\"", &realm_end);
+        if let Some([local, remote]) = &self.paths {
+            replace(header::LOCATION, local, remote);
+            replace(header::LINK, local, remote);
+        }
     }
 }
 
-/// Returns each scope of a token request as it was written, and with its local name. A client may
-/// reuse one realm for every repository of this host, so both can be meant.
-pub fn resolve_scopes(registry: &Registry, request: &Parts, scopes: Vec<Scope>) -> Vec<[Scope; 2]> {
+/// Returns each scope of a token request as it was written, as a local name, and as a name of the
+/// selected upstream. A client may reuse one realm for every repository of this host, and copies
+/// scopes from challenges, so each can be meant.
+pub fn resolve_scopes(registry: &Registry, request: &Parts, scopes: Vec<Scope>) -> Vec<Vec<Scope>> {
     let upstreams = registry.upstream_cache().list();
     let name = Query::new(request.uri.query()).first("upstream");
     let selected = upstreams
         .iter()
         .find(|upstream| name.as_deref() == Some(&upstream.name));
     let resolve = |scope: Scope| {
-        let local = scope
-            .repository()
-            .and_then(|name| local_name(&upstreams, selected, &name));
-        [
-            scope.clone(),
-            Scope {
-                name: local.map_or(scope.name, |name| name.to_string()),
-                ..scope
-            },
-        ]
+        let mut names = vec![scope.name.clone()];
+        if let Some(written) = scope.repository() {
+            names.push(canonical_name(&upstreams, &written).to_string());
+            let readings = selected
+                .into_iter()
+                .flat_map(|it| it.readings(&written, None));
+            names.extend(readings.map(|it| it.to_string()));
+        }
+        names.dedup();
+        Vec::from_iter(names.into_iter().map(|name| Scope {
+            name,
+            ..scope.clone()
+        }))
     };
     scopes.into_iter().map(resolve).collect()
 }

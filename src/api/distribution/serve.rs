@@ -48,11 +48,9 @@ async fn serve(
     let origin = login.request_origin(&request);
     let body = Incoming::new(count_bytes(body, received.clone()), declared, origin.client);
     let method = request.method.clone();
-    let (routed, upstream) = match resolve::resolve_route(registry, login, &request) {
-        Ok((route, upstream)) => (Ok(route), upstream),
-        Err(error) => (Err(error), None),
-    };
-    let parsed_route = routed.as_ref().ok();
+    let mut routed = resolve::resolve_route(registry, login, &request);
+    let selection = routed.as_mut().ok().and_then(|it| it.selection.take());
+    let parsed_route = routed.as_ref().ok().map(|it| &it.route);
     let repository = parsed_route.and_then(Route::repository);
     let reference = parsed_route.and_then(Route::reference);
     let span = id.span("client", &request.headers);
@@ -82,9 +80,18 @@ async fn serve(
     };
     let is_blob = matches!(parsed_route, Some(Route::GetBlob(..)));
     let handling = async {
-        let account = &mut log_entry.account;
         let result = match routed {
-            Ok(route) => dispatch(registry, login, route, (&request, &origin), body, account).await,
+            Ok(resolved) => {
+                dispatch(
+                    registry,
+                    login,
+                    resolved,
+                    (&request, &origin),
+                    body,
+                    &mut log_entry,
+                )
+                .await
+            }
             Err(error) => Err(Failure::from(error)),
         };
         result.unwrap_or_else(|mut failure| {
@@ -99,8 +106,8 @@ async fn serve(
     ollama::adapt(&request, &origin, is_blob, &mut response);
     let is_network_only = response.extensions().get::<NetworkOnly>().is_some();
     let response_headers = response.headers_mut();
-    if let Some(upstream) = upstream {
-        resolve::name_in_challenge(response_headers, &upstream);
+    if let Some(selection) = selection {
+        selection.adapt(response_headers);
     }
     response_headers.insert(
         headers::API_VERSION,

@@ -62,7 +62,7 @@ fn token_response(issued: &IssuedTokens) -> Response {
 /// The parameters of a token request.
 struct TokenRequest {
     /// Each scope as it was written, and resolved.
-    scopes: Vec<[Scope; 2]>,
+    scopes: Vec<Vec<Scope>>,
     /// Whether the client wants a refresh token, as `docker login` does.
     offline: bool,
     client: Option<IpAddr>,

@@ -164,9 +164,11 @@ sparse_structs! {
         mirrors: Vec<String>,
         user: String,
         password: Option<SecretRef>,
+        /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
+        token_hosts: Vec<String>,
         /// Patterns of the repositories that may be cached. If empty, all are allowed.
         allow: Vec<String>,
-        /// How long a cached tag is served before it is revalidated, such as `10m`.
+        /// How long a cached tag is served before it is checked again, such as `10m`. By default, every pull checks it.
         tag_age: Option<String>,
         /// Require authentication for cache misses.
         needs_login: bool,

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::running::RunningCache;
+use crate::model::upstream::TestStep;
 
 /// Response of `GET /api/v1/upstreams`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -120,7 +121,7 @@ pub struct UpstreamRequest {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UpstreamTest {
     pub name: String,
-    /// The reason the test failed; null if the upstream is reachable and accepts the credentials.
+    /// The reason the test failed; null if no step failed.
     pub why: Option<String>,
 }
 
@@ -147,6 +148,20 @@ pub(crate) struct UpstreamDetails {
     pub upstream: Upstream,
     #[serde(flatten)]
     pub running: RunningCache,
+    /// The token servers in other domains that may receive the credentials.
+    #[serde(default)]
+    pub token_hosts: Vec<String>,
+}
+
+/// Response of `POST /api/v1/upstreams/{name}/test`.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "UpstreamTest")]
+pub(crate) struct UpstreamTestReport {
+    #[serde(flatten)]
+    pub test: UpstreamTest,
+    /// The steps of the test pull. Release 0.6.0 tests only the connection, and omits them.
+    #[serde(default)]
+    pub steps: Vec<TestStep>,
 }
 
 /// Request body of `PUT /api/v1/upstreams/{name}`. Omitted fields are unchanged.
@@ -162,4 +177,7 @@ pub(crate) struct UpstreamChange {
     /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platforms: Option<Vec<String>>,
+    /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_hosts: Option<Vec<String>>,
 }

@@ -15,9 +15,7 @@ use ldap3::{
     Ldap, LdapConnAsync, LdapConnSettings, Scope, SearchEntry, SearchOptions, SearchResult,
     ldap_escape,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::auth::sso::error::SignInError;
@@ -29,6 +27,7 @@ use crate::model::access::{Provider, canonical_dn, fold_ldap_value};
 use crate::model::proto::state::v1::{Identity, LdapRecord};
 use crate::util::remote_text::redact;
 use crate::util::tasks::Tasks;
+use crate::util::tls_trust::{self, SystemRoots};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,16 +49,10 @@ fn tls_config(ca: &str) -> Result<Option<Arc<ClientConfig>>, String> {
     if ca.is_empty() {
         return Ok(None);
     }
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        let certificate =
-            certificate.map_err(|error| format!("invalid CA certificate: {error}"))?;
-        roots
-            .add(certificate)
-            .map_err(|error| format!("invalid CA certificate: {error}"))?;
-    }
-    let config = ClientConfig::builder().with_root_certificates(roots);
-    Ok(Some(Arc::new(config.with_no_client_auth())))
+    let config = tls_trust::client_config(ca, SystemRoots::Replaced);
+    Ok(Some(Arc::new(
+        config.map_err(|error| format!("{error:#}"))?,
+    )))
 }
 
 /// Returns whether a bind succeeded, or `None` if the server failed. Servers reject disabled users

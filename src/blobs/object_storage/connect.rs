@@ -18,9 +18,9 @@ use object_store::{
 use reqwest::Url;
 
 use crate::blobs::object_storage::backend::Address;
+use crate::blobs::object_storage::connector::Connector;
 use crate::blobs::object_storage::credentials;
 use crate::blobs::object_storage::credentials::Environment;
-use crate::blobs::object_storage::echo_filter::FilteringConnector;
 use crate::util::input_file;
 
 /// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
@@ -65,14 +65,26 @@ fn client_options(address: &Address, env: &Environment, prefix: &str) -> io::Res
     }
     // The scheme of the endpoint decides whether TLS is used.
     options = options.with_allow_http(true);
-    if let Some(ca) = &address.access.ca {
-        let pem = input_file::read(ca)
-            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))?;
-        for certificate in Certificate::from_pem_bundle(&pem)? {
-            options = options.with_root_certificate(certificate);
-        }
+    for certificate in Certificate::from_pem_bundle(read_ca(address)?.as_bytes())? {
+        options = options.with_root_certificate(certificate);
     }
     Ok(options)
+}
+
+/// Returns the configured certificates as a PEM bundle, which may be empty.
+fn read_ca(address: &Address) -> io::Result<String> {
+    let Some(ca) = &address.access.ca else {
+        return Ok(String::new());
+    };
+    input_file::read_to_string(ca)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))
+}
+
+fn connector(address: &Address, endpoint: Option<&str>) -> io::Result<Connector> {
+    Ok(Connector {
+        ca: read_ca(address)?,
+        endpoint: endpoint.and_then(|it| it.parse().ok()),
+    })
 }
 
 pub(super) fn retry_config() -> RetryConfig {
@@ -118,6 +130,7 @@ pub(super) fn s3_client_builder(
     let endpoint = configured
         .or_else(|| builder.get_config_value(&S3Endpoint))
         .or_else(|| builder.get_config_value(&Endpoint));
+    let connector = connector(address, endpoint.as_deref())?;
     if let Some(mut endpoint) = endpoint {
         let style = builder.get_config_value(&VirtualHostedStyleRequest);
         let style = style.unwrap_or_default().to_ascii_lowercase();
@@ -130,7 +143,7 @@ pub(super) fn s3_client_builder(
     Ok(builder
         .with_url(address.url.as_str())
         .with_client_options(client_options(address, env, "AWS_")?)
-        .with_http_connector(FilteringConnector)
+        .with_http_connector(connector)
         .with_retry(retry_config()))
 }
 
@@ -163,7 +176,11 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
                 google = google.with_config(GoogleConfigKey::BaseUrl, endpoint);
             }
             let google = google.with_client_options(options).with_retry(retry);
-            into_handles(google.with_http_connector(FilteringConnector).build()?)
+            into_handles(
+                google
+                    .with_http_connector(connector(address, endpoint)?)
+                    .build()?,
+            )
         }
         ObjectStoreScheme::MicrosoftAzure => {
             let options = client_options(address, &env, "AZURE_")?;
@@ -175,7 +192,7 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
                 azure
                     .with_client_options(options)
                     .with_retry(retry)
-                    .with_http_connector(FilteringConnector)
+                    .with_http_connector(connector(address, endpoint)?)
                     .build()?,
             )
         }

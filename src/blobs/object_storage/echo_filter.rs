@@ -10,10 +10,7 @@ use std::sync::LazyLock;
 use futures_util::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{Method, StatusCode};
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse, HttpService};
 use regex::{Captures, Regex};
 
 /// The endings of the names of headers and query parameters that hold a credential: session tokens,
@@ -29,19 +26,9 @@ const CREDENTIAL_NAMES: [&str; 5] = [
 const MIN_DISTINCT_BYTES: usize = 8;
 const REDACTED: &str = "[redacted]";
 
-/// Builds the HTTP clients of every bucket.
+/// Wraps the HTTP client of a bucket.
 #[derive(Debug)]
-pub(super) struct FilteringConnector;
-
-impl HttpConnector for FilteringConnector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(EchoFilter(client)))
-    }
-}
-
-#[derive(Debug)]
-struct EchoFilter(HttpClient);
+pub(super) struct EchoFilter(pub HttpClient);
 
 impl HttpService for EchoFilter {
     // This is the signature that `async_trait` generates.

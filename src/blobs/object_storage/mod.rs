@@ -7,6 +7,7 @@ pub(super) mod bucket_tests;
 pub(super) mod connect;
 #[cfg(test)]
 mod connect_tests;
+mod connector;
 pub(super) mod credentials;
 mod echo_filter;
 mod failure_domain;

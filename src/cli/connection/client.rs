@@ -23,6 +23,7 @@ use crate::cli::connection::credential::Credential;
 use crate::cli::output::{Failure, error_chain, with_elapsed_time};
 use crate::net::remote::Remote;
 use crate::util::locks::Locked;
+use crate::util::proxy;
 use crate::util::terminal::escape_line;
 
 /// The default request timeout. Allows for a server that holds a write during a leader election.
@@ -337,7 +338,7 @@ fn next_step(errors: &str) -> &'static str {
         ),
         (
             "CaUsedAsEndEntity",
-            "the server presented a CA certificate; configure it with a server certificate signed by a CA",
+            "the server's certificate is self-signed; pass that certificate with `--cacert FILE`",
         ),
         (
             "InvalidContentType",
@@ -350,6 +351,10 @@ fn next_step(errors: &str) -> &'static str {
         (
             "Permission denied",
             "the node runs as a different user; run this command as that user or as root",
+        ),
+        (
+            "through the proxy",
+            "check the proxy, or add the server's host to NO_PROXY",
         ),
     ];
     let step = steps.iter().find(|(pattern, _)| errors.contains(pattern));
@@ -458,11 +463,12 @@ fn status_failure(server: &str, status: StatusCode, body: &[u8]) -> Failure {
 
 /// Returns the innermost cause, such as `Connection refused`, which is the most informative.
 fn root_cause(error: &reqwest::Error) -> String {
+    let route = proxy::describe_route(error);
     if error.is_timeout() {
-        return "request timed out".to_owned();
+        return format!("request timed out{route}");
     }
     let text = error_chain(error);
-    text.rsplit(": ").next().unwrap_or(&text).to_owned()
+    format!("{}{route}", text.rsplit(": ").next().unwrap_or(&text))
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //!
 //! With `--data-dir`, commands use the Unix socket in that directory, which needs no credentials.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use crate::cli::output::Failure;
 use crate::model::policy::admission::CLI_PRODUCT;
 use crate::net::server::admin_socket::socket_path;
 use crate::util::unix_socket::socket_address;
-use crate::util::{http_client, input_file};
+use crate::util::{http_client, input_file, proxy};
 
 const DEFAULT_SERVER: &str = "http://127.0.0.1:5000";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,37 +88,47 @@ impl Connection {
     /// Builds an HTTP client that trusts `--cacert` in addition to the system roots, as a
     /// container runtime does. A bucket or a load balancer usually has a public certificate.
     pub(crate) fn runtime_http(&self) -> Result<reqwest::Client, Failure> {
-        let read = |path: &PathBuf| {
-            input_file::read_to_string(path).map_err(|error| Failure::file("read", path, &error))
-        };
-        let ca = self
-            .cacert
-            .as_ref()
-            .map(read)
-            .transpose()?
-            .unwrap_or_default();
+        let ca = self.ca()?;
         let http = http_client::external(&ca, http_client::SystemRoots::Kept);
-        let http = http.map_err(|error| Failure::failed("create the HTTP client", &error))?;
+        let http =
+            http.map_err(|error| Failure::failed("create the HTTP client", error.as_ref()))?;
         // The build fails on a machine without system roots.
         build_http_client(http.redirect(redirect::Policy::custom(check_redirect)))
             .or_else(|_| self.unpooled_http())
     }
 
+    /// Returns the contents of `--cacert`, or an empty string.
+    fn ca(&self) -> Result<String, Failure> {
+        let Some(path) = &self.cacert else {
+            return Ok(String::new());
+        };
+        let pem = input_file::read_to_string(path)
+            .map_err(|error| Failure::file("read", path, &error))?;
+        if pem.is_empty() {
+            // An empty string would select the system roots instead.
+            return Err(Failure::file(
+                "read",
+                path,
+                &std::io::Error::other("the file is empty"),
+            ));
+        }
+        Ok(pem)
+    }
+
     fn http_builder(&self) -> Result<reqwest::ClientBuilder, Failure> {
-        let mut http = reqwest::Client::builder()
+        let http = http_client::external(&self.ca()?, http_client::SystemRoots::Replaced);
+        let path = self.cacert.clone().unwrap_or_default();
+        let http = http
+            .map_err(|error| Failure::file("read", &path, error.as_ref()))?
             .connect_timeout(CONNECT_TIMEOUT)
             .redirect(redirect::Policy::custom(check_redirect));
-        if let Some(path) = &self.cacert {
-            let pem =
-                input_file::read(path).map_err(|error| Failure::file("read", path, &error))?;
-            let certificates = reqwest::Certificate::from_pem_bundle(&pem)
-                .map_err(|error| Failure::file("read", path, &error))?;
-            http = http.tls_certs_only(certificates);
-        } else if self.servers()?.iter().all(|url| url.starts_with("http://")) {
-            // Skip the system trust store, so that plain HTTP works on a machine without one.
-            http = http.tls_certs_only([]);
-        }
-        Ok(http)
+        let is_plain = self.servers()?.iter().all(|url| url.starts_with("http://"));
+        // Skip the system trust store, so that plain HTTP works on a machine without one.
+        Ok(if is_plain {
+            http.tls_certs_only([])
+        } else {
+            http
+        })
     }
 
     /// Returns the normalized `--server` URLs, or the default server if there are none.
@@ -225,12 +234,7 @@ fn build_http_client(http: reqwest::ClientBuilder) -> Result<reqwest::Client, Fa
 
 /// Returns whether an address without a scheme, `host[:port][/path]`, is a loopback address.
 pub(crate) fn is_loopback(address: &str) -> bool {
-    let parsed = reqwest::Url::parse(&format!("http://{address}")).ok();
-    let host = parsed.as_ref().and_then(reqwest::Url::host_str);
-    host.is_some_and(|host| {
-        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
-    })
+    reqwest::Url::parse(&format!("http://{address}")).is_ok_and(|url| proxy::is_loopback(&url))
 }
 
 /// Normalizes a server address to a URL with a scheme and no trailing slash.

@@ -26,7 +26,8 @@ pub struct HarborClient {
 impl HarborClient {
     pub fn new(address: &str, login: &RemoteRegistryArgs) -> Result<HarborClient, Failure> {
         let http = http_client::external(&login.ca()?.unwrap_or_default(), SystemRoots::Kept);
-        let http = http.map_err(|error| Failure::failed("read --registry-cacert", &error))?;
+        let http =
+            http.map_err(|error| Failure::failed("read --registry-cacert", error.as_ref()))?;
         let http = http
             .redirect(redirect::Policy::default())
             .timeout(REQUEST_TIMEOUT);

@@ -54,7 +54,7 @@ fn check_source(source: Result<Source, TransferError>) -> Result<Source, Failure
 
 /// Returns whether `address` completes an HTTPS request. Fails if its certificate is not trusted.
 async fn supports_tls(address: &str, ca: &str) -> anyhow::Result<bool> {
-    let http = http_client::external(ca, SystemRoots::Kept)?;
+    let http = http_client::external(ca.trim(), SystemRoots::Kept)?;
     let http = http.timeout(TLS_PROBE_TIMEOUT).build()?;
     match http
         .get(format!("{address}/v2/"))
@@ -102,7 +102,9 @@ async fn connect(
         Some((user, password)) => Some(Login::Password { user, password }),
         None => options.credentials_for(&address)?,
     };
-    Remote::new(&address, login, ca.trim()).map_err(|error| refused(error.to_string()))
+    let remote =
+        Remote::new(&address, login, ca.trim()).map_err(|error| refused(error.to_string()))?;
+    Ok(remote.with_token_hosts(&options.token_host))
 }
 
 impl ImportArgs {

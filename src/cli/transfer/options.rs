@@ -72,6 +72,9 @@ pub(super) struct TransferOptions {
     pub schedule: Schedule,
     #[command(flatten)]
     login: RemoteRegistryArgs,
+    /// Also send the credentials to token servers on these hosts in other domains (comma-separated)
+    #[arg(long, value_delimiter = ',', value_name = "HOST")]
+    pub token_host: Vec<String>,
     /// Set for generated filters, whose literal names need not exist.
     #[arg(skip)]
     pub allows_unmatched: bool,
@@ -125,7 +128,8 @@ impl TransferOptions {
     pub fn connect_remote(&self, address: &str) -> Result<Remote, Failure> {
         let login = self.credentials_for(address)?;
         let ca = self.ca()?;
-        let remote = Remote::new(address, login, &ca);
+        let remote =
+            Remote::new(address, login, &ca).map(|it| it.with_token_hosts(&self.token_host));
         remote.map_err(|error| Failure::refused(error.to_string(), "check `--registry-cacert`"))
     }
 

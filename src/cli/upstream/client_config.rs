@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 
+use crate::agent::hosts_file::HostsFile;
 use crate::api::types::Upstream;
 use crate::cli::connection::Client;
 use crate::cli::connection::docker_config::host;
@@ -112,19 +113,17 @@ impl MirrorClient {
         let (registry, prefix_path) = (&upstream.registry, prefix_path(upstream));
         match self {
             MirrorClient::Containerd => {
-                let mut text = format!(
-                    "# /etc/containerd/certs.d/{registry}/hosts.toml\nserver = {}\n",
-                    last.map_or(format!("\"{}\"", upstream.address), |last| format!(
-                        "\"{last}/v2{prefix_path}\"\noverride_path = true"
-                    ))
-                );
-                for server in servers {
-                    text.push_str(&format!(
-                        "\n[host.\"{server}/v2{prefix_path}\"]\n  capabilities = [\"pull\", \
-                         \"resolve\"]\n  override_path = true\n"
-                    ));
-                }
-                text
+                let file = HostsFile {
+                    servers,
+                    prefix: Some(&upstream.prefix),
+                    fallback: Some(&upstream.address),
+                    enforces,
+                    ..HostsFile::default()
+                };
+                format!(
+                    "# /etc/containerd/certs.d/{registry}/hosts.toml\n{}",
+                    file.render()
+                )
             }
             MirrorClient::Docker if registry != "docker.io" => {
                 format!(

@@ -11,13 +11,13 @@ use secrecy::ExposeSecret;
 
 use crate::api::types::{
     Upstream, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
-    UpstreamRequest, UpstreamTest, Upstreams,
+    UpstreamRequest, UpstreamTest, UpstreamTestReport, Upstreams,
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 use crate::cli::upstream::client_config::MirrorClient;
-use crate::cli::upstream::table::{render, render_added};
+use crate::cli::upstream::table::{render, render_added, render_test};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -76,10 +76,16 @@ pub enum Command {
         /// Image name in this registry, for example hub/library/nginx:1.29
         image: String,
     },
-    /// Test an upstream's connection and credentials
+    /// Test a pull from an upstream
+    ///
+    /// Tests the login, a manifest and one byte of a layer from the region that responds, and caches
+    /// nothing. Fails if a step fails, but not if a step cannot be tested.
+    #[command(after_help = "Examples:\n  roadstead upstream test hub hub/library/nginx:1.29")]
     Test {
         /// Upstream name
         name: String,
+        /// Image to test, with the upstream's prefix or host [default: a cached image]
+        image: Option<String>,
     },
     /// Print a client's mirror configuration
     #[command(visible_alias = "client-config")]
@@ -109,6 +115,10 @@ pub struct Settings {
     open: Option<bool>,
     #[command(flatten)]
     login: RemoteRegistryArgs,
+    /// Also send the credentials to token servers on these hosts in other domains (comma-separated); ''
+    /// clears the list
+    #[arg(long, value_delimiter = ',', value_name = "HOST")]
+    token_host: Option<Vec<String>>,
     /// Renew Amazon ECR passwords automatically, using each node's AWS identity. To use an AWS access key
     /// instead, pass its ID as `--registry-user` and its secret as the password
     #[arg(long, value_name = "BOOL")]
@@ -123,7 +133,7 @@ pub struct Settings {
     /// allows all
     #[arg(long, value_delimiter = ',', value_name = "PATTERN")]
     allow: Option<Vec<String>>,
-    /// Revalidate cached tags after this long [default: 1m, or 1d for version tags such as 1.29]
+    /// Serve a cached tag for this long before checking it again; 0s checks it on every pull [default: 0s]
     #[arg(long, value_parser = output::duration, value_name = "TIME", visible_alias = "tag-ttl")]
     tag_age: Option<Duration>,
     /// Evict images not pulled for this long, for example 30d; 0s means never [default: never]
@@ -178,6 +188,7 @@ impl Settings {
             request,
             cache_running: self.cache_running,
             platforms: without_empty(self.platform),
+            token_hosts: without_empty(self.token_host),
         })
     }
 }
@@ -333,18 +344,26 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 format!("{image} is no longer pinned and can be evicted\n")
             })
         }
-        Command::Test { name } => {
-            let path = format!("{}/test", path(&name)?);
-            let test_result: UpstreamTest = client.call(Method::POST, &path).await?;
-            format.show(&test_result, |test_result| match &test_result.why {
-                None => format!("upstream {} is available\n", test_result.name),
-                Some(_) => format!("upstream {} failed the test\n", test_result.name),
-            })?;
-            match test_result.why {
+        Command::Test { name, image } => {
+            let query = form_urlencoded::Serializer::new(String::new())
+                .extend_pairs(image.map(|image| ("image", image)))
+                .finish();
+            let path = format!("{}/test?{query}", path(&name)?);
+            let report: UpstreamTestReport = client.call(Method::POST, &path).await?;
+            format.show(&report, render_test)?;
+            match report.test.why {
                 None => Ok(()),
+                Some(test_error) if test_error.contains("peer certificate") => {
+                    Err(Failure::refused(
+                        test_error,
+                        format!(
+                            "for a private CA or a self-signed certificate, run `roadstead upstream set {name} --registry-cacert FILE`"
+                        ),
+                    ))
+                }
                 Some(test_error) => Err(Failure::refused(
                     test_error,
-                    "check the upstream's address, credentials and network path; cached images are still served",
+                    "correct the cause above, and test again; cached images are still served",
                 )),
             }
         }

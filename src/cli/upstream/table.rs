@@ -5,8 +5,9 @@
 //! A pin exempts an image from eviction. An `Allowance` is a region's rate limit at the upstream,
 //! with `left` of `most` pulls remaining, and `trouble` is the last error.
 
-use crate::api::types::{Allowance, Upstream, UpstreamDetails};
+use crate::api::types::{Allowance, Upstream, UpstreamDetails, UpstreamTestReport};
 use crate::cli::output;
+use crate::model::upstream::StepResult;
 
 /// Describes a new upstream. `test_error` is the reason why its connection test failed, if it did.
 pub(super) fn render_added(added: &Upstream, test_error: Option<&str>) -> String {
@@ -33,6 +34,33 @@ pub(super) fn render_added(added: &Upstream, test_error: Option<&str>) -> String
     text.push_str(&warning);
     text.push_str(&format!("undo: roadstead upstream remove {}\n", added.name));
     text
+}
+
+/// Formats the steps of a test, and a verdict that claims only what they have shown.
+pub(super) fn render_test(report: &UpstreamTestReport) -> String {
+    let has_passed = |name: &str| {
+        report
+            .steps
+            .iter()
+            .any(|it| it.step == name && it.result == StepResult::Passed)
+    };
+    let verdict = match &report.test.why {
+        Some(_) => "failed the test",
+        None if has_passed("layer") => "is available, and serves pulls",
+        None => "is available, but a pull was not tested",
+    };
+    let rows = report.steps.iter().map(|it| {
+        vec![
+            it.step.clone(),
+            it.result.label().to_owned(),
+            it.detail.clone(),
+        ]
+    });
+    let steps = match report.steps.is_empty() {
+        true => String::new(),
+        false => output::table(&["STEP", "RESULT", "DETAIL"], Vec::from_iter(rows)),
+    };
+    format!("{steps}upstream {} {verdict}\n", report.test.name)
 }
 
 /// Formats the number of pulls left in each region's rate limit at the upstream.
@@ -91,6 +119,13 @@ pub(super) fn render(details: &[UpstreamDetails]) -> String {
             it.running.clone().effective_platforms().join(", ")
         );
     }
+    for it in details.iter().filter(|it| !it.token_hosts.is_empty()) {
+        text += &format!(
+            "{} also sends its credentials to {}\n",
+            it.upstream.name,
+            it.token_hosts.join(", ")
+        );
+    }
     let pins = upstreams.iter().flat_map(|upstream| {
         upstream.pins.iter().map(|pin| {
             let platforms = list_or_all(&pin.platforms);
@@ -146,6 +181,7 @@ mod tests {
         let details = UpstreamDetails {
             upstream: hub,
             running: Default::default(),
+            token_hosts: Vec::new(),
         };
         let (text, hub) = (render(std::slice::from_ref(&details)), details.upstream);
         let row = text.lines().nth(1).unwrap();

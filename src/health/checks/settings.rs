@@ -23,6 +23,14 @@ impl StatusInputs {
         all.extend(self.old_backup());
         all.extend(self.gc_pause.as_ref().map(describe_pause));
         all.extend(self.consumer_conditions());
+        all.extend(self.missing_upstreams.iter().map(|(host, cluster)| {
+            let condition = codes::UPSTREAM_MISSING.of_cluster(format!(
+                "{cluster} pulls images of {host} through this registry, but no upstream caches \
+                 that host, so they would not survive its outage; add the upstream with `roadstead \
+                 upstream add`, or remove the host from the cluster's nodes.mirrors"
+            ));
+            condition.about(format!("registry {host}"))
+        }));
         all.extend(
             self.weak_signers
                 .iter()

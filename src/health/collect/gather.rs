@@ -128,6 +128,7 @@ pub(super) async fn observe(
     // Read before the counts, which are complete only once it is over.
     let is_recounting = view.copies_walk()?.is_some();
     let lost = may_block(|| sources.metadata.lost_blobs(LOST_BLOB_PAGES))?;
+    let consumers = view.consumers(now_ms)?;
     Ok(StatusInputs {
         lost_blobs: lost.needed.len(),
         awaited: view.awaited_nodes()?,
@@ -168,7 +169,8 @@ pub(super) async fn observe(
         frozen: view.frozen_prefixes()?,
         nearly_full_quotas: view.nearly_full()?,
         unfetched_images: sources.metadata.metrics().running_images_unfetched.get() as usize,
-        consumers: view.consumers(now_ms)?,
+        missing_upstreams: view.missing_upstreams(&consumers)?,
+        consumers,
         warm_regions: view
             .in_use_reports()?
             .into_iter()

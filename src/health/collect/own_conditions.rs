@@ -69,6 +69,16 @@ impl Sources {
             );
             found.push((codes::TRUSTED_ROOT_OUTDATED, message));
         }
+        let ambiguity = self
+            .registry
+            .as_ref()
+            .and_then(|it| it.upstream_cache().recent_ambiguity());
+        found.extend(ambiguity.map(|reason| {
+            (
+                codes::MIRROR_NAME_AMBIGUOUS,
+                format!("region {region} refused a pull: {reason}"),
+            )
+        }));
         let blocks = scan.iter().flat_map(|it| &it.ineffective_blocks);
         if let Some(ids) = abridged(&Vec::from_iter(blocks.map(String::as_str))) {
             let message = format!(

@@ -106,6 +106,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         weak_signers: Vec::new(),
         frozen: Vec::new(),
         unfetched_images: 0,
+        missing_upstreams: Vec::new(),
         warm_regions: Default::default(),
         reported: BTreeMap::new(),
         nearly_full_quotas: Vec::new(),

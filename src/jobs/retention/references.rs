@@ -9,7 +9,7 @@ use std::io;
 
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName};
-use crate::model::upstream::{Upstream, owner};
+use crate::model::upstream::{RemoteName, Upstream, canonical_name, owner};
 use crate::state::View;
 use crate::transfer::reference::{DEFAULT_HOST, parse_runtime_reference};
 
@@ -36,17 +36,24 @@ pub(crate) struct Resolver<'a> {
     pub may_protect: &'a dyn Fn(&RepositoryName) -> io::Result<bool>,
 }
 
-/// Returns the repositories that can serve `path` of `host`. The first is the one with that path.
+/// Returns the repositories that can serve `path` of `host`. Unless the host is an upstream, the
+/// first is the one with that path.
 fn repositories(upstreams: &[Upstream], host: &str, path: &RepositoryName) -> Vec<RepositoryName> {
-    let own = owner(upstreams, path).and_then(|upstream| upstream.local_name(path));
-    let mut found = vec![own.unwrap_or_else(|| path.clone())];
+    let mut found = vec![canonical_name(upstreams, path)];
+    // The path of an upstream's image does not name that upstream's cache of another image.
+    if owner(upstreams, path).is_some_and(|it| it.serves_host(host) && !it.prefix.is_empty())
+        && host != DEFAULT_HOST
+    {
+        found.clear();
+    }
     if host == DEFAULT_HOST && !path.as_str().contains('/') {
         found.extend(format!("library/{path}").parse::<RepositoryName>());
     }
     let caches = upstreams
         .iter()
         .filter(|upstream| upstream.serves_host(host));
-    found.extend(caches.filter_map(|upstream| upstream.local_name(path)));
+    found
+        .extend(caches.filter_map(|upstream| upstream.cache_of(&RemoteName::from_reference(path))));
     found
 }
 

@@ -572,6 +572,19 @@ codes! {
         "Run `roadstead upstream test` for it.",
         "operate/troubleshooting.md#pulls-fail-with-503",
     );
+    UPSTREAM_MISSING = Code::warning("upstream_missing").for_admins().described(
+        "A Kubernetes cluster uses this registry as the mirror of a host that has no upstream, for \
+         example because the upstream was removed. Its pulls depend on that host.",
+        "Add the upstream again with its earlier prefix, which also serves its cached images \
+         again. Otherwise, remove the host from the agent's `nodes.mirrors`.",
+        "use/registry-outage.md#3-check-the-coverage",
+    );
+    MIRROR_NAME_AMBIGUOUS = Code::warning("mirror_name_ambiguous").for_admins().described(
+        "A pull was refused in the last 30 minutes, because its client's mirror configuration \
+         does not show which of two existing images it means.",
+        "Upgrade the agent chart, or generate the client's configuration again.",
+        "administer/pull-through-cache.md#ambiguous-names",
+    );
     RUNNING_IMAGES_NOT_CACHED = Code::warning("running_images_not_cached").for_admins().described(
         "An upstream with `--cache-running` fails to fetch images that are running.",
         "Run `roadstead in-use list` for the reasons.",

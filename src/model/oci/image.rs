@@ -106,7 +106,18 @@ impl Platform {
 #[derive(Deserialize)]
 struct RawDescriptor {
     digest: Option<String>,
+    #[serde(default, rename = "mediaType")]
+    media_type: Option<String>,
     platform: Option<Platform>,
+}
+
+impl RawDescriptor {
+    /// Returns whether this is a manifest or index that names no platform.
+    fn is_generic(&self) -> bool {
+        let is_manifest =
+            |it: &String| it.is_empty() || it.contains(".manifest.") || it.contains(".index.");
+        self.platform.is_none() && self.media_type.as_ref().is_none_or(is_manifest)
+    }
 }
 
 /// The fields of a manifest or index that are needed to find platforms.
@@ -151,44 +162,99 @@ fn child_descriptors(index: &[u8]) -> Vec<RawDescriptor> {
     raw.and_then(|raw| raw.manifests).unwrap_or_default()
 }
 
+/// Returns the spelling of a platform that containerd compares, such as `linux/arm64` for
+/// `Linux/aarch64/v8`.
+fn normalize(platform: &str) -> String {
+    let platform = platform.to_ascii_lowercase();
+    let mut parts = platform.splitn(3, '/');
+    let [os, architecture, variant] = [(); 3].map(|()| parts.next().unwrap_or_default());
+    let (architecture, variant) = match (architecture, variant) {
+        ("x86_64" | "x86-64" | "amd64", "v1") => ("amd64", ""),
+        ("x86_64" | "x86-64", _) => ("amd64", variant),
+        ("aarch64" | "arm64", "8" | "v8") => ("arm64", ""),
+        ("aarch64", _) => ("arm64", variant),
+        ("i386", _) => ("386", ""),
+        ("armhf", _) => ("arm", "v7"),
+        ("armel", _) => ("arm", "v6"),
+        other => other,
+    };
+    format!("{os}/{architecture}/{variant}")
+        .trim_end_matches('/')
+        .to_owned()
+}
+
 /// Returns whether `platform` matches any of `wanted`. `linux/arm64` also matches `linux/arm64/v8`.
 pub fn matches_platform(platform: &str, wanted: &[String]) -> bool {
+    let platform = normalize(platform);
     wanted.iter().any(|wanted| {
-        let variant = platform.strip_prefix(wanted.as_str());
+        let variant = platform.strip_prefix(&normalize(wanted));
         variant.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
 }
 
 /// Returns the children of `index` that match `platforms`, or all children if `platforms` is empty.
+///
+/// As in containerd, a manifest without a platform serves each platform that has no child of its own.
 pub fn children_of(index: &[u8], platforms: &[String]) -> Vec<Digest> {
-    let is_wanted = |descriptor: &RawDescriptor| {
-        let name = descriptor.platform.as_ref().and_then(Platform::name);
-        platforms.is_empty() || name.is_some_and(|name| matches_platform(&name, platforms))
+    let children = child_descriptors(index);
+    let matches = |child: &RawDescriptor, platforms: &[String]| {
+        let name = child.platform.as_ref().and_then(Platform::name);
+        name.is_some_and(|name| matches_platform(&name, platforms))
     };
-    let children = child_descriptors(index).into_iter().filter(is_wanted);
-    children
-        .filter_map(|child| child.digest?.parse().ok())
+    let has_child = |platform: &[String]| children.iter().any(|child| matches(child, platform));
+    let lacks_platform = !platforms.chunks(1).all(has_child);
+    let wanted = children.iter().filter(|child| {
+        platforms.is_empty() || matches(child, platforms) || lacks_platform && child.is_generic()
+    });
+    wanted
+        .filter_map(|child| child.digest.as_ref()?.parse().ok())
         .collect()
 }
 
 /// Returns the digest and platform of each child of `index` that has both.
 fn platform_children(index: &[u8]) -> Vec<(Digest, String)> {
-    let parse = |raw: RawDescriptor| Some((raw.digest?.parse().ok()?, raw.platform?.name()?));
+    let parse =
+        |raw: RawDescriptor| Some((raw.digest?.parse().ok()?, normalize(&raw.platform?.name()?)));
     let children = child_descriptors(index).into_iter();
     children.filter_map(parse).collect()
 }
 
 /// Returns the children of the index `new` for each platform whose child in `old` is present.
+///
+/// The children without a platform are included if such a child of `old` is present, or if they now
+/// serve one of those platforms.
 pub fn children_for_present_platforms(
     old: &[u8],
     new: &[u8],
     is_present: impl Fn(&Digest) -> bool,
 ) -> Vec<Digest> {
+    let generic = |index: &[u8]| -> Vec<Digest> {
+        let children = child_descriptors(index)
+            .into_iter()
+            .filter(RawDescriptor::is_generic);
+        children
+            .filter_map(|child| child.digest?.parse().ok())
+            .collect()
+    };
     let mut present = platform_children(old);
     present.retain(|(digest, _)| is_present(digest));
     let mut wanted = platform_children(new);
-    wanted.retain(|(_, platform)| present.iter().any(|(_, other)| other == platform));
-    wanted.into_iter().map(|(digest, _)| digest).collect()
+    let has_platform = |children: &[(Digest, String)], platform: &String| {
+        children.iter().any(|(_, other)| other == platform)
+    };
+    let had_generic = generic(old).iter().any(&is_present);
+    let needs_generic = had_generic
+        || present
+            .iter()
+            .any(|(_, platform)| !has_platform(&wanted, platform));
+    // A child without a platform may have served any of the new platforms.
+    if !had_generic {
+        wanted.retain(|(_, platform)| has_platform(&present, platform));
+    }
+    let wanted = wanted.into_iter().map(|(digest, _)| digest);
+    wanted
+        .chain(generic(new).into_iter().filter(|_| needs_generic))
+        .collect()
 }
 
 /// Returns the creation time in an image config as Unix milliseconds, or 0 if it has none.
@@ -251,6 +317,32 @@ mod tests {
         assert_eq!(wanted(&[]), [digest(1), digest(2), digest(3)]);
         assert_eq!(wanted(&["linux/arm64"]), [digest(1)]);
         assert_eq!(wanted(&["linux/arm", "linux/amd64"]), [digest(2)]);
+    }
+
+    #[test]
+    fn selects_the_children_that_containerd_accepts() {
+        let digest = |n: u8| Digest::of(crate::model::oci::Algorithm::Sha256, &[n]);
+        let index = serde_json::json!({"manifests": [
+            {"digest": digest(1).to_string(), "platform": {"os": "Linux", "architecture": "aarch64"}},
+            {"digest": digest(2).to_string()},
+            {"digest": digest(3).to_string(), "mediaType": "application/vnd.oci.image.layer.v1.tar"},
+        ]});
+        let index = index.to_string().into_bytes();
+        for (platform, child) in [
+            ("linux/arm64", 1),
+            ("linux/arm64/v8", 1),
+            ("linux/amd64", 2),
+        ] {
+            assert_eq!(
+                children_of(&index, &[platform.to_owned()]),
+                [digest(child)],
+                "{platform}"
+            );
+        }
+        let updated =
+            |present| children_for_present_platforms(&index, &index, |it| *it == digest(present));
+        assert_eq!(updated(1), [digest(1)]);
+        assert_eq!(updated(2), [digest(1), digest(2)]);
     }
 
     #[test]

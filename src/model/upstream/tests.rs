@@ -1,6 +1,8 @@
 //! Tests of upstreams, the registries that the pull-through cache reads from: address parsing, name
 //! mapping, selection and tag revalidation intervals.
 
+use crate::model::oci::RepositoryName;
+use crate::model::proto::state::v1::{Pin, UpstreamRecord};
 use crate::model::upstream::*;
 
 fn upstream(name: &str, address: &str) -> Upstream {
@@ -44,16 +46,38 @@ fn normalizes_addresses() {
 }
 
 #[test]
-fn maps_all_name_forms_to_one_repository() {
-    let hub = upstream("hub", "docker.io");
-    for requested in ["nginx", "library/nginx", "hub/nginx", "hub/library/nginx"] {
-        let local = hub.local_name(&name(requested)).unwrap();
-        assert_eq!(local, name("hub/library/nginx"), "{requested}");
-        assert_eq!(hub.remote_name(&local), Some("library/nginx"));
+fn a_name_has_two_readings_only_if_its_kind_is_unknown() {
+    use NameKind::{Local, Upstream};
+    let (hub, acme) = (
+        upstream("hub", "docker.io"),
+        upstream("acme", "acme.example"),
+    );
+    for (upstream, requested, kind, expected) in [
+        (&acme, "web", None, "acme/web"),
+        (&acme, "acme/web", None, "acme/web acme/acme/web"),
+        (&acme, "acme/web", Some(Local), "acme/web"),
+        (&acme, "acme/web", Some(Upstream), "acme/acme/web"),
+        (&acme, "acme", None, "acme/acme"),
+        (&acme, "acmeside/web", None, "acme/acmeside/web"),
+        (&acme, "web", Some(Local), ""),
+        (&hub, "nginx", Some(Upstream), "hub/library/nginx"),
+        (&hub, "library/nginx", None, "hub/library/nginx"),
+        (&hub, "hub/nginx", None, "hub/library/nginx hub/hub/nginx"),
+        (&hub, "hub/library/nginx", None, "hub/library/nginx"),
+    ] {
+        let readings = upstream.readings(&name(requested), kind);
+        let readings = Vec::from_iter(readings.iter().map(RepositoryName::as_str));
+        assert_eq!(readings.join(" "), expected, "{requested} {kind:?}");
     }
-    let quay = upstream("quay", "quay.io");
-    assert_eq!(quay.local_name(&name("a")), Some(name("quay/a")));
-    assert_eq!(quay.remote_name(&name("quayside/a")), None);
+    assert_eq!(acme.remote_name(&name("acme/acme/web")), Some("acme/web"));
+    let upstreams = [hub, acme];
+    for (local, expected) in [
+        ("hub/nginx", "hub/library/nginx"),
+        ("acme/acme/web", "acme/acme/web"),
+        ("own", "own"),
+    ] {
+        assert_eq!(canonical_name(&upstreams, &name(local)), name(expected));
+    }
 }
 
 /// A pin names an upstream image that stays cached even if nobody pulls it.
@@ -72,14 +96,11 @@ fn pin_requires_canonical_name() {
     let pinned = pin("library/nginx:1.29", "linux/arm64/v8").unwrap();
     assert_eq!(pinned.repository, name("hub/library/nginx"));
     assert_eq!(pinned.tag.as_str(), "1.29");
-    for bad in [
-        "nginx:1",
-        "library/nginx",
-        "library/nginx:",
-        "hub/library/x:1",
-        ":1",
-        "A/b:1",
-    ] {
+    assert_eq!(
+        pin("hub/x:1", "linux/amd64").unwrap().repository,
+        name("hub/hub/x")
+    );
+    for bad in ["nginx:1", "library/nginx", "library/nginx:", ":1", "A/b:1"] {
         assert!(pin(bad, "linux/amd64").is_err(), "{bad}");
     }
     assert!(pin("library/nginx:1", "amd64").is_err());
@@ -122,14 +143,17 @@ fn selects_only_configured_upstreams() {
 }
 
 #[test]
-fn version_tags_have_longer_ttl() {
-    let hub = upstream("hub", "docker.io");
-    let age = |tag: &str| hub.tag_ttl(&tag.parse().unwrap());
-    for version in ["1.29", "v2.0.1", "8.0-alpine"] {
-        assert_eq!(age(version), VERSION_TAG_TTL, "{version}");
-    }
-    for moving in ["latest", "stable", "3", "main.x"] {
-        assert_eq!(age(moving), MOVING_TAG_TTL, "{moving}");
+fn all_tags_have_the_same_ttl() {
+    let mut hub = upstream("hub", "docker.io");
+    for (tag_age_ms, seconds) in [(0, 2), (600_000, 600)] {
+        hub.settings.tag_age_ms = tag_age_ms;
+        for tag in ["1.29", "1.4.0-SNAPSHOT", "latest"] {
+            assert_eq!(
+                hub.tag_ttl(&tag.parse().unwrap()).as_secs(),
+                seconds,
+                "{tag}"
+            );
+        }
     }
 }
 
@@ -150,7 +174,7 @@ fn upstream_without_prefix_is_fallback() {
     let owner_of = |requested: &str| owner(&upstreams, &name(requested)).unwrap().name.clone();
     assert_eq!(owner_of("team/app"), "old");
     assert_eq!(owner_of("hub/library/nginx"), "hub");
-    assert_eq!(old.local_name(&name("team/app")), Some(name("team/app")));
+    assert_eq!(old.readings(&name("team/app"), None), [name("team/app")]);
     assert!(owner(&upstreams[1..], &name("team/app")).is_none());
 }
 

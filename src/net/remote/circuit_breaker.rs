@@ -1,24 +1,29 @@
-//! A circuit breaker that suspends requests to an unresponsive or rate-limiting remote registry.
+//! The backoff of one remote registry. A failure suspends only its [`Scope`]: the host, the login,
+//! or one kind of request.
 //!
 //! It also tracks the registry's last error and its remaining rate limit quota.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use reqwest::header::{HeaderMap, RETRY_AFTER};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
 use crate::net::remote::error::RemoteError;
 use crate::util::backoff::Backoff;
 use crate::util::locks::Locked;
 
-/// The first backoff after a request gets no response. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// The first backoff after a 429 without `Retry-After`. It doubles up to [`MAX_BACKOFF`].
-const RATE_LIMIT_BACKOFF: Duration = Duration::from_secs(1);
 /// Upper bound on the `Retry-After` delay that is honored.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+/// How long a rate limit is still reported after its backoff, if no request follows.
+const REPORT_PERIOD: Duration = Duration::from_secs(60);
+/// The longest time for which a quota is used. Requests return to the quota during its window.
+const MAX_QUOTA_AGE: Duration = Duration::from_secs(600);
+/// The host counts as unresponsive once a ping has had no response for this long.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(1250);
 
 /// The quota of manifest reads that a registry reports in its `RateLimit-*` headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,30 +37,61 @@ pub struct RateLimitQuota {
 }
 
 /// The class of a request. Each class has its own rate limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
-    Blob,
-    /// A manifest or list request.
     Manifest,
+    Blob,
+    /// The HEAD request for a manifest.
+    Check,
+    /// A request for tags, referrers or the catalog.
+    List,
+    Other,
 }
 
-struct RateLimit {
+/// The requests that a failure suspends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// All requests, because the registry's own host does not respond.
+    Host,
+    /// The requests that need a new token or the password.
+    Login,
+    Requests(RequestKind),
+}
+
+impl Scope {
+    /// Returns the delays that apply without a `Retry-After` header.
+    fn backoff(self) -> Backoff {
+        let (initial_seconds, max_seconds) = match self {
+            // Short, because cached tags are not checked until the recovery is noticed.
+            Scope::Host => (2, 8),
+            // Long, because registries lock an account after repeated failed logins.
+            Scope::Login => (10, 120),
+            Scope::Requests(_) => (1, 60),
+        };
+        Backoff::new(
+            Duration::from_secs(initial_seconds),
+            Duration::from_secs(max_seconds),
+        )
+    }
+}
+
+struct Suspension {
     until: Instant,
+    /// The number of consecutive failures.
     failures: u32,
     error: RemoteError,
 }
 
 #[derive(Default)]
 struct State {
-    /// The end of the outage backoff, and the error that caused it.
-    outage: Option<(Instant, RemoteError)>,
-    /// Indexed by [`RequestKind`]. A limit on blobs also applies to manifests, but not the reverse.
-    limits: [Option<RateLimit>; 2],
-    /// A server error or rejected login. It is reported, but causes no backoff.
+    /// An entry stays until a request of its scope succeeds, so that the next delay is longer.
+    suspensions: BTreeMap<Scope, Suspension>,
+    /// A failure that is reported, but causes no backoff.
     last_error: Option<RemoteError>,
-    /// Consecutive requests that got no response.
-    failures: u32,
-    quota: Option<RateLimitQuota>,
+    /// The quota, and when it expires.
+    quota: Option<(RateLimitQuota, Instant)>,
+    /// When the oldest ping since the last response was sent.
+    pinged_at: Option<Instant>,
 }
 
 /// The circuit breaker of one remote registry.
@@ -80,31 +116,55 @@ fn quota(headers: &HeaderMap) -> Option<RateLimitQuota> {
     })
 }
 
+/// Parses the `Retry-After` header, which is a number of seconds or a date.
+pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let at = OffsetDateTime::parse(text, &Rfc2822).ok()?;
+    (at - OffsetDateTime::now_utc()).try_into().ok()
+}
+
 impl CircuitBreaker {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.locked()
     }
 
+    /// Returns the last reported quota, unless it has expired.
     pub fn quota(&self) -> Option<RateLimitQuota> {
-        self.state().quota
+        let (quota, expires_at) = self.state().quota?;
+        (expires_at > Instant::now()).then_some(quota)
     }
 
-    /// Returns the error that currently suspends requests of this kind, if any.
-    pub fn suspended_by(&self, kind: RequestKind) -> Option<RemoteError> {
+    /// Returns the error that currently suspends `scope`, if any.
+    pub fn suspended_by(&self, scope: Scope) -> Option<RemoteError> {
         let state = self.state();
-        let outage = state.outage.iter().map(|(until, error)| (*until, error));
-        let limits = state.limits[..=kind as usize].iter().flatten();
-        let mut suspensions = outage.chain(limits.map(|limit| (limit.until, &limit.error)));
-        let active = suspensions.find(|(until, _)| *until > Instant::now());
-        active.map(|(_, error)| error.clone())
+        let suspension = state.suspensions.get(&scope)?;
+        (suspension.until > Instant::now()).then(|| suspension.error.clone())
+    }
+
+    /// Returns the end of the last backoff of `scope`, unless a request has succeeded since.
+    pub fn retry_at(&self, scope: Scope) -> Option<Instant> {
+        Some(self.state().suspensions.get(&scope)?.until)
+    }
+
+    /// Returns whether the host has failed, or has left a ping unanswered, since its last response.
+    pub fn is_unresponsive(&self) -> bool {
+        let state = self.state();
+        state.suspensions.contains_key(&Scope::Host)
+            || state
+                .pinged_at
+                .is_some_and(|at| at.elapsed() >= UNRESPONSIVE_AFTER)
     }
 
     /// Returns the current outage, rate limit or login failure.
     pub fn last_error(&self) -> Option<RemoteError> {
         let state = self.state();
-        let outage = state.outage.iter().map(|(_, error)| error);
-        let limits = state.limits.iter().flatten().map(|limit| &limit.error);
-        let mut errors = outage.chain(limits).chain(&state.last_error);
+        let current = state.suspensions.iter().filter(|(scope, it)| {
+            **scope == Scope::Host || it.until + REPORT_PERIOD > Instant::now()
+        });
+        let mut errors = current.map(|(_, it)| &it.error).chain(&state.last_error);
         errors.next().cloned()
     }
 
@@ -112,55 +172,58 @@ impl CircuitBreaker {
         self.state().last_error = error;
     }
 
-    /// Ends the limits that apply to this kind of request, because the registry has served one.
-    pub fn reset_rate_limit(&self, kind: RequestKind) {
-        self.state().limits[..=kind as usize].fill_with(|| None);
-    }
-
-    /// Records a request that got no response, and extends the outage backoff.
-    pub fn record_no_response(&self, error: &RemoteError) {
-        let mut state = self.state();
-        state.failures += 1;
-        let delay = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF).delay(state.failures);
-        state.outage = Some((Instant::now() + delay, error.clone()));
-    }
-
-    /// Records a response: ends the outage backoff and updates the quota.
-    pub fn record_response(&self, headers: &HeaderMap) {
-        let mut state = self.state();
-        state.failures = 0;
-        state.outage = None;
-        state.quota = quota(headers).or(state.quota);
-    }
-
-    /// Records a 429, and suspends requests of this kind for `Retry-After` or a backoff.
-    pub fn record_rate_limit(&self, kind: RequestKind, headers: &HeaderMap, error: &RemoteError) {
-        let retry_after = headers.get(RETRY_AFTER);
-        let retry_after =
-            retry_after.and_then(|retry_after| retry_after.to_str().ok()?.parse().ok());
+    /// Suspends `scope` for `retry_after`, or else for a delay that doubles with each failure.
+    pub fn suspend(&self, scope: Scope, retry_after: Option<Duration>, error: &RemoteError) {
         let (mut state, now) = (self.state(), Instant::now());
-        let limit = &mut state.limits[kind as usize];
-        let (failures, earliest) = match limit {
+        let (failures, earliest) = match state.suspensions.get(&scope) {
             None => (1, now),
             // Requests that were in flight together count once.
-            Some(limit) if limit.until > now => (limit.failures, limit.until),
-            Some(limit) => (limit.failures + 1, now),
+            Some(last) if last.until > now => (last.failures, last.until),
+            Some(last) => (last.failures.saturating_add(1), now),
         };
-        let backoff = Backoff::new(RATE_LIMIT_BACKOFF, MAX_BACKOFF).delay(failures);
-        let wait = retry_after
-            .map_or(backoff, Duration::from_secs)
-            .min(MAX_RETRY_AFTER);
-        *limit = Some(RateLimit {
-            until: earliest.max(now + wait),
+        let delay = retry_after.unwrap_or_else(|| scope.backoff().delay(failures));
+        let suspension = Suspension {
+            until: earliest.max(now + delay.min(MAX_RETRY_AFTER)),
             failures,
             error: error.clone(),
-        });
+        };
+        state.suspensions.insert(scope, suspension);
+    }
+
+    /// Records a successful request of `scope`. A running backoff continues, because that request
+    /// was sent before the failure.
+    pub fn record_success(&self, scope: Scope) {
+        let suspensions = &mut self.state().suspensions;
+        suspensions.retain(|other, it| *other != scope || it.until > Instant::now());
+    }
+
+    pub fn record_ping(&self) {
+        self.state().pinged_at.get_or_insert_with(Instant::now);
+    }
+
+    pub fn has_unanswered_ping(&self) -> bool {
+        self.state().pinged_at.is_some()
+    }
+
+    /// Records a response: ends the backoff of the host, and updates the quota.
+    pub fn record_response(&self, headers: &HeaderMap) {
+        let mut state = self.state();
+        state.pinged_at = None;
+        if let Some(outage) = state.suspensions.remove(&Scope::Host) {
+            state.last_error.take_if(|error| *error == outage.error);
+        }
+        if let Some(quota) = quota(headers) {
+            let lifetime = match quota.window_s {
+                0 => MAX_QUOTA_AGE,
+                seconds => Duration::from_secs(seconds).min(MAX_QUOTA_AGE),
+            };
+            state.quota = Some((quota, Instant::now() + lifetime));
+        }
     }
 
     /// Clears all backoffs.
     pub fn reset(&self) {
-        let mut state = self.state();
-        (state.outage, state.limits) = (None, [None, None]);
+        self.state().suspensions.clear();
     }
 }
 
@@ -168,22 +231,40 @@ impl CircuitBreaker {
 mod tests {
     use super::*;
 
-    /// Advances the clock until requests of this kind are allowed, and returns the seconds waited.
-    async fn wait_out(breaker: &CircuitBreaker, kind: RequestKind) -> u64 {
+    const SCOPES: [Scope; 6] = [
+        Scope::Host,
+        Scope::Login,
+        Scope::Requests(RequestKind::Manifest),
+        Scope::Requests(RequestKind::Blob),
+        Scope::Requests(RequestKind::Check),
+        Scope::Requests(RequestKind::List),
+    ];
+
+    /// Advances the clock until the backoff of `scope` ends, and returns the seconds waited.
+    async fn wait_out(breaker: &CircuitBreaker, scope: Scope) -> u64 {
         let since = Instant::now();
-        while breaker.suspended_by(kind).is_some() {
+        while breaker.suspended_by(scope).is_some() {
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         since.elapsed().as_secs()
     }
 
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+        pairs.iter().map(parse).collect()
+    }
+
+    fn limits(limit: &str, remaining: &str) -> HeaderMap {
+        headers(&[
+            ("ratelimit-limit", limit),
+            ("ratelimit-remaining", remaining),
+        ])
+    }
+
     #[test]
     fn parses_rate_limit_headers() {
-        let read = |limit: &'static str, remaining: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("ratelimit-limit", limit.parse().unwrap());
-            headers.insert("ratelimit-remaining", remaining.parse().unwrap());
-            quota(&headers).map(|read| (read.most, read.left, read.window_s))
+        let read = |limit, remaining| {
+            quota(&limits(limit, remaining)).map(|read| (read.most, read.left, read.window_s))
         };
         assert_eq!(read("100;w=21600", "76;w=21600"), Some((100, 76, 21600)));
         assert_eq!(read("100", "0"), Some((100, 0, 0)));
@@ -191,54 +272,72 @@ mod tests {
         assert_eq!(quota(&HeaderMap::new()), None);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn outage_backoff_doubles_and_resets() {
-        let breaker = CircuitBreaker::default();
-        // `Away` is the error for an unavailable registry.
-        let error = RemoteError::Away("x".to_owned(), "silence".to_owned());
-        for expected in [2, 4, 8, 16, 32, 60, 60, 60] {
-            breaker.record_no_response(&error);
-            assert_eq!(wait_out(&breaker, RequestKind::Blob).await, expected);
-        }
-        breaker.record_response(&HeaderMap::new());
-        breaker.record_no_response(&error);
-        tokio::time::advance(INITIAL_BACKOFF).await;
-        assert!(breaker.suspended_by(RequestKind::Blob).is_none());
+    #[test]
+    fn retry_after_is_a_number_or_a_date() {
+        let read = |text| retry_after(&headers(&[("retry-after", text)]));
+        assert_eq!(read("120"), Some(Duration::from_secs(120)));
+        assert!(read("Fri, 31 Dec 2199 23:59:59 GMT") > Some(MAX_RETRY_AFTER));
+        assert_eq!(read("Fri, 31 Dec 1999 23:59:59 GMT"), None);
+        assert_eq!(read("soon"), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rate_limit_backoff_starts_at_one_second_and_doubles() {
-        let breaker = CircuitBreaker::default();
-        let error = RemoteError::Limited("x".to_owned());
-        for kind in [
-            RequestKind::Manifest,
-            RequestKind::Manifest,
-            RequestKind::Blob,
-        ] {
-            for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
-                for _concurrent in 0..3 {
-                    breaker.record_response(&HeaderMap::new());
-                    breaker.record_rate_limit(kind, &HeaderMap::new(), &error);
-                }
-                assert_eq!(wait_out(&breaker, kind).await, expected);
-            }
-            breaker.reset_rate_limit(kind);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn manifest_rate_limit_does_not_suspend_blobs() {
-        let breaker = CircuitBreaker::default();
-        let error = RemoteError::Limited("x".to_owned());
-        breaker.record_rate_limit(RequestKind::Manifest, &HeaderMap::new(), &error);
-        breaker.reset_rate_limit(RequestKind::Blob);
-        assert_eq!(
-            breaker.suspended_by(RequestKind::Manifest),
-            Some(error.clone())
+    async fn a_backoff_doubles_until_a_request_succeeds() {
+        let (breaker, error) = (
+            CircuitBreaker::default(),
+            RemoteError::Limited("x".to_owned()),
         );
-        assert_eq!(breaker.suspended_by(RequestKind::Blob), None);
-        breaker.record_rate_limit(RequestKind::Blob, &HeaderMap::new(), &error);
-        tokio::time::advance(RATE_LIMIT_BACKOFF).await;
-        assert_eq!(breaker.suspended_by(RequestKind::Manifest), None);
+        for (scope, delays) in [
+            (Scope::Host, [2, 4, 8, 8].as_slice()),
+            (Scope::Login, &[10, 20, 40, 80, 120, 120]),
+            (
+                Scope::Requests(RequestKind::Blob),
+                &[1, 2, 4, 8, 16, 32, 60, 60],
+            ),
+        ] {
+            for _round in 0..2 {
+                for expected in delays {
+                    for _concurrent in 0..3 {
+                        breaker.suspend(scope, None, &error);
+                    }
+                    assert_eq!(wait_out(&breaker, scope).await, *expected, "{scope:?}");
+                }
+                breaker.record_success(scope);
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failure_suspends_only_its_scope_for_as_long_as_the_registry_requests() {
+        let error = RemoteError::Limited("x".to_owned());
+        for failed in SCOPES {
+            let breaker = CircuitBreaker::default();
+            breaker.suspend(failed, Some(Duration::from_secs(300)), &error);
+            for scope in SCOPES {
+                breaker.record_success(scope);
+                assert_eq!(breaker.suspended_by(scope).is_some(), scope == failed);
+            }
+            assert_eq!(wait_out(&breaker, failed).await, 300);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quotas_and_rate_limits_expire() {
+        let (breaker, error) = (
+            CircuitBreaker::default(),
+            RemoteError::Limited("x".to_owned()),
+        );
+        for (limit, seconds) in [("100;w=30", 30), ("100;w=21600", 600), ("100", 600)] {
+            breaker.record_response(&limits(limit, "1"));
+            tokio::time::advance(Duration::from_secs(seconds - 1)).await;
+            breaker.record_response(&HeaderMap::new());
+            assert_eq!(breaker.quota().map(|it| it.left), Some(1));
+            tokio::time::advance(Duration::from_secs(1)).await;
+            assert_eq!(breaker.quota(), None, "{limit}");
+        }
+        breaker.suspend(Scope::Requests(RequestKind::List), None, &error);
+        assert_eq!(breaker.last_error(), Some(error));
+        tokio::time::advance(2 * REPORT_PERIOD).await;
+        assert_eq!(breaker.last_error(), None);
     }
 }

@@ -16,13 +16,16 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::time::Instant;
 
 use crate::net::remote::challenge::Challenge;
-use crate::net::remote::circuit_breaker::{CircuitBreaker, RateLimitQuota, RequestKind};
+use crate::net::remote::circuit_breaker::{
+    CircuitBreaker, RateLimitQuota, RequestKind, Scope, retry_after,
+};
 use crate::net::remote::ecr::Ecr;
-use crate::net::remote::error::{ErrorResponse, RemoteError, error_chain};
+use crate::net::remote::error::{ErrorResponse, RemoteError};
 use crate::net::remote::redirects;
 use crate::net::remote::request::RemoteRequest;
-use crate::net::remote::token::{CATALOG_SCOPE, Login, TokenCache};
+use crate::net::remote::token::{CATALOG_SCOPE, Login, LoginUse, TokenCache};
 use crate::util::http_client::{self, SystemRoots};
+use crate::util::proxy::authority;
 use crate::util::remote_text::redact;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +38,7 @@ const MAX_ERROR_BODY_SIZE: usize = 64 << 10;
 
 /// A client for one remote registry.
 pub struct Remote {
-    http: reqwest::Client,
+    pub(super) http: reqwest::Client,
     /// Has no read timeout, because reqwest would count the whole upload against it.
     pub(super) upload_http: reqwest::Client,
     pub(super) registry: Url,
@@ -44,7 +47,7 @@ pub struct Remote {
     login: Option<Login>,
     ecr: Option<Ecr>,
     pub(super) tokens: TokenCache,
-    breaker: CircuitBreaker,
+    pub(super) breaker: CircuitBreaker,
     /// Whether the registry is a Roadstead node instead of a third-party registry.
     is_own: bool,
     /// Whether reads request push scope too.
@@ -63,9 +66,9 @@ impl Remote {
                 .redirect(redirects::policy(has_tls))
                 .connect_timeout(CONNECT_TIMEOUT))
         };
-        let build = |http: reqwest::Result<reqwest::ClientBuilder>| {
-            http.and_then(reqwest::ClientBuilder::build)
-                .map_err(|error| invalid(error_chain(error)))
+        let build = |http: anyhow::Result<reqwest::ClientBuilder>| {
+            http.and_then(|http| Ok(http.build()?))
+                .map_err(|error| invalid(format!("{error:#}")))
         };
         let remote = Remote::own(build(builder())?, address, login)?;
         Ok(Remote {
@@ -84,11 +87,7 @@ impl Remote {
         let registry = Url::parse(address);
         let registry =
             registry.map_err(|error| RemoteError::Wrong(address.to_owned(), error.to_string()))?;
-        let host = registry.host_str().unwrap_or_default();
-        let name = match registry.port() {
-            Some(port) => format!("{host}:{port}"),
-            None => host.to_owned(),
-        };
+        let name = authority(&registry);
         Ok(Remote {
             upload_http: http.clone(),
             http,
@@ -116,6 +115,25 @@ impl Remote {
         self
     }
 
+    /// Also sends the credentials to token servers on these hosts.
+    pub(crate) fn with_token_hosts(mut self, hosts: &[String]) -> Remote {
+        self.tokens.approved_hosts = hosts.to_vec();
+        self
+    }
+
+    /// Returns what has happened to the credentials, or `None` if there are none.
+    pub(crate) fn login_use(&self) -> Option<LoginUse> {
+        match (&self.ecr, &self.login) {
+            (Some(_), _) => Some(LoginUse::Sent),
+            (None, login) => login.as_ref().map(|_| self.tokens.login_use()),
+        }
+    }
+
+    /// Returns the failure that currently suspends logins, if any.
+    pub(crate) fn login_error(&self) -> Option<RemoteError> {
+        self.breaker.suspended_by(Scope::Login)
+    }
+
     /// Authenticates with passwords from `ecr`.
     pub fn with_ecr(mut self, ecr: Ecr) -> Remote {
         self.ecr = Some(ecr);
@@ -132,37 +150,34 @@ impl Remote {
         self.is_own
     }
 
-    /// Returns the rate limit quota that the registry last reported.
+    /// Returns the rate limit quota that the registry last reported, unless it has expired.
     pub fn rate_limit_quota(&self) -> Option<RateLimitQuota> {
         self.breaker.quota()
     }
 
-    /// Returns whether requests are suspended because of a rate limit.
+    /// Returns whether manifest downloads are suspended because of a rate limit.
     pub fn is_limited(&self) -> bool {
-        let suspension = self.breaker.suspended_by(RequestKind::Manifest);
+        let suspension = self
+            .breaker
+            .suspended_by(Scope::Requests(RequestKind::Manifest));
         matches!(suspension, Some(RemoteError::Limited(_)))
     }
 
-    /// Returns the error that suspends all requests, or `None` if requests may be sent.
+    /// Returns the error that suspends blob requests, or `None` if they may be sent.
     pub fn suspended_by(&self) -> Option<RemoteError> {
-        self.breaker.suspended_by(RequestKind::Blob)
+        self.suspension_of(RequestKind::Blob)
+    }
+
+    fn suspension_of(&self, kind: RequestKind) -> Option<RemoteError> {
+        let scopes = [Scope::Host, Scope::Requests(kind)];
+        scopes
+            .into_iter()
+            .find_map(|scope| self.breaker.suspended_by(scope))
     }
 
     /// Returns the current outage, rate limit or login failure.
     pub fn last_error(&self) -> Option<RemoteError> {
         self.breaker.last_error()
-    }
-
-    /// Records a request that got no response, and returns the error for it.
-    pub(super) fn record_no_response(&self, reason: String) -> RemoteError {
-        let error = if self.is_own {
-            // Another node of the cluster may have a valid certificate.
-            RemoteError::Away(self.name.clone(), reason)
-        } else {
-            RemoteError::no_response(self.name.clone(), reason)
-        };
-        self.breaker.record_no_response(&error);
-        error
     }
 
     /// Sends a request, and tracks whether the registry works and accepts the login.
@@ -172,9 +187,8 @@ impl Remote {
     ) -> Result<Response, RemoteError> {
         request.is_for_push |= self.is_for_push;
         let is_ping = request.path.is_empty();
-        let reads_repository = request.is_reading()
-            && request.kind() == RequestKind::Manifest
-            && !request.repository.is_empty();
+        let reads_repository = request.is_reading() && !request.repository.is_empty();
+        let is_blob = request.kind() == RequestKind::Blob;
         let (name, reason) = match self.exchange(&request).boxed().await {
             Err(RemoteError::Denied(name, reason)) => (name, reason),
             result => {
@@ -188,16 +202,31 @@ impl Remote {
                 return result;
             }
         };
-        let reason = if reads_repository {
+        let login_use = self.tokens.login_use();
+        let explained = |reason: String| match login_use.explanation() {
+            Some(explanation) => format!("{reason}; {explanation}"),
+            None => reason,
+        };
+        // Repeated attempts with a wrong password can lock the account.
+        let guards_password = login_use == LoginUse::Sent && !self.is_own;
+        let checks_login = reads_repository && (!is_blob || guards_password);
+        let reason = if checks_login {
             // A hidden repository and an expired login get the same status. Only the latter also
             // fails on `/v2/`.
-            match self.exchange(&RemoteRequest::get("", "")).boxed().await {
-                Ok(_) | Err(RemoteError::NotThere(_) | RemoteError::Refused(..)) => {
-                    self.breaker.set_last_error(None);
-                    return Err(RemoteError::Denied(name, reason));
+            let ping = self.exchange(&RemoteRequest::get("", "")).boxed().await;
+            match (ping, self.breaker.suspended_by(Scope::Login)) {
+                (Err(error), Some(_)) if !matches!(error, RemoteError::Denied(..)) => {
+                    return Err(error);
                 }
-                Err(RemoteError::Denied(_, reason)) => reason,
-                Err(error) => return Err(error),
+                (Ok(_) | Err(RemoteError::NotThere(_) | RemoteError::Refused(..)), _) => {
+                    self.breaker.set_last_error(None);
+                    return Err(match is_blob {
+                        true => RemoteError::Refused(name, reason),
+                        false => RemoteError::Denied(name, explained(reason)),
+                    });
+                }
+                (Err(RemoteError::Denied(_, reason)), _) => reason,
+                (Err(error), _) => return Err(error),
             }
         } else {
             reason
@@ -205,9 +234,13 @@ impl Remote {
         if let Some(ecr) = &self.ecr {
             ecr.mark_rejected();
         }
-        let error = RemoteError::Refused(name, reason);
-        if reads_repository || is_ping {
+        let error = RemoteError::Refused(name, explained(reason));
+        if checks_login || is_ping {
             self.breaker.set_last_error(Some(error.clone()));
+            if guards_password {
+                self.breaker.suspend(Scope::Login, None, &error);
+                self.tokens.forget_password();
+            }
         }
         Err(error)
     }
@@ -215,7 +248,7 @@ impl Remote {
     /// Sends a request with one retry and one login. Every authorization failure is `Denied`.
     async fn exchange(&self, request: &RemoteRequest<'_>) -> Result<Response, RemoteError> {
         let (scope, kind) = (request.scope(), request.kind());
-        if let Some(error) = self.breaker.suspended_by(kind) {
+        if let Some(error) = self.suspension_of(kind) {
             return Err(error);
         }
         let base = if request.repository.is_empty() && request.path.starts_with('/') {
@@ -251,10 +284,16 @@ impl Remote {
                 builder = builder.header(header::AUTHORIZATION, token.expose_secret());
             }
             let response = match redirects::send(builder).await {
-                Ok(response) if !has_retried && is_transient(response.status()) => None,
+                Ok(response)
+                    if !has_retried
+                        && is_transient(response.status())
+                        && self.requested_delay(&response).is_none() =>
+                {
+                    None
+                }
                 Ok(response) => Some(response),
                 Err(error) if has_retried || error.is_timeout() || error.is_redirect() => {
-                    return Err(self.record_no_response(error_chain(error)));
+                    return Err(self.record_failure(error).await);
                 }
                 Err(_) => None,
             };
@@ -266,7 +305,10 @@ impl Remote {
             };
             let status = response.status();
             if status != StatusCode::TOO_MANY_REQUESTS && status != StatusCode::UNAUTHORIZED {
-                self.breaker.reset_rate_limit(kind);
+                self.breaker.record_success(Scope::Requests(kind));
+            }
+            if new_token.is_some() && (status.is_success() || status == StatusCode::NOT_FOUND) {
+                self.breaker.record_success(Scope::Login);
             }
             self.breaker.record_response(response.headers());
             if status == StatusCode::FORBIDDEN
@@ -293,12 +335,19 @@ impl Remote {
                 let reason = self.reason(response, request.is_reading()).await;
                 return Err(RemoteError::Denied(self.name.clone(), reason));
             };
+            if let Some(error) = self.breaker.suspended_by(Scope::Login) {
+                return Err(error);
+            }
+            (request.on_progress)();
             new_token = match self.log_in(&url, challenge, &scope).await {
                 Err(RemoteError::Refused(name, reason)) => {
+                    // An earlier token for `/v2/` would hide that the password no longer works.
+                    self.tokens.invalidate(host, "");
                     return Err(RemoteError::Denied(name, reason));
                 }
                 token => Some(token?),
             };
+            (request.on_progress)();
         }
     }
 
@@ -328,9 +377,22 @@ impl Remote {
         scope: &str,
     ) -> Result<SecretString, RemoteError> {
         let (urls, login) = ((&self.registry, url), self.login.as_ref());
-        self.tokens
-            .authenticate(&self.http, urls, challenge, login, scope)
-            .await
+        let header = self
+            .tokens
+            .authenticate(&self.http, urls, challenge, login, scope);
+        header.await.map_err(|failure| {
+            if failure.needs_backoff && !self.is_own {
+                self.breaker
+                    .suspend(Scope::Login, failure.retry_after, &failure.error);
+            }
+            failure.error
+        })
+    }
+
+    /// Returns the `Retry-After` of a server error. A Roadstead node sends one with every 503, and
+    /// its callers continue with another node instead.
+    fn requested_delay(&self, response: &Response) -> Option<Duration> {
+        retry_after(response.headers()).filter(|_| !self.is_own)
     }
 
     /// Returns a successful response, or converts its status to an error. Records rate limits.
@@ -347,11 +409,22 @@ impl Remote {
             StatusCode::NOT_FOUND if is_reading => Err(RemoteError::NotThere(name())),
             StatusCode::TOO_MANY_REQUESTS => {
                 let error = RemoteError::Limited(name());
-                self.breaker
-                    .record_rate_limit(kind, response.headers(), &error);
+                let delay = retry_after(response.headers());
+                self.breaker.suspend(Scope::Requests(kind), delay, &error);
                 Err(error)
             }
-            _ if status.is_server_error() => Err(RemoteError::Away(name(), status.to_string())),
+            _ if status.is_server_error() => {
+                let reason = match self.redirect_host(&response) {
+                    Some(host) => format!("it redirects to {host}, which returned {status}"),
+                    None => status.to_string(),
+                };
+                let error = RemoteError::Away(name(), reason);
+                if let Some(delay) = self.requested_delay(&response) {
+                    self.breaker
+                        .suspend(Scope::Requests(kind), Some(delay), &error);
+                }
+                Err(error)
+            }
             _ => Err(RemoteError::Refused(
                 name(),
                 self.reason(response, is_reading).await,
@@ -361,17 +434,26 @@ impl Remote {
 
     /// Returns the message in an error response, or its status if it has none.
     async fn reason(&self, response: Response, with_status: bool) -> String {
-        let status = response.status();
+        let (status, host) = (response.status(), self.redirect_host(&response));
         let body = self.body(response, MAX_ERROR_BODY_SIZE).await;
         let parsed = serde_json::from_slice(&body.unwrap_or_default()).ok();
-        match parsed
+        let reason = match parsed
             .and_then(ErrorResponse::reason)
             .map(|reason| self.redact(&reason))
         {
             Some(reason) if with_status => format!("{status}: {reason}"),
             Some(reason) => reason,
             None => status.to_string(),
+        };
+        match host {
+            Some(host) => format!("it redirects to {host}, which returned {reason}"),
+            None => reason,
         }
+    }
+
+    /// Returns the host that sent `response`, unless it is the registry.
+    fn redirect_host(&self, response: &Response) -> Option<String> {
+        (response.url().origin() != self.registry.origin()).then(|| authority(response.url()))
     }
 
     /// Returns the error for a malformed response.
@@ -404,9 +486,13 @@ impl Remote {
         call: impl Future<Output = Result<T, RemoteError>>,
     ) -> Result<T, RemoteError> {
         let limit = REQUEST_TIMEOUT + extra;
-        let result = tokio::time::timeout(limit, call).await;
-        result
-            .unwrap_or_else(|_| Err(self.record_no_response(format!("timed out after {limit:?}"))))
+        match tokio::time::timeout(limit, call).await {
+            Ok(result) => result,
+            Err(_) => Err(self
+                .record_no_response(format!("timed out after {limit:?}"))
+                .boxed()
+                .await),
+        }
     }
 
     /// Reads a response body of at most `limit` bytes.
@@ -418,7 +504,10 @@ impl Remote {
         let mut body = Vec::new();
         let mut chunks = response.bytes_stream();
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| self.record_no_response(error_chain(error)))?;
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
+                Err(error) => return Err(self.record_failure(error).boxed().await),
+            };
             if body.len() + chunk.len() > limit {
                 return Err(self.invalid_response(format!("the body is larger than {limit} bytes")));
             }
@@ -465,6 +554,7 @@ impl Remote {
     /// Checks that the registry responds and accepts the login, ignoring any current backoff.
     pub async fn test(&self) -> Result<(), RemoteError> {
         self.breaker.reset();
+        self.tokens.clear();
         self.with_timeout(self.send(RemoteRequest::get("", "")))
             .await
             .map(drop)

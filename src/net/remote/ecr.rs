@@ -53,7 +53,7 @@ impl Ecr {
     ) -> Result<Ecr, RemoteError> {
         let invalid = |reason: String| RemoteError::Wrong(endpoint.to_owned(), reason);
         // It follows no redirect, which would carry the session token to another host.
-        let http = http_client::external("", SystemRoots::Kept).and_then(|http| http.build());
+        let http = http_client::external("", SystemRoots::Kept).and_then(|http| Ok(http.build()?));
         Ok(Ecr {
             http: http.map_err(|error| invalid(error.to_string()))?,
             endpoint: Url::parse(endpoint).map_err(|error| invalid(error.to_string()))?,

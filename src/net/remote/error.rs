@@ -1,8 +1,10 @@
 //! Errors from remote registries, and parsing of their error responses.
 
+use reqwest::Url;
 use serde::Deserialize;
 
 use crate::util::http_client::describe_chain;
+use crate::util::proxy;
 
 /// A failed request to a remote registry. The first field is always the registry's name.
 ///
@@ -33,6 +35,13 @@ pub enum RemoteError {
 }
 
 impl RemoteError {
+    /// Returns whether a GET request may succeed although its HEAD request failed with this error.
+    /// Harbor's proxy projects respond with 404 for content that they have not cached, ECR Public
+    /// denies HEAD for blobs, and some gateways do not support the method.
+    pub(crate) fn may_be_specific_to_head(&self) -> bool {
+        !matches!(self, RemoteError::Limited(_) | RemoteError::Tls(..))
+    }
+
     /// Classifies a request that got no response. reqwest has no typed TLS errors, so this matches
     /// the text of rustls.
     pub(super) fn no_response(registry: String, reason: String) -> RemoteError {
@@ -48,9 +57,22 @@ impl RemoteError {
     }
 }
 
-/// Formats an error with its causes. The URL is omitted because it may be signed.
+/// Formats an error with its causes and its proxy. The URL is omitted because it may be signed.
 pub(super) fn error_chain(error: reqwest::Error) -> String {
-    describe_chain(&error.without_url())
+    let route = proxy::describe_route(&error);
+    format!("{}{route}", describe_chain(&error.without_url()))
+}
+
+/// Like [`error_chain`], and names the host that failed if a redirect led away from `origin`.
+pub(super) fn describe_failure(error: reqwest::Error, origin: &Url) -> String {
+    match error.url().filter(|url| url.origin() != origin.origin()) {
+        Some(url) => format!(
+            "it redirects to {}, which failed: {}",
+            proxy::authority(url),
+            error_chain(error)
+        ),
+        None => error_chain(error),
+    }
 }
 
 /// The body of an error response, as defined by the distribution API.

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Every call has a timeout.
-//! - Credentials go only to the registry and to token servers in the registry's own domain.
+//! - Credentials go only to the registry and to token servers in the registry's own domain, or to
+//!   those that an administrator has approved.
 //! - A registry that reports a rate limit gets no such requests until the limit has passed.
 
 mod challenge;
@@ -12,6 +13,7 @@ mod ecr;
 mod error;
 mod ledger;
 mod lists;
+mod outage;
 mod probe;
 mod pull;
 mod push;
@@ -28,3 +30,4 @@ pub use error::RemoteError;
 pub use pull::FetchedManifest;
 pub use push::{ManifestPush, Mount, Upload};
 pub use token::Login;
+pub(crate) use token::LoginUse;

@@ -1,11 +1,11 @@
-//! The steps of a test pull from a Roadstead node.
+//! The steps of a test pull from a Roadstead node or an upstream.
 
 use reqwest::header::{self, HeaderMap, HeaderName};
 use reqwest::{Method, Url};
 
 use crate::net::remote::challenge::Challenge;
 use crate::net::remote::client::Remote;
-use crate::net::remote::error::{RemoteError, error_chain};
+use crate::net::remote::error::RemoteError;
 use crate::net::remote::pull::MANIFEST_MEDIA_TYPES;
 use crate::net::remote::request::RemoteRequest;
 
@@ -21,8 +21,8 @@ impl Remote {
                 Ok(response) if !response.status().is_server_error() => {
                     Ok(response.headers().clone())
                 }
-                Ok(response) => Err(self.record_no_response(response.status().to_string())),
-                Err(error) => Err(self.record_no_response(error_chain(error))),
+                Ok(response) => Err(self.record_outage(response.status().to_string())),
+                Err(error) => Err(self.record_failure(error).await),
             }
         };
         self.with_timeout(send).await
@@ -68,7 +68,7 @@ impl Remote {
             match self.send(request).await?.chunk().await {
                 Ok(Some(_)) => Ok(()),
                 Ok(None) => Err(self.invalid_response("the body is empty".to_owned())),
-                Err(error) => Err(self.record_no_response(error_chain(error))),
+                Err(error) => Err(self.record_failure(error).await),
             }
         };
         self.with_timeout(read).await

@@ -29,6 +29,15 @@ pub(super) fn reported_digest(response: &reqwest::Response) -> Option<Digest> {
     digest.to_str().ok()?.parse().ok()
 }
 
+/// Returns the size of the whole blob that `response` describes.
+fn reported_size(response: &reqwest::Response) -> Option<u64> {
+    let size = response.headers().get(match response.status() {
+        StatusCode::PARTIAL_CONTENT => header::CONTENT_RANGE,
+        _ => header::CONTENT_LENGTH,
+    })?;
+    size.to_str().ok()?.rsplit('/').next()?.parse().ok()
+}
+
 impl Remote {
     /// Resolves a tag with a HEAD request, which does not count against pull rate limits. Returns
     /// `None` if the response has no digest header.
@@ -48,6 +57,21 @@ impl Remote {
         let mut request = RemoteRequest::new(Method::HEAD, repository, &path)
             .header(header::ACCEPT, MANIFEST_MEDIA_TYPES);
         request.allow_incomplete = allow_incomplete;
+        let response = self.with_timeout(self.send(request)).await?;
+        Ok(reported_digest(&response))
+    }
+
+    /// Like [`Remote::digest`], and calls `on_progress` for each response during the login.
+    pub(crate) async fn check_reference(
+        &self,
+        repository: &str,
+        reference: &str,
+        on_progress: &(dyn Fn() + Sync),
+    ) -> Result<Option<Digest>, RemoteError> {
+        let path = format!("{repository}/manifests/{reference}");
+        let mut request = RemoteRequest::new(Method::HEAD, repository, &path)
+            .header(header::ACCEPT, MANIFEST_MEDIA_TYPES);
+        request.on_progress = on_progress;
         let response = self.with_timeout(self.send(request)).await?;
         Ok(reported_digest(&response))
     }
@@ -80,25 +104,26 @@ impl Remote {
         self.with_timeout(read).await
     }
 
-    /// Returns the size of a blob in bytes.
+    /// Returns the size of a blob in bytes. If a HEAD request does not yield it, requests the blob's
+    /// first byte.
     pub async fn blob_size(&self, repository: &str, digest: &Digest) -> Result<u64, RemoteError> {
         let path = format!("{repository}/blobs/{digest}");
         let request = RemoteRequest::new(Method::HEAD, repository, &path);
-        let response = match self.with_timeout(self.send(request)).await {
-            // ECR Public rejects HEAD for blobs that it serves with GET.
-            Err(RemoteError::Refused(..)) => {
-                let request =
-                    RemoteRequest::get(repository, &path).header(header::RANGE, "bytes=0-0");
-                self.with_timeout(self.send(request)).await?
+        match self
+            .with_timeout(self.send(request))
+            .await
+            .map(|it| reported_size(&it))
+        {
+            // Some gateways report the length of the empty body.
+            Ok(Some(size)) if size > 0 || *digest == Digest::of(digest.algorithm(), b"") => {
+                return Ok(size);
             }
-            response => response?,
-        };
-        let size = response.headers().get(match response.status() {
-            StatusCode::PARTIAL_CONTENT => header::CONTENT_RANGE,
-            _ => header::CONTENT_LENGTH,
-        });
-        let size = size.and_then(|size| size.to_str().ok()?.rsplit('/').next()?.parse().ok());
-        size.ok_or_else(|| self.invalid_response(format!("the size of {digest} is missing")))
+            Err(error) if !error.may_be_specific_to_head() => return Err(error),
+            _ => {}
+        }
+        let request = RemoteRequest::get(repository, &path).header(header::RANGE, "bytes=0-0");
+        reported_size(&self.with_timeout(self.send(request)).await?)
+            .ok_or_else(|| self.invalid_response(format!("the size of {digest} is missing")))
     }
 
     /// Streams a blob from `offset` on. The caller must verify the digest.
@@ -120,7 +145,7 @@ impl Remote {
             _ => offset,
         };
         let chunks = response.bytes_stream().map(move |chunk| {
-            let mut chunk = chunk.map_err(io::Error::other)?;
+            let mut chunk = chunk.map_err(|error| io::Error::other(error.without_url()))?;
             let skipped = usize::try_from(to_skip)
                 .unwrap_or(usize::MAX)
                 .min(chunk.len());

@@ -14,7 +14,7 @@ use secrecy::ExposeSecret;
 use crate::model::oci::Digest;
 use crate::net::remote::circuit_breaker::RequestKind;
 use crate::net::remote::client::Remote;
-use crate::net::remote::error::{RemoteError, error_chain};
+use crate::net::remote::error::RemoteError;
 use crate::net::remote::pull::{FetchedManifest, reported_digest};
 use crate::net::remote::request::RemoteRequest;
 
@@ -181,8 +181,11 @@ impl Remote {
             }
         };
         let response = tokio::select! {
-            response = builder.send() => response.map_err(|error| self.record_no_response(error_chain(error)))?,
-            () = stalled => return Err(self.record_no_response(format!("the upload made no progress for {STALL_TIMEOUT:?}"))),
+            response = builder.send() => match response {
+                Ok(response) => response,
+                Err(error) => return Err(self.record_failure(error).await),
+            },
+            () = stalled => return Err(self.record_no_response(format!("the upload made no progress for {STALL_TIMEOUT:?}")).await),
         };
         let checked = self.check_status(RequestKind::Blob, response, false);
         self.with_timeout(checked).await.map(drop)

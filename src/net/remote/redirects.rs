@@ -1,8 +1,8 @@
 //! Follows redirects without disclosing the Authorization header to another origin.
 //!
 //! reqwest omits the header only on the hop that changes the origin, and sends it again if the new
-//! origin redirects to itself. [`policy`] stops before such a hop, and [`send`] continues without
-//! the header.
+//! origin redirects to itself. Its errors also name only the first URL. [`policy`] therefore stops
+//! before every change of the origin, and [`send`] continues with a new request without the header.
 
 use reqwest::redirect::{Attempt, Policy};
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
@@ -19,16 +19,11 @@ pub(super) fn policy(requires_tls: bool) -> Policy {
         if requires_tls && next.url().scheme() != "https" {
             return next.error("refused a redirect from HTTPS to plain HTTP");
         }
-        match (previous.first(), previous.last()) {
-            (Some(first), Some(from)) if would_leak(first, from, next.url()) => next.stop(),
+        match previous.last() {
+            Some(from) if from.origin() != next.url().origin() => next.stop(),
             _ => next.follow(),
         }
     })
-}
-
-/// Returns whether reqwest would send the header of a request for `first` to another origin.
-fn would_leak(first: &Url, from: &Url, to: &Url) -> bool {
-    from.origin() == to.origin() && first.origin() != to.origin()
 }
 
 /// Sends a request, and follows the redirects at which [`policy`] stops.
@@ -41,7 +36,7 @@ pub(super) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
         let (Some(mut next), Some(target)) = (copy, redirect_target(&response)) else {
             return Ok(response);
         };
-        if !would_leak(next.url(), response.url(), &target) {
+        if response.url().origin() == target.origin() {
             return Ok(response);
         }
         *next.url_mut() = target;

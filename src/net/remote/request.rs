@@ -21,6 +21,8 @@ pub(super) struct RemoteRequest<'a> {
     pub is_for_catalog: bool,
     /// The source repository of a blob mount.
     pub mount_from: Option<&'a str>,
+    /// Called for each intermediate response: a challenge, or a new token.
+    pub on_progress: &'a (dyn Fn() + Sync),
 }
 
 impl<'a> RemoteRequest<'a> {
@@ -35,6 +37,7 @@ impl<'a> RemoteRequest<'a> {
             allow_incomplete: false,
             is_for_catalog: path.starts_with("_catalog"),
             mount_from: None,
+            on_progress: &|| {},
         }
     }
 
@@ -53,10 +56,14 @@ impl<'a> RemoteRequest<'a> {
 
     /// Returns the rate limit class of this request.
     pub fn kind(&self) -> RequestKind {
-        if self.path.contains("/blobs/") {
-            RequestKind::Blob
-        } else {
-            RequestKind::Manifest
+        let resource = self.path.strip_prefix(self.repository).unwrap_or(self.path);
+        match resource.split('/').nth(1) {
+            _ if self.path.starts_with("_catalog") => RequestKind::List,
+            _ if self.repository.is_empty() => RequestKind::Other,
+            Some("blobs") => RequestKind::Blob,
+            Some("manifests") if self.method == Method::HEAD => RequestKind::Check,
+            Some("manifests") => RequestKind::Manifest,
+            _ => RequestKind::List,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tests the client against mock registries that have the quirks of hosted ones.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
@@ -122,7 +122,13 @@ async fn redirects_of_a_token_server_are_followed_without_the_password() {
 
 #[tokio::test]
 async fn blob_size_falls_back_to_get_when_head_is_refused() {
-    for (refusal, has_ranges) in [(401, true), (403, false), (405, true)] {
+    for (refusal, has_ranges) in [
+        (401, true),
+        (403, false),
+        (404, true),
+        (405, true),
+        (500, false),
+    ] {
         let respond = move |request: &Parts| match (&request.method, header(request, "range")) {
             (&Method::HEAD, _) => status(refusal),
             (_, "bytes=0-0") if has_ranges => {
@@ -244,4 +250,122 @@ fn only_a_plain_http_response_suggests_the_http_scheme() {
         let error = RemoteError::no_response("old.example".to_owned(), reason.to_owned());
         assert_eq!(error.to_string().contains("http://"), has_hint, "{error}");
     }
+}
+
+fn ann(password: &str) -> Option<Login> {
+    Some(Login::Password {
+        user: "ann".to_owned(),
+        password: password.into(),
+    })
+}
+
+/// Starts a registry whose token server is at `token_host`, and responds to requests with
+/// credentials with `login_response`. Returns its address, and the count of those requests.
+async fn private_registry(
+    token_host: &'static str,
+    login_response: fn() -> Response,
+) -> (String, Arc<AtomicUsize>) {
+    let logins = Arc::new(AtomicUsize::new(0));
+    let counter = logins.clone();
+    let handler = move |request: Parts| {
+        let host = header(&request, "host").replace("127.0.0.1", token_host);
+        let challenge = format!("Bearer realm=\"http://{host}/token\"");
+        std::future::ready(
+            match (request.uri.path(), header(&request, "authorization")) {
+                ("/token", "") => Json(json!({"token": "anonymous"})).into_response(),
+                ("/token", _) => {
+                    counter.fetch_add(1, Ordering::SeqCst);
+                    login_response()
+                }
+                (_, "Bearer private") | ("/v2/", "Bearer anonymous") => status(200),
+                _ => ([("www-authenticate", challenge)], status(401)).into_response(),
+            },
+        )
+    };
+    (serve(Router::new().fallback(handler)).await, logins)
+}
+
+#[tokio::test]
+async fn a_failed_login_is_not_repeated_for_each_pull() {
+    let limited = || (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "120")]).into_response();
+    let cases: [(fn() -> Response, usize); 2] = [(|| status(401), 2), (limited, 1)];
+    for (response, expected) in cases {
+        let (address, logins) = private_registry("127.0.0.1", response).await;
+        let remote = Remote::new(&address, ann("wrong"), "").unwrap();
+        for n in 0..20 {
+            let repository = format!("app{n}");
+            assert!(remote.blob_size(&repository, &digest()).await.is_err());
+            let error = remote.digest(&repository, "v1").await.unwrap_err();
+            assert!(error.to_string().contains("token server"), "{error}");
+        }
+        assert_eq!(logins.load(Ordering::SeqCst), expected);
+        assert!(remote.last_error().is_some() && remote.test().await.is_err());
+        assert_eq!(
+            logins.load(Ordering::SeqCst),
+            expected + 1,
+            "a test ignores the backoff"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_foreign_token_server_gets_the_password_only_if_it_is_approved() {
+    let issue = || Json(json!({"token": "private"})).into_response();
+    let (address, logins) = private_registry("localhost", issue).await;
+    let host = address.replace("http://127.0.0.1", "localhost");
+    let remote = |approved: &str| {
+        Remote::new(&address, ann("secret"), "")
+            .unwrap()
+            .with_token_hosts(&[approved.to_owned()])
+    };
+    for other in ["auth.example", "localhost:1"] {
+        let error = remote(other)
+            .digest("app", "v1")
+            .await
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(&format!("--token-host {host}")), "{error}");
+    }
+    assert_eq!(logins.load(Ordering::SeqCst), 0);
+    for approved in [host.as_str(), "localhost"] {
+        assert_eq!(remote(approved).digest("app", "v1").await, Ok(None));
+    }
+}
+
+#[tokio::test]
+async fn a_failure_suspends_no_other_kind_of_request() {
+    let respond = |request: &Parts| match request.uri.path() {
+        "/v2/a/tags/list" => {
+            (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "60")]).into_response()
+        }
+        path if path.starts_with("/v2/blocked/") => {
+            Redirect::temporary("http://127.0.0.1:1/blob?signature").into_response()
+        }
+        _ => "blob".into_response(),
+    };
+    let remote = registry(300, respond).await;
+    assert!(matches!(
+        remote.tags("a").await,
+        Err(RemoteError::Limited(_))
+    ));
+    assert!(matches!(
+        remote.tags("b").await,
+        Err(RemoteError::Limited(_))
+    ));
+    let error = remote
+        .small_blob("blocked", &digest())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("redirects to 127.0.0.1:1,") && !error.contains("signature"),
+        "{error}"
+    );
+    remote.manifest("a/blobs/tags", "v1").await.unwrap();
+    remote.small_blob("a", &digest()).await.unwrap();
+    assert!(!remote.is_unresponsive());
+
+    let down = Remote::new("http://127.0.0.1:1", None, "").unwrap();
+    let error = down.tags("a").await.unwrap_err();
+    assert_eq!(down.suspended_by(), Some(error));
 }

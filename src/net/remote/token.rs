@@ -1,7 +1,7 @@
 //! Obtains and caches the authorization tokens for one remote registry.
 //!
-//! Credentials are sent only to token servers in the registry's own domain, and only over TLS if
-//! the registry uses TLS.
+//! Credentials are sent only to token servers in the registry's own domain or on an approved host,
+//! and only over TLS if the registry uses TLS.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -13,10 +13,12 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::net::remote::challenge::{Challenge, merge_scopes};
-use crate::net::remote::error::{RemoteError, error_chain};
+use crate::net::remote::circuit_breaker::retry_after;
+use crate::net::remote::error::{RemoteError, describe_failure};
 use crate::net::remote::redirects;
 use crate::util::expiring::make_room;
 use crate::util::locks::Locked;
+use crate::util::proxy::authority;
 
 /// Token lifetime to assume if the token server does not state one.
 const DEFAULT_LIFETIME_SECS: u64 = 60;
@@ -52,9 +54,58 @@ struct TokenResponse {
     expires_in: Option<u64>,
 }
 
-/// A token cache, keyed by host and scope (such as `repository:library/nginx:pull`).
+/// What has happened to the credentials since the tokens were last cleared.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LoginUse {
+    /// The registry has not requested them.
+    #[default]
+    Unused,
+    Sent,
+    /// They were not sent, because the registry's token server is this host in another domain.
+    Withheld(String),
+}
+
+impl LoginUse {
+    /// Explains why the credentials were not sent, if they were withheld.
+    pub fn explanation(&self) -> Option<String> {
+        let LoginUse::Withheld(host) = self else {
+            return None;
+        };
+        Some(format!(
+            "the credentials were not sent, because its token server {host} is in another domain; \
+             if you trust that host, approve it with `--token-host {host}`"
+        ))
+    }
+}
+
+/// A failed login.
+#[derive(Debug)]
+pub struct LoginError {
+    pub error: RemoteError,
+    /// Whether the token server as a whole is unreachable or has requested a backoff.
+    pub needs_backoff: bool,
+    pub retry_after: Option<Duration>,
+}
+
+impl From<RemoteError> for LoginError {
+    fn from(error: RemoteError) -> LoginError {
+        LoginError {
+            error,
+            needs_backoff: false,
+            retry_after: None,
+        }
+    }
+}
+
+/// The tokens of one registry.
 #[derive(Default)]
-pub struct TokenCache(Mutex<HashMap<(String, String), Token>>);
+pub struct TokenCache {
+    /// Keyed by host and scope (such as `repository:library/nginx:pull`).
+    tokens: Mutex<HashMap<(String, String), Token>>,
+    login_use: Mutex<LoginUse>,
+    /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
+    pub approved_hosts: Vec<String>,
+}
 
 /// Returns whether two URLs have the same host or registrable domain. The public suffix list keeps
 /// different customers of one cloud domain apart.
@@ -111,14 +162,14 @@ fn token_request(
 impl TokenCache {
     /// Returns the cached `Authorization` header for `host` and `scope`, unless it has expired.
     pub fn cached(&self, host: &str, scope: &str) -> Option<SecretString> {
-        let tokens = self.0.locked();
+        let tokens = self.tokens.locked();
         let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
         (token.expires_at > Instant::now()).then(|| token.header.clone())
     }
 
     /// Returns the challenge with which a token can be renewed, even after it has expired.
     pub fn challenge(&self, host: &str, scope: &str) -> Option<Challenge> {
-        let tokens = self.0.locked();
+        let tokens = self.tokens.locked();
         let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
         Some(token.challenge.clone())
     }
@@ -132,14 +183,20 @@ impl TokenCache {
         challenge: Challenge,
         login: Option<&Login>,
         scope: &str,
-    ) -> Result<SecretString, RemoteError> {
+    ) -> Result<SecretString, LoginError> {
         let host = challenger.host_str().unwrap_or_default().to_owned();
         let registry_host = registry.host_str().unwrap_or_default().to_owned();
-        let refused = |reason: &str| RemoteError::Refused(registry_host.clone(), reason.to_owned());
+        let refused = |reason: &str| {
+            LoginError::from(RemoteError::Refused(
+                registry_host.clone(),
+                reason.to_owned(),
+            ))
+        };
         if let Some(Login::Token(token)) = login
             && is_same_owner(registry, challenger)
         {
             let header = format!("Bearer {}", token.expose_secret()).into();
+            *self.login_use.locked() = LoginUse::Sent;
             return Ok(self.store((host, scope), challenge, header, Duration::from_secs(3600)));
         }
         let (header, lifetime) = match &challenge {
@@ -147,6 +204,7 @@ impl TokenCache {
                 let login = login.filter(|_| is_same_owner(registry, challenger));
                 let header = login.and_then(Login::basic);
                 let header = header.ok_or_else(|| refused("authentication is required"))?;
+                *self.login_use.locked() = LoginUse::Sent;
                 (header, Duration::from_secs(3600))
             }
             Challenge::Bearer {
@@ -161,23 +219,23 @@ impl TokenCache {
                 }
                 // The token goes to the challenging host, which may be a redirect target.
                 let has_login = login.is_some();
-                let login = login.filter(|_| {
-                    is_same_owner(registry, &realm) && is_same_owner(registry, challenger)
-                });
+                let login = login.filter(|_| is_same_owner(registry, challenger));
+                let login = login.filter(|_| self.may_send_login(registry, &realm));
                 // An anonymous token would list only the public repositories.
                 if scope == CATALOG_SCOPE && has_login && login.is_none() {
-                    return Err(refused(
-                        "its token server is in another domain, so the credentials cannot be used",
-                    ));
+                    return Err(refused("the catalog cannot be listed without a login"));
                 }
                 let (service, scopes) = (service.as_deref(), merge_scopes(scope, challenged));
                 let request_token =
                     |scope| redirects::send(token_request(http, &realm, service, scope, login));
-                let server = realm.host_str().unwrap_or_default();
+                let server = authority(&realm);
                 let unavailable = |error: reqwest::Error| {
-                    let cause = error_chain(error);
+                    let cause = describe_failure(error, &realm);
                     let reason = format!("request to token server {server} failed: {cause}");
-                    RemoteError::no_response(registry_host.clone(), reason)
+                    LoginError {
+                        needs_backoff: true,
+                        ..RemoteError::no_response(registry_host.clone(), reason).into()
+                    }
                 };
                 let mut response = request_token(&scopes).await.map_err(unavailable)?;
                 // Quay rejects the catalog scope, and filters its catalog by user instead.
@@ -185,9 +243,15 @@ impl TokenCache {
                     response = request_token("").await.map_err(unavailable)?;
                 }
                 let status = response.status();
-                if status.is_server_error() || status.as_u16() == 429 {
+                let retry_after = retry_after(response.headers());
+                let is_limited = status == StatusCode::TOO_MANY_REQUESTS;
+                if status.is_server_error() || is_limited {
                     let reason = format!("token server {server} returned {status}");
-                    return Err(RemoteError::Away(registry_host, reason));
+                    return Err(LoginError {
+                        error: RemoteError::Away(registry_host, reason),
+                        needs_backoff: is_limited || retry_after.is_some(),
+                        retry_after,
+                    });
                 }
                 if !status.is_success() {
                     return Err(refused(&format!("token server {server} returned {status}")));
@@ -204,6 +268,40 @@ impl TokenCache {
         Ok(self.store((host, scope), challenge, header, lifetime))
     }
 
+    /// Decides whether the token server at `realm` gets the credentials, and records the decision.
+    fn may_send_login(&self, registry: &Url, realm: &Url) -> bool {
+        let host = realm.host_str().unwrap_or_default();
+        let with_port = format!(
+            "{host}:{}",
+            realm.port_or_known_default().unwrap_or_default()
+        );
+        let is_approved =
+            |it: &String| it.eq_ignore_ascii_case(host) || it.eq_ignore_ascii_case(&with_port);
+        let is_trusted =
+            is_same_owner(registry, realm) || self.approved_hosts.iter().any(is_approved);
+        *self.login_use.locked() = match is_trusted {
+            true => LoginUse::Sent,
+            false => LoginUse::Withheld(authority(realm)),
+        };
+        is_trusted
+    }
+
+    pub(crate) fn login_use(&self) -> LoginUse {
+        self.login_use.locked().clone()
+    }
+
+    /// Forces a new login for every scope.
+    pub fn clear(&self) {
+        self.tokens.locked().clear();
+        *self.login_use.locked() = LoginUse::Unused;
+    }
+
+    /// Stops sending the password with requests, after the registry has rejected it.
+    pub fn forget_password(&self) {
+        let mut tokens = self.tokens.locked();
+        tokens.retain(|_, token| !matches!(token.challenge, Challenge::Basic));
+    }
+
     /// Caches `header` unless the cache is full, and returns it.
     fn store(
         &self,
@@ -212,7 +310,7 @@ impl TokenCache {
         header: SecretString,
         lifetime: Duration,
     ) -> SecretString {
-        let mut tokens = self.0.locked();
+        let mut tokens = self.tokens.locked();
         let now = Instant::now();
         if make_room(&mut tokens, MAX_CACHED_TOKENS, |token| {
             token.expires_at > now
@@ -229,7 +327,7 @@ impl TokenCache {
 
     /// Forces a new login for this scope.
     pub fn invalidate(&self, host: &str, scope: &str) {
-        let mut tokens = self.0.locked();
+        let mut tokens = self.tokens.locked();
         tokens.remove(&(host.to_owned(), scope.to_owned()));
     }
 }

@@ -377,9 +377,22 @@ impl BlobFetcher {
             origin: Some(origin),
             ..Scope::of(Some(&origin.repository))
         };
-        self.fetch_and_wait(digest, size, Purpose::Read, scope)
-            .await?;
-        self.links.create(&origin.repository, digest, index).await?;
+        let fetch =
+            self.start_or_join(digest, size, Purpose::Read, scope, LocalCopy::Missing, None);
+        if let Some(fetch) = origin.activity.during(Box::pin(fetch)).await? {
+            let mut before = 0;
+            // Once all data has arrived, the remaining work is local.
+            let has_advanced = || {
+                let received = fetch.written.borrow().bytes();
+                std::mem::replace(&mut before, received) != received || received == size
+            };
+            origin
+                .activity
+                .track(fetch.finished(), has_advanced)
+                .await?;
+        }
+        let link = self.links.create(&origin.repository, digest, index);
+        origin.activity.during(Box::pin(link)).await?;
         Ok(true)
     }
 

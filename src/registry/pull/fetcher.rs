@@ -336,8 +336,12 @@ pub(super) fn holders_unreachable(digest: &Digest) -> Error {
 /// Returns the error for a blob that no region has and that the upstream did not deliver.
 pub(super) fn not_cached(digest: &Digest, origin: &Origin) -> Error {
     let host = &origin.upstream.settings.host;
+    let detail = match origin.remote.last_error() {
+        Some(error) => format!(": {error}"),
+        None => "; run `roadstead upstream test`".to_owned(),
+    };
     Error::Unavailable(format!(
-        "blob {digest} is not cached, and {host} did not send it; check `roadstead upstream list`"
+        "blob {digest} is not cached, and {host} did not send it{detail}"
     ))
 }
 

@@ -93,10 +93,11 @@ impl Repository {
     /// Returns the size of a blob that the repository links, or that `origin` has.
     async fn size(&self, digest: &Digest, origin: Option<&Origin>) -> Result<Option<u64>, Error> {
         let (links, cache) = (self.registry.links(), self.registry.upstream_cache());
+        self.check_not_blocked_manifest(digest)?;
         if let Some(origin) = origin
             && let Some(size) = Box::pin(cache.declared_blob_size(digest, origin)).await?
+            && self.check_may_fetch_blob(origin, digest).is_ok()
         {
-            origin.check_may_fetch(&self.principal)?;
             return Ok(Some(size));
         }
         match (
@@ -104,7 +105,10 @@ impl Repository {
             origin,
         ) {
             (None, Some(origin)) => {
-                origin.check_may_fetch(&self.principal)?;
+                self.check_may_fetch_blob(origin, digest)?;
+                if Box::pin(self.would_bypass_policies(origin, digest)).await? {
+                    return Ok(None);
+                }
                 let size = Box::pin(origin.blob_size(digest)).await?;
                 if size.is_some() {
                     // If the file is here for another repository, this one may now read it too.
@@ -114,6 +118,53 @@ impl Repository {
             }
             (size, _) => Ok(size),
         }
+    }
+
+    /// Like [`Self::check_may_fetch`], but anyone who was given the new image of a moved tag may read
+    /// its layers while they are being fetched.
+    fn check_may_fetch_blob(&self, origin: &Origin, digest: &Digest) -> Result<(), Error> {
+        let cache = self.registry.upstream_cache();
+        match self.check_may_fetch(origin) {
+            Err(_) if cache.is_streaming(origin) && cache.is_image_part(&self.name, digest)? => {
+                Ok(())
+            }
+            decision => decision,
+        }
+    }
+
+    /// Fails if `digest` is a blocked manifest. Some registries serve their manifests as blobs too,
+    /// and containerd looks for a manifest there.
+    fn check_not_blocked_manifest(&self, digest: &Digest) -> Result<(), Error> {
+        let (view, cache) = (self.registry.view(), self.registry.upstream_cache());
+        match view.manifest_block(digest)? {
+            Some(reason)
+                if view.manifest_record(digest)?.is_some()
+                    || view.upstream_of(&self.name)?.is_some()
+                        && !cache.is_image_part(&self.name, digest)? =>
+            {
+                Err(Error::Denied(reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether `digest` is a manifest of the upstream, in a repository whose policies could
+    /// refuse that manifest.
+    async fn would_bypass_policies(&self, origin: &Origin, digest: &Digest) -> Result<bool, Error> {
+        let (view, prefix) = (self.registry.view(), (&self.name).into());
+        let has_policies = view.checks_pulls(&self.name)?
+            || view.policy(&prefix)?.min_age_hours.value > 0
+            || !view.trust(&prefix)?.is_empty();
+        if !has_policies
+            || self
+                .registry
+                .upstream_cache()
+                .is_image_part(&self.name, digest)?
+        {
+            return Ok(false);
+        }
+        Ok(view.manifest_record(digest)?.is_some()
+            || origin.check_reference(&digest.to_string()).await.is_ok())
     }
 
     /// Like [`Self::stat_blob`], for a HEAD request. A caller that may push will skip the upload if
@@ -193,6 +244,7 @@ impl Repository {
         let Some(url) = node.blobs.presigned_url(digest).await? else {
             return Ok(None);
         };
+        self.check_not_blocked_manifest(digest)?;
         let size = links.linked_size(&self.name, digest, Asked::All).await?;
         if let Some(size) = size
             && self.registry.view().upstream_of(&self.name)?.is_some()

@@ -203,7 +203,7 @@ impl Repository {
         let held = view.held_manifest(&source.name, image)?;
         if held.ok_or(Error::ManifestUnknown)?.fetched
             && let Some(origin) = cache.origin_of(&source.name)?
-            && origin.check_may_fetch(&source.principal).is_ok()
+            && source.check_may_fetch(&origin).is_ok()
         {
             warnings.extend(cache.fetch_for_copy(&origin, image).await?);
             for part in self.parts(source, image).await? {

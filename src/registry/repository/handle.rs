@@ -11,6 +11,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::ACCOUNT_PREFIX;
 use crate::registry::error::Error;
 use crate::registry::handle::Registry;
+use crate::registry::upstream::origin::Origin;
 
 /// A repository that one principal is authorized to use. See [`Registry::authorize`].
 #[derive(Clone)]
@@ -33,6 +34,8 @@ pub struct Repository {
     pub(in crate::registry) copied_from: Option<RepositoryName>,
     /// The unverified user name of a scanner, in a registry without accounts.
     claimed_scanner: Option<AccountName>,
+    /// Set if only a network rule admits the caller, whatever account it has.
+    pub(crate) is_admitted_by_network: bool,
     /// The identity whose grant permits the action, if the caller has several.
     permitted_by: Option<AccountName>,
 }
@@ -76,7 +79,10 @@ impl Registry {
         let is_allowed = action == Action::Pull
             && principal.scope_limit(repository).has(Rights::PULL)
             && self.view().is_open_to(repository, client)?;
-        Ok(is_allowed.then(|| self.repository(repository, principal.clone(), Rights::PULL)))
+        Ok(is_allowed.then(|| Repository {
+            is_admitted_by_network: true,
+            ..self.repository(repository, principal.clone(), Rights::PULL)
+        }))
     }
 
     fn repository(
@@ -97,6 +103,7 @@ impl Registry {
             import: None,
             copied_from: None,
             claimed_scanner: None,
+            is_admitted_by_network: false,
             permitted_by: None,
         }
     }
@@ -173,6 +180,29 @@ impl Repository {
     pub fn importing(self, tagged_at_ms: u64) -> Repository {
         let import = Some(pb::Import { tagged_at_ms });
         Repository { import, ..self }
+    }
+
+    /// Fails unless the caller may make the cache fetch a manifest, blob or list from `origin`.
+    ///
+    /// This is the only such decision. The check and update of a cached tag are not the caller's
+    /// fetch, and need only the permission to pull it.
+    pub(in crate::registry) fn check_may_fetch(&self, origin: &Origin) -> Result<(), Error> {
+        origin.check_allowed()?;
+        let (name, settings) = (&self.name, &origin.upstream.settings);
+        let next_step = match self.principal.account() {
+            _ if !settings.needs_login => return Ok(()),
+            None => "log in first".to_owned(),
+            Some(account) if self.is_admitted_by_network => {
+                format!(
+                    "{account} may read only cached images, because it lacks the pull permission"
+                )
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(Error::Denied(format!(
+            "this content of {name} is not cached yet, and fetching it from {} requires authentication; {next_step}",
+            settings.host
+        )))
     }
 
     /// Refuses early what the state machine would refuse.

@@ -327,6 +327,10 @@ impl Repository {
         match self.consult_upstream(reference, budget).await? {
             Lookup::Stored(freshness) => Ok(freshness),
             Lookup::Unrecorded(origin, _) => Err(not_recorded(&origin)),
+            Lookup::Moving(_) => Err(Error::Unavailable(format!(
+                "{}:{reference} has moved at its upstream, and its new image is still being fetched; try again later",
+                self.name
+            ))),
         }
     }
 
@@ -336,19 +340,20 @@ impl Repository {
         reference: &Reference,
         budget: Budget,
     ) -> Result<(Read<StoredManifest>, Option<Checked>), Error> {
-        match self.consult_upstream(reference, budget).await? {
-            Lookup::Stored(freshness) => Ok((self.manifest(reference, budget).await?, freshness)),
-            Lookup::Unrecorded(origin, value) => {
-                let read = Read {
-                    value,
-                    staleness: self.registry.metadata().staleness(),
-                    applied_index: self.registry.view().applied_index()?,
-                };
-                let warning = Some(not_recorded(&origin).to_string());
-                let age = Duration::ZERO;
-                Ok((read, Some(Checked { age, warning })))
+        let (value, warning) = match self.consult_upstream(reference, budget).await? {
+            Lookup::Stored(freshness) => {
+                return Ok((self.manifest(reference, budget).await?, freshness));
             }
-        }
+            Lookup::Unrecorded(origin, value) => (value, Some(not_recorded(&origin).to_string())),
+            Lookup::Moving(value) => (value, None),
+        };
+        let read = Read {
+            value,
+            staleness: self.registry.metadata().staleness(),
+            applied_index: self.registry.view().applied_index()?,
+        };
+        let age = Duration::ZERO;
+        Ok((read, Some(Checked { age, warning })))
     }
 
     /// Consults the upstream, if there is one, before a manifest is read.
@@ -382,12 +387,11 @@ impl Repository {
                 if record.is_some_and(|record| Provenance::of_tag(&record) == Provenance::Pushed) {
                     return Ok(Lookup::Stored(None));
                 }
-                Ok(Lookup::Stored(Some(
-                    Box::pin(cache.check_tag(&origin, tag)).await?,
-                )))
+                let may_fetch = self.check_may_fetch(&origin).is_ok();
+                Box::pin(cache.check_tag(origin, tag, may_fetch, budget)).await
             }
             _ => {
-                origin.check_may_fetch(&self.principal)?;
+                self.check_may_fetch(&origin)?;
                 Box::pin(cache.fetch_uncached(origin, reference, budget)).await
             }
         }
@@ -403,7 +407,7 @@ impl Repository {
     fn origin_for_caller(&self) -> Result<Option<Origin>, Error> {
         Ok(self
             .origin_to_list()?
-            .filter(|origin| origin.check_may_fetch(&self.principal).is_ok()))
+            .filter(|origin| self.check_may_fetch(origin).is_ok()))
     }
 
     /// Fails if a transfer or copy would give a tag to a blocked image, or to an index with a blocked platform.
@@ -465,7 +469,7 @@ impl Repository {
     /// An import has chosen its platforms, so the other children of its index stay absent.
     async fn fetch_references(&self, put: &PutManifest, budget: Budget) -> Result<(), Error> {
         let cache = self.registry.upstream_cache();
-        let may_fetch = |origin: &Origin| origin.check_may_fetch(&self.principal).is_ok();
+        let may_fetch = |origin: &Origin| self.check_may_fetch(origin).is_ok();
         let Some(origin) = cache.origin_of(&self.name)?.filter(may_fetch) else {
             return Ok(());
         };

@@ -1,9 +1,12 @@
 //! The [`UpstreamCache`] type, and its queries about configured upstreams and their health.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::upstream::Upstream;
+use crate::net::remote::{Remote, RemoteError};
 use crate::registry::admission::cache::SignatureCache;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
@@ -13,6 +16,7 @@ use crate::registry::push::manifest::ManifestWriter;
 use crate::registry::upstream::backlog::{Job, Journal};
 use crate::registry::upstream::claims::Claims;
 use crate::registry::upstream::origin::{Origin, Remotes};
+use crate::registry::upstream::tag_checks::TagChecks;
 use crate::registry::upstream::tag_lists::TagLists;
 use crate::registry::upstream::updates::Updates;
 
@@ -27,7 +31,10 @@ pub(crate) struct UpstreamCache {
     pub(super) signatures: Arc<SignatureCache>,
     remotes: Remotes,
     pub(super) updates: Updates,
+    pub(super) tag_checks: TagChecks,
     pub(super) tag_lists: TagLists,
+    /// When a name with two readings was last refused, and the reason.
+    pub(super) last_ambiguity: Mutex<Option<(Instant, String)>>,
 }
 
 impl UpstreamCache {
@@ -48,14 +55,20 @@ impl UpstreamCache {
             signatures,
             remotes: Remotes::default(),
             updates: Updates::default(),
+            tag_checks: TagChecks::default(),
             tag_lists: TagLists::default(),
+            last_ambiguity: Mutex::default(),
         })
     }
 
     /// Returns the upstream repository that `repository` caches, or `None` if it is not a cache.
     pub fn origin_of(&self, repository: &RepositoryName) -> Result<Option<Origin>, Error> {
-        let upstream = self.node.view().upstream_of(repository)?;
-        self.remotes.origin(upstream, repository)
+        self.remotes.origin(&self.node.view(), repository)
+    }
+
+    pub(super) fn client_for(&self, upstream: &Upstream) -> Result<Arc<Remote>, RemoteError> {
+        let connection = self.remotes.connection(&self.node.view(), upstream)?;
+        Ok(connection.remote.clone())
     }
 
     /// Returns the configured upstreams.
@@ -68,13 +81,13 @@ impl UpstreamCache {
 
     /// Checks that a client can be built from an upstream's settings, without contacting it.
     pub fn check_settings(&self, upstream: &Upstream) -> Result<(), String> {
-        let remote = self.remotes.client_for(upstream);
+        let remote = self.client_for(upstream);
         remote.map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns the error of this node's last request to the upstream, if that request failed.
     pub fn last_error(&self, upstream: &Upstream) -> Option<String> {
-        let remote = self.remotes.client_for(upstream);
+        let remote = self.client_for(upstream);
         let error = remote.map_or_else(Some, |remote| remote.last_error());
         error.map(|error| error.to_string())
     }
@@ -93,13 +106,6 @@ impl UpstreamCache {
             })
         };
         self.list().iter().filter_map(describe).collect()
-    }
-
-    /// Checks that the upstream responds and accepts the configured credentials.
-    pub async fn test_connection(&self, upstream: &Upstream) -> Result<(), String> {
-        let remote = self.remotes.client_for(upstream);
-        let remote = remote.map_err(|error| error.to_string())?;
-        remote.test().await.map_err(|error| error.to_string())
     }
 
     /// Returns the size of a blob that is not cached yet, as declared by a cached manifest.

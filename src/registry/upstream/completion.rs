@@ -22,12 +22,10 @@ use crate::registry::push::receipts::Ack;
 use crate::registry::upstream::backlog::{Job, Schedule};
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
-use crate::registry::upstream::store::{MAX_CONCURRENT_FETCHES, child_manifests};
+use crate::registry::upstream::store::{MAX_CONCURRENT_FETCHES, MAX_MANIFESTS, child_manifests};
 use crate::registry::upstream::updates::Progress;
 use crate::util::budget::REQUEST_BUDGET;
 
-/// The maximum number of manifests in one image, including those of nested indexes.
-const MAX_MANIFESTS: usize = 4096;
 const MAX_RUNNING_JOBS: usize = 4;
 const JOB_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Other regions leave a manifest to the region that claimed it for this long.
@@ -282,7 +280,11 @@ impl UpstreamCache {
     }
 
     /// Caches the manifests that are attached to an image. `Job::Blobs` then fetches their blobs.
-    async fn fetch_artifacts(&self, origin: &Origin, image: &Digest) -> Result<(), Error> {
+    async fn fetch_artifacts(
+        self: &Arc<Self>,
+        origin: &Origin,
+        image: &Digest,
+    ) -> Result<(), Error> {
         let (name, remote) = (&origin.repository, &origin.remote);
         let mut seen = BTreeSet::from([image.clone()]);
         let mut subjects = VecDeque::from([image.clone()]);
@@ -296,7 +298,8 @@ impl UpstreamCache {
                 // HEAD requests do not count against pull limits, and most of these tags do not
                 // exist.
                 match remote.digest(&origin.remote_name, &tag).await {
-                    Ok(_) => {
+                    // A registry that does not support HEAD rejects the request.
+                    Ok(_) | Err(RemoteError::Refused(..)) => {
                         let tag = Reference::Tag(tag.parse().map_err(Error::internal)?);
                         result = result.and(self.fetch_artifact(origin, &tag).await);
                     }
@@ -322,7 +325,11 @@ impl UpstreamCache {
 
     /// Caches one artifact. Unlike `cache_manifest`, it queues no further job, so an upstream
     /// cannot start an endless chain.
-    async fn fetch_artifact(&self, origin: &Origin, reference: &Reference) -> Result<(), Error> {
+    async fn fetch_artifact(
+        self: &Arc<Self>,
+        origin: &Origin,
+        reference: &Reference,
+    ) -> Result<(), Error> {
         let progress = watch::Sender::new(Progress::Requested);
         ignore_permanent(self.fetch_manifest(origin, reference, &progress).await)
     }

@@ -112,7 +112,7 @@ impl UpstreamCache {
         origin: Origin,
         subject: &Digest,
     ) -> Result<Option<String>, Error> {
-        let key = format!("{} referrers of {subject}", origin.repository);
+        let key = origin.key(format_args!("referrers of {subject}"));
         let updates = &self.updates;
         let failure = match updates.recent_result(&key) {
             Some(failure) => failure,

@@ -19,10 +19,21 @@ fn entry(blob: &Digest, size: u64) -> FetchedManifest {
 }
 
 impl UpstreamCache {
-    fn is_lone(&self, name: &RepositoryName, blob: &Digest) -> Result<bool, Error> {
+    /// Returns whether no manifest of the repository references the blob.
+    pub(super) fn is_lone(&self, name: &RepositoryName, blob: &Digest) -> Result<bool, Error> {
         let view = self.node.view();
         Ok(view.manifests_missing_blob(name, blob, None, 1)?.is_empty()
             && !view.is_blob_linked(name, blob)?)
+    }
+
+    /// Returns whether `blob` is a part of a real image in the repository.
+    pub fn is_image_part(&self, name: &RepositoryName, blob: &Digest) -> Result<bool, Error> {
+        let view = self.node.view();
+        let own_entry = view.blob_size(blob)?.map(|size| entry(blob, size).digest);
+        let has_own_entry = own_entry
+            .map(|it| view.has_manifest(name, &it))
+            .transpose()?;
+        Ok(has_own_entry != Some(true) && !self.is_lone(name, blob)?)
     }
 
     /// Notes that a client has read a blob. Returns the entry for which that counts as a pull.

@@ -4,10 +4,12 @@
 //! Invariants: cached content is served whatever the upstream's state. A cached tag moves only
 //! after its new image is stored. The cache never changes pushed content.
 //!
-//! `origin` and `claims` are also used by the blob fetcher. The other modules make up
-//! `UpstreamCache`: `tags` and `lists` serve reads, `images` fetches manifests, `admission` applies
-//! policies to them, and `store` commits them. `completion` fetches missing parts.
+//! `origin`, `activity` and `claims` are also used by the blob fetcher. The other modules make up
+//! `UpstreamCache`: `tags` and `lists` serve reads, `images` fetches manifests, `revalidation` follows
+//! tags, `admission` applies policies, and `store` commits the results. `completion` fetches missing
+//! parts.
 
+pub(super) mod activity;
 mod admission;
 mod backlog;
 pub(super) mod cache;
@@ -17,11 +19,16 @@ mod images;
 mod lists;
 mod lone_blobs;
 pub(super) mod origin;
+mod outage;
 mod pins;
 mod rate_limits;
+pub(crate) mod readings;
+mod revalidation;
 mod running;
 mod signatures;
 mod store;
+mod tag_checks;
 mod tag_lists;
 pub(super) mod tags;
+mod trial;
 mod updates;

@@ -2,22 +2,38 @@
 //! upstream repository.
 
 use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::blobs::{ByteStream, aws_credentials};
-use crate::model::access::Principal;
 use crate::model::oci::{Digest, Manifest, RepositoryName};
 use crate::model::proto::state::v1::UpstreamRecord;
-use crate::model::upstream::{EcrApi, Upstream};
+use crate::model::upstream::{EcrApi, RemoteName, Upstream};
 use crate::net::remote::{Ecr, FetchedManifest, Login, Remote, RemoteError};
 use crate::registry::error::Error;
 use crate::registry::local::node::metered;
+use crate::registry::upstream::activity::Activity;
+use crate::state::View;
+use crate::state::query::StoredManifest;
 use crate::util::locks::Locked;
 use crate::util::telemetry::Metrics;
 
-/// One client per upstream, with the settings that it was built from.
+/// The client of one upstream.
+pub(super) struct Connection {
+    /// The settings and approved token hosts that the client was built from.
+    built_from: (UpstreamRecord, Vec<String>),
+    pub remote: Arc<Remote>,
+    /// Differs for each client that this node builds.
+    generation: u64,
+}
+
+/// One client per upstream.
 #[derive(Default)]
-pub(crate) struct Remotes(Mutex<HashMap<String, (UpstreamRecord, Arc<Remote>)>>);
+pub(crate) struct Remotes {
+    connections: Mutex<HashMap<String, Arc<Connection>>>,
+    generations: AtomicU64,
+}
 
 /// The upstream repository that a local repository caches.
 #[derive(Clone)]
@@ -27,7 +43,11 @@ pub(crate) struct Origin {
     /// The local name of the repository.
     pub repository: RepositoryName,
     /// The name of the repository at the upstream.
-    pub remote_name: String,
+    pub remote_name: RemoteName,
+    /// Identifies `remote`, which is replaced when the upstream's settings change.
+    pub generation: u64,
+    /// Records the progress of the requests that are made through this value.
+    pub activity: Activity,
 }
 
 fn connect(settings: &UpstreamRecord) -> Result<Remote, RemoteError> {
@@ -50,39 +70,53 @@ fn connect(settings: &UpstreamRecord) -> Result<Remote, RemoteError> {
 
 impl Remotes {
     /// Returns the client for an upstream, and rebuilds it if the settings have changed.
-    pub fn client_for(&self, upstream: &Upstream) -> Result<Arc<Remote>, RemoteError> {
+    pub(super) fn connection(
+        &self,
+        view: &View,
+        upstream: &Upstream,
+    ) -> Result<Arc<Connection>, RemoteError> {
         let mut settings = upstream.settings.clone();
         // `allowances` holds each region's remaining rate limit, which does not affect the client.
         settings.allowances.clear();
-        let mut remotes = self.0.locked();
-        if let Some((built_from, remote)) = remotes.get(&upstream.name)
-            && *built_from == settings
+        let unreadable =
+            |error: io::Error| RemoteError::Away(settings.host.clone(), error.to_string());
+        let token_hosts = view.token_hosts(&upstream.name).map_err(unreadable)?;
+        let built_from = (settings, token_hosts);
+        let mut connections = self.connections.locked();
+        if let Some(connection) = connections.get(&upstream.name)
+            && connection.built_from == built_from
         {
-            return Ok(remote.clone());
+            return Ok(connection.clone());
         }
-        let remote = Arc::new(connect(&settings)?);
-        remotes.insert(upstream.name.clone(), (settings, remote.clone()));
-        Ok(remote)
+        let connection = Arc::new(Connection {
+            remote: Arc::new(connect(&built_from.0)?.with_token_hosts(&built_from.1)),
+            built_from,
+            generation: self.generations.fetch_add(1, Ordering::Relaxed),
+        });
+        connections.insert(upstream.name.clone(), connection.clone());
+        Ok(connection)
     }
 
-    /// Returns the origin of a repository, or `None` if `upstream` does not cover it.
+    /// Returns the origin of a repository, or `None` if no upstream covers it.
     pub fn origin(
         &self,
-        upstream: Option<Upstream>,
+        view: &View,
         repository: &RepositoryName,
     ) -> Result<Option<Origin>, Error> {
-        let Some(upstream) = upstream else {
+        let Some(upstream) = view.upstream_of(repository)? else {
             return Ok(None);
         };
-        let Some(remote_name) = upstream.remote_name(repository).map(str::to_owned) else {
+        let Some(remote_name) = upstream.source_of(repository) else {
             return Ok(None);
         };
-        let remote = self.client_for(&upstream).map_err(upstream_error)?;
+        let connection = self.connection(view, &upstream).map_err(upstream_error)?;
         Ok(Some(Origin {
             upstream: Arc::new(upstream),
-            remote,
+            remote: connection.remote.clone(),
             repository: repository.clone(),
             remote_name,
+            generation: connection.generation,
+            activity: Activity::default(),
         }))
     }
 }
@@ -118,30 +152,59 @@ pub(super) fn parse(origin: &Origin, fetched: &FetchedManifest) -> Result<Manife
     Manifest::parse(None, &fetched.bytes).map_err(|error| unsupported_format(origin, error))
 }
 
+/// Returns a fetched manifest in the form that reads return.
+pub(super) fn stored(origin: &Origin, fetched: &FetchedManifest) -> Result<StoredManifest, Error> {
+    Ok(StoredManifest {
+        digest: fetched.digest.clone(),
+        media_type: parse(origin, fetched)?.media_type,
+        bytes: fetched.bytes.clone(),
+    })
+}
+
 impl Origin {
-    /// Fails unless `principal` may make the cache fetch content that it does not have yet.
-    pub fn check_may_fetch(&self, principal: &Principal) -> Result<(), Error> {
-        let host = &self.upstream.settings.host;
-        if !self.upstream.allows(&self.remote_name) {
-            let allowed = self.upstream.settings.allow.join(", ");
-            return Err(Error::Denied(format!(
-                "{} does not match the `--allow` patterns of upstream {host}: {allowed}",
-                self.remote_name
-            )));
+    /// Returns the key of a shared request or of its result. The key changes with the upstream's
+    /// settings, so that a correction takes effect immediately.
+    pub(super) fn key(&self, item: impl std::fmt::Display) -> String {
+        format!("{} {} {item}", self.generation, self.repository)
+    }
+
+    /// Returns this origin for an update whose waiters follow `activity`.
+    pub(super) fn tracked_by(&self, activity: &Activity) -> Origin {
+        Origin {
+            activity: activity.clone(),
+            ..self.clone()
         }
-        if self.upstream.settings.needs_login && principal.account().is_none() {
-            return Err(Error::Denied(format!(
-                "{} is not cached yet, and fetching it from {host} requires authentication; log in first",
-                self.repository
-            )));
+    }
+
+    /// Fails if the upstream's `--allow` patterns exclude the repository.
+    pub fn check_allowed(&self) -> Result<(), Error> {
+        if self.upstream.allows(&self.remote_name) {
+            return Ok(());
         }
-        Ok(())
+        let settings = &self.upstream.settings;
+        Err(Error::Denied(format!(
+            "{} does not match the `--allow` patterns of upstream {}: {}",
+            self.remote_name,
+            settings.host,
+            settings.allow.join(", ")
+        )))
+    }
+
+    /// Sends a HEAD request for a manifest, and returns its digest if the response has one.
+    pub async fn check_reference(&self, reference: &str) -> Result<Option<Digest>, RemoteError> {
+        let on_progress = || self.activity.record();
+        let digest = self
+            .remote
+            .check_reference(&self.remote_name, reference, &on_progress);
+        digest.await.inspect(|_| self.activity.record())
     }
 
     /// Fetches a manifest by tag or digest.
     pub async fn manifest(&self, reference: &str) -> Result<FetchedManifest, Error> {
         let fetched = self.remote.manifest(&self.remote_name, reference).await;
-        fetched.map_err(upstream_error)
+        fetched
+            .inspect(|_| self.activity.record())
+            .map_err(upstream_error)
     }
 
     /// Lists the referrers of `subject` at the upstream.
@@ -153,7 +216,10 @@ impl Origin {
     /// Returns the size that the upstream reports for a blob, or `None` if it lacks the blob.
     pub async fn blob_size(&self, digest: &Digest) -> Result<Option<u64>, Error> {
         match self.remote.blob_size(&self.remote_name, digest).await {
-            Ok(size) => Ok(Some(size)),
+            Ok(size) => {
+                self.activity.record();
+                Ok(Some(size))
+            }
             Err(RemoteError::NotThere(_)) => Ok(None),
             Err(error) => Err(upstream_error(error)),
         }

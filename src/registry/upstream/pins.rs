@@ -12,6 +12,7 @@ use crate::model::oci::{Reference, children_of};
 use crate::model::upstream::Pinned;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
+use crate::registry::upstream::store::Absence;
 use crate::util::loops::Loop;
 
 /// The time limit for one image. The next round continues an unfinished one.
@@ -71,6 +72,7 @@ impl UpstreamCache {
         let Some(origin) = self.origin_of(name)? else {
             return Ok(());
         };
+        origin.check_allowed()?;
         let claim_key = format!("{image} is pinned");
         if !self.node.accepts_blobs_of(name)?
             || self.claims.claim(claim_key, interval, None).await != self.node.id()
@@ -93,8 +95,13 @@ impl UpstreamCache {
         let Some(manifest) = self.node.view().manifest_by_tag(name, tag)? else {
             return Ok(());
         };
-        let mut images = children_of(&manifest.bytes, &pinned.platforms);
-        images.push(manifest.digest);
-        self.fetch_images(&origin, images).await
+        let platforms = children_of(&manifest.bytes, &pinned.platforms);
+        let images = self
+            .cache_manifests(&origin, platforms, Absence::Fails)
+            .await?;
+        for image in images.iter().chain([&manifest.digest]) {
+            self.complete_manifest(&origin, image).await?;
+        }
+        Ok(())
     }
 }

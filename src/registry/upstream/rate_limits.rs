@@ -47,7 +47,11 @@ impl UpstreamCache {
                 repository: origin.repository.to_string(),
                 reference: reference.to_string(),
             };
-            match peers.ask_for(node, request, PEER_FETCH_TIMEOUT).await {
+            match origin
+                .activity
+                .during(peers.ask_for(node, request, PEER_FETCH_TIMEOUT))
+                .await
+            {
                 Ok(response) if response.obstacle.is_empty() => {
                     // The peer has committed the manifest, so wait until this node has applied it.
                     let applied = self.node.metadata.confirm(Budget::default(), |_| Ok(()));

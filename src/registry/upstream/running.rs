@@ -5,6 +5,7 @@
 //! Invariant: a cached tag is never moved. A tag is fetched only if a container has run it, or if
 //! it points to the digest that a container runs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::registry::upstream::backlog::Job;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::registry::upstream::pins::REFRESH_TIMEOUT;
+use crate::registry::upstream::store::MAX_MANIFESTS;
 use crate::state::machine::extension::Extension;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
@@ -38,7 +40,8 @@ async fn has_spare_requests(origin: &Origin, reference: &Reference) -> bool {
             .is_some_and(|quota| quota.left <= quota.most / 4)
     };
     if is_low() {
-        // A HEAD request is free, and its response has the current figure.
+        // A HEAD request is free, and its response has the current figure. For an image without a
+        // limit it has none, and the old figure lasts until it expires.
         let _ = origin
             .remote
             .digest(&origin.remote_name, &reference.to_string())
@@ -163,12 +166,18 @@ impl UpstreamCache {
             self.cache_running_manifest(origin, &image.reference, record)
                 .await?;
         }
-        for manifest in view.manifests_to_run(image, platforms)?.unwrap_or_default() {
+        // A nested index reveals further manifests once it is cached.
+        let mut fetched = BTreeSet::new();
+        while let Some(manifests) = view.manifests_to_run(image, platforms)?
+            && let Some(manifest) = manifests.into_iter().find(|it| !fetched.contains(it))
+            && fetched.len() < MAX_MANIFESTS
+        {
             if let Some(reason) = view.manifest_block(&manifest)? {
                 return Err(Error::Denied(reason));
             }
             self.fetch_child(origin, manifest.clone()).await?;
             self.complete_manifest(origin, &manifest).await?;
+            fetched.insert(manifest);
         }
         if !view.is_stored_for(image, platforms)? {
             return Err(Error::Unavailable(format!(
@@ -193,11 +202,14 @@ impl UpstreamCache {
         // The Pod's author may have changed the tag after the container started. The tag is
         // accepted only if it points to the running digest.
         if !record.image.has_run {
-            let current = origin
-                .remote
-                .digest(&origin.remote_name, tag.as_str())
-                .await;
-            if current.map_err(upstream_error)?.as_ref() != Some(&running) {
+            let current = match origin.check_reference(tag.as_str()).await {
+                Ok(Some(digest)) => digest,
+                Err(error) if !error.may_be_specific_to_head() => {
+                    return Err(upstream_error(error));
+                }
+                _ => origin.manifest(tag.as_str()).await?.digest,
+            };
+            if current != running {
                 return Err(Error::Denied(
                     "the container may have started from another tag; restart its Pod".to_owned(),
                 ));

@@ -16,7 +16,7 @@ use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
-use crate::registry::upstream::updates::Progress;
+use crate::registry::upstream::updates::{Progress, Update};
 use crate::state::Provenance;
 
 const MAX_REFERRERS: usize = 1000;
@@ -69,11 +69,11 @@ impl UpstreamCache {
         trust: &Trust,
     ) -> Result<bool, Error> {
         let (name, keys) = (&origin.repository, hex::encode(trust.fingerprint()));
-        let key = format!("{name} signatures of {image} by {keys}");
+        let key = origin.key(format_args!("signatures of {image} by {keys}"));
         let failure = match self.updates.recent_result(&key) {
             Some(failure) => failure,
             None => {
-                let (mut progress, sender) = self.updates.begin(&key);
+                let (Update { mut progress, .. }, sender) = self.updates.begin(&key);
                 if let Some(sender) = sender {
                     let (cache, origin) = (self.clone(), origin.clone());
                     let trust = trust.clone();

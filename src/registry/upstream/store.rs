@@ -25,8 +25,19 @@ use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, parse, unsupported_format};
 use crate::util::budget::Budget;
 
+/// The maximum number of manifests in one image, including those of nested indexes.
+pub(super) const MAX_MANIFESTS: usize = 4096;
 pub(super) const MAX_CONCURRENT_FETCHES: usize = 3;
 const DELEGATE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How a manifest that an index lists, but the upstream lacks, is treated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absence {
+    Fails,
+    /// It is skipped if the upstream has another one. An index may list platforms that its registry
+    /// never had.
+    IsTolerated,
+}
 
 impl UpstreamCache {
     /// Commits a fetched manifest. For a tag, `previous` is its expected current digest. If the tag
@@ -42,6 +53,10 @@ impl UpstreamCache {
         match (reference, previous) {
             (Reference::Digest(_), _) => {}
             (Reference::Tag(_), Some(previous)) => {
+                // Below cluster version 17, the state machine does not check this.
+                if let Some(reason) = self.node.view().freeze_of(&origin.repository)? {
+                    return Err(Error::Denied(reason));
+                }
                 precondition.if_match = vec![previous.to_string()]
             }
             (Reference::Tag(_), None) => precondition.if_none_match = vec!["*".to_owned()],
@@ -57,35 +72,61 @@ impl UpstreamCache {
         let actor = Actor::system(&origin.upstream.settings.host, Ack::OneRegion, true);
         let (name, budget) = (origin.repository.clone(), Budget::default());
         let pushed = self.manifests.push(name, actor, put, false, budget);
-        match pushed.await {
+        match origin.activity.during(Box::pin(pushed)).await {
             Ok(_) | Err(Error::PreconditionFailed(_)) => Ok(()),
             Err(Error::ManifestInvalid(reason)) => Err(unsupported_format(origin, reason)),
             Err(error) => Err(error),
         }
     }
 
-    /// Caches the given manifests and all of their blobs.
-    pub(super) async fn fetch_images(
+    /// Caches the given manifests of an admitted image, and the children of those that are indexes.
+    /// Returns the manifests that have layers, whose blobs are not fetched yet.
+    pub(super) async fn cache_manifests(
         &self,
         origin: &Origin,
-        images: Vec<Digest>,
-    ) -> Result<(), Error> {
-        for image in images {
-            if let Some(manifest) = parsed_manifest(&self.node.view(), &origin.repository, &image)?
-            {
-                self.fetch_blobs(origin, manifest.blobs).await?;
+        roots: Vec<Digest>,
+        absence: Absence,
+    ) -> Result<Vec<Digest>, Error> {
+        let mut pending = Vec::from_iter(roots.into_iter().rev().map(|it| (it, absence)));
+        let (needs_image, mut seen, mut images) =
+            (!pending.is_empty(), BTreeSet::new(), Vec::new());
+        while let Some((digest, absence)) = pending.pop() {
+            if !seen.insert(digest.clone()) {
                 continue;
             }
-            let fetched = origin.manifest(&image.to_string()).await?;
-            let blobs = parse(origin, &fetched)?.blobs;
-            let reference = Reference::Digest(image.clone());
-            self.commit_manifest(origin, &reference, None, fetched)
-                .await?;
-            self.enqueue(Job::Artifacts(origin.repository.clone(), image))
-                .await;
-            self.fetch_blobs(origin, blobs).await?;
+            if seen.len() > MAX_MANIFESTS {
+                return Err(unsupported_format(
+                    origin,
+                    format!("more than {MAX_MANIFESTS} manifests"),
+                ));
+            }
+            let manifest = match self.cache_child(origin, &digest).await {
+                Err(Error::ManifestUnknown) if absence == Absence::IsTolerated => continue,
+                manifest => manifest?,
+            };
+            let children = child_manifests(&manifest);
+            if children.is_empty() {
+                images.push(digest);
+            }
+            pending.extend(children.into_iter().map(|it| (it, Absence::IsTolerated)));
         }
-        Ok(())
+        if needs_image && images.is_empty() {
+            return Err(Error::ManifestUnknown);
+        }
+        Ok(images)
+    }
+
+    async fn cache_child(&self, origin: &Origin, digest: &Digest) -> Result<Manifest, Error> {
+        if let Some(manifest) = parsed_manifest(&self.node.view(), &origin.repository, digest)? {
+            return Ok(manifest);
+        }
+        let fetched = origin.manifest(&digest.to_string()).await?;
+        let (manifest, reference) = (parse(origin, &fetched)?, Reference::Digest(digest.clone()));
+        self.commit_manifest(origin, &reference, None, fetched)
+            .await?;
+        let artifacts = Job::Artifacts(origin.repository.clone(), digest.clone());
+        origin.activity.during(self.enqueue(artifacts)).await;
+        Ok(manifest)
     }
 
     /// Fetches the absent blobs of one manifest and links them in the replicated state.
@@ -101,9 +142,8 @@ impl UpstreamCache {
         }
         if self.node.accepts_blobs_of(name)? {
             self.fetch_blobs(origin, blobs).await?;
-            self.manifests
-                .recommit(name, digest, Ack::OneRegion)
-                .await?;
+            let recommit = self.manifests.recommit(name, digest, Ack::OneRegion);
+            origin.activity.during(Box::pin(recommit)).await?;
         } else {
             self.delegate(origin, &Reference::Digest(digest.clone()))
                 .await?;
@@ -133,7 +173,11 @@ impl UpstreamCache {
                 repository: name.to_string(),
                 reference: reference.to_string(),
             };
-            match peers.ask_for(node, request, DELEGATE_TIMEOUT).await {
+            match origin
+                .activity
+                .during(peers.ask_for(node, request, DELEGATE_TIMEOUT))
+                .await
+            {
                 Ok(response) if response.obstacle.is_empty() => {
                     let applied = self.node.metadata.confirm(Budget::default(), |_| Ok(()));
                     return Ok(applied.await?);
@@ -161,7 +205,12 @@ impl UpstreamCache {
         }
         let digests: Vec<Digest> = blobs.into_iter().map(|blob| blob.digest).collect();
         let linked = self.links.linked_sizes(&origin.repository, &digests);
-        let mut sizes = linked.await?.sizes.into_iter();
+        let mut sizes = origin
+            .activity
+            .during(Box::pin(linked))
+            .await?
+            .sizes
+            .into_iter();
         let mut absent = digests;
         absent.retain(|_| sizes.next().flatten().is_none());
         let fetch = |digest: Digest| async move {

@@ -1,27 +1,31 @@
-//! Consults the upstream during a client's manifest read: revalidates a cached tag that is due, or
-//! fetches a manifest that is not cached.
+//! Consults the upstream during a client's manifest read: checks a cached tag, or fetches a manifest
+//! that is not cached.
 //!
-//! Invariant: a read of cached content never fails because of the upstream, and waits for it only
-//! briefly.
+//! Invariants: a read of cached content never fails because of the upstream, and waits for it only
+//! while it makes progress. A tag whose check did not succeed is served with a warning.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::model::oci::{Reference, RepositoryName, Tag};
+use crate::model::oci::{Reference, Tag};
 use crate::model::units::approximate_duration;
+use crate::model::upstream::DEFAULT_TAG_TTL;
 use crate::registry::error::Error;
+use crate::registry::upstream::activity::POLL_INTERVAL;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, not_recorded};
-use crate::registry::upstream::updates::{Progress, shared_error};
+use crate::registry::upstream::updates::{Outcome, Progress, Update, shared_error, to_outcome};
+use crate::state::Provenance;
 use crate::state::query::StoredManifest;
 use crate::util::budget::Budget;
+use crate::util::locks::Locked;
 
-/// How long a read waits for a tag's revalidation, which then continues in the background.
-const REVALIDATION_WAIT: Duration = Duration::from_millis(700);
-/// How long a read waits for a tag's new image, before the previous one is served.
-const UPDATE_WAIT: Duration = Duration::from_secs(8);
+/// A read of a cached tag stops waiting once its update has made no progress for this long.
+pub(super) const MAX_SILENCE: Duration = Duration::from_millis(2500);
+/// The part of a request's budget that remains for the read itself, after waiting for an update.
+const READ_RESERVE: Duration = Duration::from_secs(2);
 /// A fetched manifest is served unrecorded if recording it takes longer than this.
 const RECORD_WAIT: Duration = Duration::from_secs(5);
 const RECORD_WAIT_WITHOUT_QUORUM: Duration = Duration::from_millis(500);
@@ -32,6 +36,14 @@ pub(crate) enum Lookup {
     Stored(Option<Checked>),
     /// The upstream sent this manifest, and the cluster has not recorded it yet.
     Unrecorded(Origin, StoredManifest),
+    /// The tag has moved to this manifest, whose layers are still being fetched.
+    Moving(StoredManifest),
+}
+
+/// The state of the check of a cached tag.
+pub(super) enum Check {
+    Done(Outcome),
+    Running(Update),
 }
 
 /// The freshness of a cached tag.
@@ -57,50 +69,128 @@ fn is_finished(progress: &Progress) -> bool {
     matches!(progress, Progress::Finished(_))
 }
 
+fn unavailable(reason: String) -> Outcome {
+    Some(Arc::new(Error::Unavailable(reason)))
+}
+
 impl UpstreamCache {
-    /// Returns the time since a tag was revalidated, and whether the upstream has deleted it.
-    fn last_check(&self, name: &RepositoryName, tag: &Tag) -> Result<(Duration, bool), Error> {
-        let record = self.node.view().tag_record(name, tag)?;
+    /// Returns the time since a tag was last confirmed, as far as this node knows, and whether the
+    /// log records that the upstream has deleted it.
+    fn last_check(&self, origin: &Origin, tag: &Tag) -> Result<(Duration, bool), Error> {
+        let record = self.node.view().tag_record(&origin.repository, tag)?;
         let record = record.unwrap_or_default();
         let now_ms = self.node.metadata.wall_ms();
-        let age = now_ms.saturating_sub(record.checked_at_ms);
-        Ok((Duration::from_millis(age), record.gone))
+        let age = Duration::from_millis(now_ms.saturating_sub(record.checked_at_ms));
+        let confirmed_at = self
+            .tag_checks
+            .entry(&origin.key(tag))
+            .locked()
+            .confirmed_at;
+        Ok(match confirmed_at.map(|at| at.elapsed()) {
+            Some(own_age) if own_age < age => (own_age, false),
+            _ => (age, record.gone),
+        })
     }
 
-    /// Revalidates a cached tag if it is due, and returns its freshness.
-    pub async fn check_tag(self: &Arc<Self>, origin: &Origin, tag: &Tag) -> Result<Checked, Error> {
-        let max_age = origin.upstream.tag_ttl(tag);
-        let (mut age, mut is_gone) = self.last_check(&origin.repository, tag)?;
-        let mut warning = None;
-        if age >= max_age {
-            let mut progress = self.start_update(origin, &Reference::Tag(tag.clone()));
-            let has_response = |progress: &Progress| !matches!(progress, Progress::Requested);
-            let mut response =
-                wait_for_progress(&mut progress, REVALIDATION_WAIT, has_response).await;
-            if let Some(Progress::Downloading) = response {
-                response = wait_for_progress(&mut progress, UPDATE_WAIT, is_finished).await;
-            }
-            (age, is_gone) = self.last_check(&origin.repository, tag)?;
-            warning = match response {
-                Some(Progress::Finished(Some(reason))) => Some(reason.to_string()),
-                Some(_) => None,
-                None => {
-                    Some("a newer image is still being fetched, or the upstream is slow".to_owned())
-                }
-            };
+    /// Starts or joins the check of a cached tag, unless a result is still valid.
+    pub(super) fn begin_check(
+        self: &Arc<Self>,
+        origin: &Origin,
+        tag: &Tag,
+    ) -> Result<Check, Error> {
+        let record = self.node.view().tag_record(&origin.repository, tag)?;
+        if record.is_some_and(|it| Provenance::of_tag(&it) == Provenance::Pushed) {
+            return Ok(Check::Done(None));
         }
-        let host = &origin.upstream.settings.host;
-        let age_text = approximate_duration(age.as_secs());
-        Ok(Checked {
-            age,
-            warning: match (warning, is_gone) {
-                (Some(reason), _) => Some(format!(
-                    "serving a cached image that was last checked {age_text} ago: {reason}"
-                )),
-                (None, true) => Some(format!("this tag no longer exists on {host}")),
-                (None, false) => None,
-            },
+        if let Some(exclusion) = to_outcome(&origin.check_allowed()) {
+            return Ok(Check::Done(Some(exclusion)));
+        }
+        let max_age = origin.upstream.tag_ttl(tag);
+        // The default is shorter than the clocks of two regions may differ, so it ignores the log.
+        if origin.upstream.settings.tag_age_ms > 0
+            && let (age, is_gone) = self.last_check(origin, tag)?
+            && age < max_age
+        {
+            return Ok(Check::Done(
+                is_gone.then(|| Arc::new(Error::ManifestUnknown)),
+            ));
+        }
+        if let Some((at, outcome)) = &self.tag_checks.entry(&origin.key(tag)).locked().last
+            && at.elapsed() < max_age.min(DEFAULT_TAG_TTL)
+        {
+            return Ok(Check::Done(outcome.clone()));
+        }
+        Ok(match self.known_outage(origin) {
+            Some(reason) => Check::Done(unavailable(reason)),
+            None => Check::Running(self.start_update(origin, &Reference::Tag(tag.clone()))),
         })
+    }
+
+    /// Checks a cached tag, and waits for its update if it has moved. `may_fetch` is whether the
+    /// caller could pull an image that the cluster cannot record.
+    pub async fn check_tag(
+        self: &Arc<Self>,
+        origin: Origin,
+        tag: &Tag,
+        may_fetch: bool,
+        budget: Budget,
+    ) -> Result<Lookup, Error> {
+        let outcome = match self.begin_check(&origin, tag)? {
+            Check::Done(outcome) => outcome,
+            Check::Running(mut update) => {
+                let (view, name) = (self.node.view(), &origin.repository);
+                // Linearizable reads return only what the log has, and signature checks need it too.
+                let may_lead = !view.reads_are_linearizable(name)?;
+                let may_skip_log = may_lead && may_fetch && view.trust(&name.into())?.is_empty();
+                loop {
+                    let progress = update.progress.borrow_and_update().clone();
+                    let is_silent = update.activity.idle_for() >= MAX_SILENCE;
+                    let reason = match (progress, self.known_outage(&origin)) {
+                        (Progress::Finished(outcome), _) => break outcome,
+                        (Progress::Fetched(new), _) if may_skip_log => {
+                            return Ok(Lookup::Unrecorded(origin, new));
+                        }
+                        (Progress::Fetched(_), _) => not_recorded(&origin).to_string(),
+                        (_, Some(outage)) => outage,
+                        _ if is_silent => format!(
+                            "{} has not responded in time",
+                            origin.upstream.settings.host
+                        ),
+                        (Progress::Streaming(new), _) if may_lead => {
+                            return Ok(Lookup::Moving(new));
+                        }
+                        _ if budget.remaining() <= READ_RESERVE => {
+                            "a newer image is still being fetched".to_owned()
+                        }
+                        _ => match tokio::time::timeout(POLL_INTERVAL, update.progress.changed())
+                            .await
+                        {
+                            Ok(Err(_)) => "the check was canceled".to_owned(),
+                            _ => continue,
+                        },
+                    };
+                    break unavailable(reason);
+                }
+            }
+        };
+        let (age, _) = self.last_check(&origin, tag)?;
+        let warning = outcome.map(|error| match *error {
+            Error::ManifestUnknown => format!(
+                "this tag no longer exists on {}",
+                origin.upstream.settings.host
+            ),
+            _ => format!(
+                "serving a cached image that was last checked {} ago: {error}",
+                approximate_duration(age.as_secs())
+            ),
+        });
+        Ok(Lookup::Stored(Some(Checked { age, warning })))
+    }
+
+    /// Returns whether clients have been given a moved tag of the repository whose layers are still
+    /// being fetched.
+    pub fn is_streaming(&self, origin: &Origin) -> bool {
+        self.updates.is_streaming(&origin.key(""))
     }
 
     /// Fetches a manifest that is not cached, within the budget.
@@ -118,7 +208,7 @@ impl UpstreamCache {
             .trust(&(&origin.repository).into())?
             .is_empty()
             || policy.linearizable.value && matches!(reference, Reference::Tag(_));
-        let mut progress = self.start_update(&origin, reference);
+        let mut progress = self.start_update(&origin, reference).progress;
         let _waiting = self.node.metrics.hold();
         let has_response =
             |progress: &Progress| matches!(progress, Progress::Fetched(_) | Progress::Finished(_));

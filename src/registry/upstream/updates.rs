@@ -9,11 +9,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::registry::error::Error;
+use crate::registry::upstream::activity::Activity;
 use crate::state::query::StoredManifest;
 use crate::util::locks::Locked;
 
 /// How long a result, such as "not found", is reused.
-const RESULT_TTL: Duration = Duration::from_secs(10);
+pub(super) const RESULT_TTL: Duration = Duration::from_secs(10);
 const MAX_RESULTS: usize = 10_000;
 
 /// The progress of one update.
@@ -21,13 +22,51 @@ const MAX_RESULTS: usize = 10_000;
 pub(crate) enum Progress {
     /// The request has been sent.
     Requested,
-    /// The tag has moved, and its new image is being fetched.
-    Downloading,
+    /// The tag has moved to this manifest, which can be pulled by digest while its layers arrive.
+    Streaming(StoredManifest),
     /// The upstream sent a manifest that is not recorded yet. This is the final state if recording
     /// fails.
     Fetched(StoredManifest),
     /// The update has ended, with an error or with its result in the replicated state.
-    Finished(Option<Arc<Error>>),
+    Finished(Outcome),
+}
+
+/// The error of a shared update, or `None` if it has succeeded.
+pub(super) type Outcome = Option<Arc<Error>>;
+
+pub(super) fn to_outcome<T>(result: &Result<T, Error>) -> Outcome {
+    result
+        .as_ref()
+        .err()
+        .map(|error| Arc::new(shared_error(error)))
+}
+
+pub(super) fn into_result(outcome: &Outcome) -> Result<(), Error> {
+    outcome
+        .as_deref()
+        .map_or(Ok(()), |error| Err(shared_error(error)))
+}
+
+/// A running update, as its waiters see it.
+#[derive(Clone)]
+pub(crate) struct Update {
+    pub progress: watch::Receiver<Progress>,
+    pub activity: Activity,
+}
+
+impl Update {
+    /// Waits for the outcome. Returns `None` once the update has made no progress for `max_idle`.
+    pub async fn finished_unless_idle(&mut self, max_idle: Duration) -> Option<Outcome> {
+        loop {
+            if let Progress::Finished(outcome) = &*self.progress.borrow_and_update() {
+                return Some(outcome.clone());
+            }
+            let remaining = max_idle.checked_sub(self.activity.idle_for())?;
+            if let Ok(Err(_)) = tokio::time::timeout(remaining, self.progress.changed()).await {
+                return None;
+            }
+        }
+    }
 }
 
 /// Copies the error of a shared update for one of its waiters.
@@ -40,29 +79,45 @@ pub(super) fn shared_error(error: &Error) -> Error {
 }
 
 /// When an update ended, and its error if it failed.
-type RecentResult = (Instant, Option<Arc<Error>>);
+type RecentResult = (Instant, Outcome);
 
 /// The running updates and the recent results, by key.
 #[derive(Default)]
 pub(crate) struct Updates {
-    running: Mutex<HashMap<String, watch::Receiver<Progress>>>,
+    running: Mutex<HashMap<String, Update>>,
     results: Mutex<HashMap<String, RecentResult>>,
 }
 
 impl Updates {
     /// Joins the running update for `key`, or registers a new one. For a new one it also returns
     /// the sender, and the caller must run the update.
-    pub fn begin(&self, key: &str) -> (watch::Receiver<Progress>, Option<watch::Sender<Progress>>) {
+    pub fn begin(&self, key: &str) -> (Update, Option<watch::Sender<Progress>>) {
         let mut running = self.running.locked();
         // An update whose task has ended will never report a result.
-        if let Some(receiver) = running.get(key)
-            && receiver.has_changed().is_ok()
+        if let Some(update) = running.get(key)
+            && update.progress.has_changed().is_ok()
         {
-            return (receiver.clone(), None);
+            return (update.clone(), None);
         }
-        let (progress, receiver) = watch::channel(Progress::Requested);
-        running.insert(key.to_owned(), receiver.clone());
-        (receiver, Some(progress))
+        let (sender, progress) = watch::channel(Progress::Requested);
+        let activity = Activity::default();
+        let update = Update { progress, activity };
+        running.insert(key.to_owned(), update.clone());
+        (update, Some(sender))
+    }
+
+    pub fn is_running(&self, key: &str) -> bool {
+        let running = self.running.locked();
+        running
+            .get(key)
+            .is_some_and(|it| it.progress.has_changed().is_ok())
+    }
+
+    /// Returns whether an update whose key starts with `prefix` offers an image to clients.
+    pub fn is_streaming(&self, prefix: &str) -> bool {
+        self.running.locked().iter().any(|(key, update)| {
+            key.starts_with(prefix) && matches!(*update.progress.borrow(), Progress::Streaming(_))
+        })
     }
 
     pub fn end(&self, key: &str) {
@@ -71,7 +126,7 @@ impl Updates {
     }
 
     /// Remembers a result for `RESULT_TTL`. `error` is `None` for a success.
-    pub fn remember_result(&self, key: &str, error: Option<Arc<Error>>) {
+    pub fn remember_result(&self, key: &str, error: Outcome) {
         let mut results = self.results.locked();
         if results.len() >= MAX_RESULTS {
             results.retain(|_, (ended_at, _)| ended_at.elapsed() < RESULT_TTL);
@@ -82,7 +137,7 @@ impl Updates {
     }
 
     /// Returns the result for `key` if it is recent: `Some(None)` for a success.
-    pub fn recent_result(&self, key: &str) -> Option<Option<Arc<Error>>> {
+    pub fn recent_result(&self, key: &str) -> Option<Outcome> {
         let results = self.results.locked();
         let (ended_at, error) = results.get(key)?;
         (ended_at.elapsed() < RESULT_TTL).then(|| error.clone())

@@ -85,6 +85,7 @@
 //! & ACCOUNT                    the networks from which the account may be used, as text
 //! ~ PREFIX                     the policy `anonymous-from`, as text. `s PREFIX` exists too
 //! : PREFIX                     RetentionRun, as JSON: the last completed run of the prefix's rule
+//! . UPSTREAM                   the hosts of the approved token servers, as JSON
 //! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```
@@ -144,7 +145,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,.";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -450,6 +451,10 @@ pub(crate) fn running_image(report: &str, id: &str) -> Vec<u8> {
 
 pub(crate) fn running_cache(upstream: &str) -> Vec<u8> {
     with_name(b"|", upstream.as_bytes())
+}
+
+pub(crate) fn token_hosts(upstream: &str) -> Vec<u8> {
+    with_name(b".", upstream.as_bytes())
 }
 
 pub(crate) fn frozen(prefix: &str) -> Vec<u8> {

@@ -74,6 +74,8 @@ pub(crate) enum Extension {
         name: String,
         settings: RunningCache,
     },
+    /// Replaces the approved token servers of the upstream `name`.
+    SetTokenHosts { name: String, hosts: Vec<String> },
     /// Freezes a prefix, or lifts its freeze.
     SetFrozen { prefix: String, is_frozen: bool },
     /// Blocks a digest, or lifts its block.

@@ -23,7 +23,7 @@ use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 const IMPLIED_CLUSTER_VERSION: u32 = 4;
 
 /// The highest command version that this release supports.
-pub const COMMAND_VERSION: u32 = 16;
+pub const COMMAND_VERSION: u32 = 17;
 
 /// The base version, which every release supports.
 const BASE_VERSION: u32 = 1;
@@ -193,6 +193,13 @@ pub(crate) const VERSION_WITH_FREEZES: u32 = 16;
 /// Stores the images that clusters run from any registry, and which upstreams cache them.
 pub(crate) const VERSION_WITH_RUNNING_IMAGES: u32 = 16;
 
+/// Stores the token servers in other domains that may receive an upstream's credentials.
+pub(crate) const VERSION_WITH_TOKEN_HOSTS: u32 = 17;
+/// A freeze also keeps a cached tag from following its upstream.
+pub(crate) const VERSION_WITH_FROZEN_CACHED_TAGS: u32 = 17;
+/// An upstream can pin an image whose name at the upstream starts with the local prefix.
+pub(crate) const VERSION_WITH_PREFIX_LIKE_PINS: u32 = 17;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {
@@ -294,6 +301,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::UpdateRunning { .. }
         | Extension::RecordFetch { .. }
         | Extension::SetRunningCache { .. } => VERSION_WITH_RUNNING_IMAGES,
+        Extension::SetTokenHosts { .. } => VERSION_WITH_TOKEN_HOSTS,
         Extension::SetFrozen { .. } => VERSION_WITH_FREEZES,
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,

@@ -1,9 +1,11 @@
 //! Reads the images that Kubernetes clusters run, and how much of each is stored.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use crate::db::decode::decode_json;
 use crate::model::access::Rights;
+use crate::model::consumer::Consumer;
 use crate::model::oci::{Digest, ImageName, RepositoryName, children_of};
 use crate::model::running::{RunningCache, RunningRecord};
 use crate::model::upstream::{Upstream, owner};
@@ -21,6 +23,11 @@ impl View {
             .unwrap_or_default())
     }
 
+    /// Returns the token servers in other domains that may receive the upstream's credentials.
+    pub(crate) fn token_hosts(&self, upstream: &str) -> io::Result<Vec<String>> {
+        Ok(self.json(&keys::token_hosts(upstream))?.unwrap_or_default())
+    }
+
     pub(crate) fn running_images(&self, report: &str) -> io::Result<Vec<RunningRecord>> {
         self.tree
             .scan(&keys::running_image(report, ""))
@@ -29,6 +36,7 @@ impl View {
     }
 
     /// Returns the manifests that nodes of `platforms` run for `image`, if its top manifest is stored.
+    /// A nested index is replaced by its children once it is stored.
     pub(crate) fn manifests_to_run(
         &self,
         image: &ImageName,
@@ -37,12 +45,21 @@ impl View {
         let Some(digest) = self.resolve_image(image)? else {
             return Ok(None);
         };
-        if self.children_of(&digest)?.is_empty() {
-            return Ok(Some(vec![digest]));
+        let (mut pending, mut seen, mut found) = (vec![digest], BTreeSet::new(), Vec::new());
+        while let Some(digest) = pending.pop() {
+            if !seen.insert(digest.clone()) {
+                continue;
+            }
+            let is_index = !self.children_of(&digest)?.is_empty();
+            let index = is_index.then(|| self.manifest(&image.repository, &digest));
+            match index.transpose()?.flatten() {
+                Some(index) => {
+                    pending.extend(children_of(&index.bytes, platforms).into_iter().rev())
+                }
+                None => found.push(digest),
+            }
         }
-        Ok(self
-            .manifest(&image.repository, &digest)?
-            .map(|index| children_of(&index.bytes, platforms)))
+        Ok(Some(found))
     }
 
     /// Returns whether `image` supports at least one of `platforms`, and is completely stored for
@@ -123,6 +140,37 @@ impl View {
             }
         }
         Ok(found)
+    }
+
+    /// Returns the hosts from which a cluster runs images through this registry, although no upstream
+    /// caches them. Each comes with the name of that cluster.
+    pub(crate) fn missing_upstreams(
+        &self,
+        consumers: &[Consumer],
+    ) -> io::Result<Vec<(String, String)>> {
+        let (upstreams, mut missing) = (self.upstreams()?, Vec::new());
+        for consumer in consumers {
+            let mirrors = consumer.nodes.iter().flat_map(|it| &it.mirrors);
+            let mut hosts = BTreeSet::from_iter(mirrors);
+            hosts.retain(|host| !upstreams.iter().any(|it| it.serves_host(host)));
+            if hosts.is_empty() {
+                continue;
+            }
+            for record in self.running_images(&consumer.name)? {
+                // Without any upstream, a mirror request reads the repository of the same name,
+                // which a migration has filled.
+                let path = record.image.reference.split_once('/').unwrap_or_default().1;
+                let path = path.split([':', '@']).next().and_then(|it| it.parse().ok());
+                let is_migrated = match path.filter(|_| upstreams.is_empty()) {
+                    Some(path) => self.has_repository(&path)?,
+                    None => false,
+                };
+                if !record.is_own && !is_migrated && hosts.remove(&record.host) {
+                    missing.push((record.host, consumer.name.clone()));
+                }
+            }
+        }
+        Ok(missing)
     }
 
     /// Counts the running images that should be cached, but whose fetch has failed or is late.

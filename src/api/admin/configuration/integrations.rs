@@ -18,9 +18,11 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::running::RunningCache;
 use crate::model::scanner::Scanner;
+use crate::model::upstream::check_token_hosts;
 use crate::model::upstream::{Upstream, check_platforms, parse_address};
 use crate::model::webhook::{Format, Webhook};
 use crate::state::machine::extension::Extension;
+use crate::state::machine::version::{VERSION_WITH_PREFIX_LIKE_PINS, VERSION_WITH_TOKEN_HOSTS};
 use crate::state::machine::version::{VERSION_WITH_RUNNING_IMAGES, VERSION_WITH_SCANS_PER_SCANNER};
 use crate::state::{View, keys};
 
@@ -57,7 +59,8 @@ fn check_upstream(
 impl Kind for DeclaredUpstream {
     const SECTION: &'static str = "upstreams";
     const AUDIT_ACTIONS: [&'static str; 3] = ["upstream-set", "upstream-set", "upstream-remove"];
-    type Record = (pb::UpstreamRecord, RunningCache);
+    /// The settings, those for running images, and the approved token hosts.
+    type Record = (pb::UpstreamRecord, RunningCache, Vec<String>);
 
     fn stored(view: &View) -> io::Result<Vec<(String, Self::Record)>> {
         let upstreams = view.upstreams()?.into_iter();
@@ -65,7 +68,11 @@ impl Kind for DeclaredUpstream {
             .map(|it| {
                 Ok((
                     it.name.clone(),
-                    (it.settings, view.running_cache(&it.name)?),
+                    (
+                        it.settings,
+                        view.running_cache(&it.name)?,
+                        view.token_hosts(&it.name)?,
+                    ),
                 ))
             })
             .collect()
@@ -75,7 +82,10 @@ impl Kind for DeclaredUpstream {
         keys::upstream(name)
     }
 
-    fn describe((record, running): &Self::Record, placeholders: &Placeholders) -> DeclaredUpstream {
+    fn describe(
+        (record, running, token_hosts): &Self::Record,
+        placeholders: &Placeholders,
+    ) -> DeclaredUpstream {
         let record = record.clone();
         let is_default_address =
             parse_address(&record.host).is_ok_and(|(address, _)| address == record.address);
@@ -91,6 +101,7 @@ impl Kind for DeclaredUpstream {
             mirrors: record.mirrors,
             user: record.user,
             password: placeholders.reference("PASSWORD", !record.password.is_empty()),
+            token_hosts: token_hosts.clone(),
             allow: record.allow,
             tag_age: format_duration(record.tag_age_ms),
             needs_login: record.needs_login,
@@ -112,7 +123,8 @@ impl Kind for DeclaredUpstream {
         object: &mut Object,
         old: Option<&Self::Record>,
     ) -> Result<(Self::Record, Vec<Step>), Error> {
-        let (old, old_running) = old.cloned().unwrap_or_default();
+        let (old, old_running, old_token_hosts) = old.cloned().unwrap_or_default();
+        check_token_hosts(&self.token_hosts).map_err(|error| invalid("token_hosts", error))?;
         check_platforms(&self.platforms).map_err(|error| invalid("platforms", error))?;
         // The nodes' mirror would otherwise lend the credentials to the author of any Pod.
         let needs_login =
@@ -163,7 +175,7 @@ impl Kind for DeclaredUpstream {
             allow: self.allow.clone(),
             tag_age_ms: parse_duration("tag_age", self.tag_age.as_deref())?,
             needs_login,
-            ca: self.ca.clone(),
+            ca: parse_ca(&self.ca, &old.ca)?,
             allowances: Vec::new(),
             keep_ms: parse_duration("keep", self.keep.as_deref())?,
             most_bytes: parse_size("max_size", self.max_size.as_deref())?,
@@ -173,6 +185,13 @@ impl Kind for DeclaredUpstream {
         };
         let new = Upstream::from_record(object.name, record).map_err(|error| invalid("", error))?;
         check_upstream(object.context, &new, &old)?;
+        if new.pins().any(|pin| {
+            pin.repository
+                .as_str()
+                .starts_with(&format!("{0}/{0}/", new.prefix))
+        }) {
+            require_version(&object.context.view, VERSION_WITH_PREFIX_LIKE_PINS)?;
+        }
         let step = Step::PutUpstream(pb::PutUpstream {
             name: new.name,
             upstream: Some(new.settings.clone()),
@@ -192,7 +211,13 @@ impl Kind for DeclaredUpstream {
                 .into(),
             );
         }
-        Ok(((new.settings, running), steps))
+        let hosts = self.token_hosts.clone();
+        if hosts != old_token_hosts {
+            require_version(&object.context.view, VERSION_WITH_TOKEN_HOSTS)?;
+            let (name, hosts) = (object.name.to_owned(), hosts.clone());
+            steps.push(Extension::SetTokenHosts { name, hosts }.into());
+        }
+        Ok(((new.settings, running, hosts), steps))
     }
 
     fn remove(_: &Context, name: String, _: &Self::Record) -> io::Result<Vec<Step>> {

@@ -8,7 +8,7 @@ use axum::extract::Path;
 use crate::api::admin::call::{Api, ApiError, Caller, PathParam, find_confirmed, invalid_image};
 use crate::model::access::Pattern;
 use crate::model::oci::{Digest, RepositoryName};
-use crate::model::upstream::owner;
+use crate::model::upstream::{RemoteName, canonical_name, owner};
 use crate::state::View;
 use crate::transfer::reference::{DEFAULT_HOST, ImagePath, split_host};
 
@@ -39,12 +39,14 @@ fn find_repository(
     let cache = upstreams
         .iter()
         .find(|it| it.serves_host(host.unwrap_or(DEFAULT_HOST)));
-    let cached = cache
-        .or(owner(&upstreams, &path))
-        .and_then(|it| it.local_name(&path));
+    let cached = cache.and_then(|it| it.cache_of(&RemoteName::from_reference(&path)));
+    // With the host of an upstream, the path is that upstream's name. Otherwise it is a local name,
+    // or without any host, a name on Docker Hub.
+    let local = Some(canonical_name(&upstreams, &path))
+        .filter(|_| (host.is_none() || cache.is_none()) && owner(&upstreams, &path).is_some());
     // The literal name takes precedence over the name in a cache. The permission is checked first,
     // so that the result does not reveal which other repositories exist.
-    for name in literal.iter().chain(&cached) {
+    for name in literal.iter().chain(&local).chain(&cached) {
         if caller.is_admin_of(&Pattern::Only(name.clone()))
             && (view.has_repository(name)? || !view.binned_page_of(name, None, 1)?.is_empty())
         {
@@ -52,6 +54,7 @@ fn find_repository(
         }
     }
     Ok(cached
+        .or(local)
         .filter(|name| host.is_some() && caller.is_admin_of(&Pattern::Only(name.clone())))
         .unwrap_or(path))
 }

@@ -9,7 +9,7 @@ use std::io;
 
 use crate::api::types::{Coverage, CoverageGap};
 use crate::model::consumer::{Consumer, Reach};
-use crate::model::oci::{Digest, ImageName};
+use crate::model::oci::{Digest, ImageName, Manifest};
 use crate::model::running::RunningRecord;
 use crate::model::upstream::{Upstream, owner, parse_address};
 use crate::state::View;
@@ -144,6 +144,11 @@ impl Assessor {
             }
         }
         for manifest in view.manifests_to_run(name, platforms)?.unwrap_or_default() {
+            if self.lacks_foreign_layer(name, &manifest)? {
+                return Ok(Some(
+                    "it has a foreign layer, which the nodes download from another host".to_owned(),
+                ));
+            }
             for blob in view.blobs_for_pull(&name.repository, &manifest)? {
                 let holders = view.blob(&blob)?.map(|it| it.holders).unwrap_or_default();
                 let stores = |node: &&NodeInfo| {
@@ -161,6 +166,18 @@ impl Assessor {
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether a manifest has a layer with its own URLs that this registry does not store.
+    fn lacks_foreign_layer(&self, name: &ImageName, manifest: &Digest) -> io::Result<bool> {
+        let stored = self.view.manifest(&name.repository, manifest)?;
+        let parsed = stored.and_then(|it| Manifest::parse(Some(&it.media_type), &it.bytes).ok());
+        for layer in parsed.iter().flat_map(|it| &it.layers) {
+            if layer.is_foreign() && !self.view.is_blob_linked(&name.repository, &layer.digest)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns why the consumer's nodes could not pull the image from Roadstead after the loss.

@@ -14,7 +14,7 @@ use crate::model::access::Rights;
 use crate::model::consumer::MAX_ADDRESSES;
 use crate::model::oci::ImageName;
 use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
-use crate::model::upstream::{Upstream, owner};
+use crate::model::upstream::{RemoteName, Upstream, canonical_name};
 use crate::state::machine::extension::Extension;
 use crate::transfer::reference::parse_runtime_reference;
 
@@ -56,9 +56,9 @@ fn locate(
         .filter_map(|url| url.split_once("://"))
         .any(|(_, own)| own.eq_ignore_ascii_case(host));
     let by_host = upstreams.iter().find(|it| it.serves_host(host));
-    let repository = match by_host.or(owner(upstreams, &repository).filter(|_| is_own)) {
-        Some(upstream) => upstream.local_name(&repository),
-        None => is_own.then_some(repository),
+    let repository = match by_host {
+        Some(upstream) => upstream.cache_of(&RemoteName::from_reference(&repository)),
+        None => is_own.then(|| canonical_name(upstreams, &repository)),
     };
     Some(RunningRecord {
         local: repository.map_or(String::new(), |repository| {

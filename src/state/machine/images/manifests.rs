@@ -24,7 +24,7 @@ use crate::state::machine::images::provenance::Provenance;
 use crate::state::machine::images::tags::{immutable_tag_refusal, is_precondition_met};
 use crate::state::machine::images::usage::NewContent;
 use crate::state::machine::refusal::{self, Refusal, invalid};
-use crate::state::machine::version::VERSION_WITH_PROVENANCE;
+use crate::state::machine::version::{VERSION_WITH_FROZEN_CACHED_TAGS, VERSION_WITH_PROVENANCE};
 
 /// The maximum size of a manifest.
 const MAX_MANIFEST_BYTES: usize = 4 << 20;
@@ -162,6 +162,12 @@ impl Apply<'_> {
                 && current.as_ref().map(Provenance::of_tag) == Some(Provenance::Pushed)
             {
                 return Err(refusal::tag_was_pushed(tag).into());
+            }
+            if put.fetched
+                && current.as_ref().is_some_and(|it| it.digest != put.digest)
+                && self.supports(VERSION_WITH_FROZEN_CACHED_TAGS)?
+            {
+                self.check_not_frozen(push.repository.as_str())?;
             }
             if let Some(refusal) = tag_permission_refusal(put, tag, current.as_ref()) {
                 return Err(refusal.into());

@@ -52,9 +52,22 @@ impl Apply<'_> {
             return Err(refusal::unknown_upstream(&remove.name).into());
         }
         self.tx.delete(key);
-        if self.tx.has(&keys::running_cache(&remove.name))? {
-            self.tx.delete(keys::running_cache(&remove.name));
+        for key in [
+            keys::running_cache(&remove.name),
+            keys::token_hosts(&remove.name),
+        ] {
+            if self.tx.has(&key)? {
+                self.tx.delete(key);
+            }
         }
+        Ok(DONE)
+    }
+
+    pub(crate) fn set_token_hosts(&mut self, name: &str, hosts: &[String]) -> Decision {
+        if !self.tx.has(&keys::upstream(name))? {
+            return Err(refusal::unknown_upstream(name).into());
+        }
+        self.tx.put_json(keys::token_hosts(name), &hosts)?;
         Ok(DONE)
     }
 

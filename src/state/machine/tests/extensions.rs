@@ -302,3 +302,62 @@ fn a_freeze_admits_only_cache_fills_and_test_images() {
     }
     replica.record_on_request();
 }
+
+#[test]
+fn a_freeze_keeps_a_cached_tag_from_version_17() {
+    for (version, is_moved) in [(16, true), (17, false)] {
+        let mut replica = Replica::with_version(version);
+        let fetch = |m: u8, tag: &str| {
+            put(pb::PutManifest {
+                fetched: true,
+                ..push("a", m, &[tag], &[1])
+            })
+        };
+        replica.propose_ok(fetch(100, "v1"));
+        replica.propose_ok(
+            Extension::SetFrozen {
+                prefix: "a".into(),
+                is_frozen: true,
+            }
+            .into(),
+        );
+        replica.propose_ok(fetch(100, "v1"));
+        replica.propose_ok(fetch(101, "new"));
+        assert_eq!(
+            is_done(&replica.propose(1, fetch(101, "v1"))),
+            is_moved,
+            "{version}"
+        );
+        if version == 17 {
+            replica.record_on_request();
+        }
+    }
+}
+
+#[test]
+fn token_hosts_end_with_their_upstream() {
+    let (mut replica, name) = (Replica::new(), || "hub".to_owned());
+    let approve = || {
+        Body::from(Extension::SetTokenHosts {
+            name: name(),
+            hosts: vec!["auth.example".into()],
+        })
+    };
+    assert_eq!(of_command(&approve()), 17);
+    assert!(!is_done(&replica.propose(1, approve())));
+    let upstream = pb::UpstreamRecord {
+        prefix: name(),
+        address: "https://a.example".into(),
+        host: "a.example".into(),
+        ..Default::default()
+    };
+    replica.propose_ok(Body::PutUpstream(pb::PutUpstream {
+        name: name(),
+        upstream: Some(upstream),
+    }));
+    replica.propose_ok(approve());
+    assert_eq!(replica.view().token_hosts("hub").unwrap(), ["auth.example"]);
+    replica.propose_ok(Body::RemoveUpstream(pb::RemoveUpstream { name: name() }));
+    assert!(replica.view().token_hosts("hub").unwrap().is_empty());
+    replica.record_on_request();
+}
