@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::harness::admin::{set_visibility, token};
 use crate::harness::buildkit::BuildKit;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
-use crate::harness::commands::{command, expect_success, output_text, roadstead};
+use crate::harness::commands::{command, expect_success, output_text, roadstead, run_line};
 use crate::harness::containerd::Containerd;
 use crate::harness::daemons::{Docker, UNREACHABLE_PROXY};
 use crate::harness::layouts::Layout;
@@ -347,4 +347,80 @@ async fn podman_containerd_and_docker_use_every_url_format_with_accounts() {
             .any(|line| line.contains("127.0.0.1") && line.contains("INC-1")),
         "{text}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn containerd_gets_the_image_that_it_names_and_follows_a_moved_tag() {
+    let (origin, cluster) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let (dir, host) = (cluster.dir(), "registry.acme.example");
+    let run = |line: String| run_line(&cluster, &line, true);
+    run(format!(
+        "upstream add acme {host} --address {}",
+        origin.servers()
+    ));
+    let certs = dir.join("certs.d");
+    let file = certs.join(host).join("hosts.toml");
+    let installed = |options: &str| {
+        run(format!(
+            "credential-provider install --hosts-dir {} --host {host}{options}",
+            certs.display()
+        ));
+        std::fs::read_to_string(&file).unwrap()
+    };
+    let printed = |options: &[&str]| {
+        let output = roadstead(
+            &cluster,
+            &[&["upstream", "client", "containerd", "acme"], options].concat(),
+        );
+        // Only Roadstead may serve the pull.
+        String::from_utf8(output.stdout)
+            .unwrap()
+            .replace(&origin.servers(), UNREACHABLE_PROXY)
+    };
+    let generated = [
+        installed(""),
+        installed(&format!(" --enforce {host}")),
+        printed(&[]),
+        printed(&["--enforce"]),
+    ];
+    let server = cluster.servers();
+    let released = [
+        format!("[host.\"{server}\"]\ncapabilities = [\"pull\", \"resolve\"]\n"),
+        format!(
+            "[host.\"{server}/v2/acme\"]\ncapabilities = [\"pull\", \"resolve\"]\noverride_path = true\n"
+        ),
+    ];
+    let containerd = Containerd::start().await.with_mirrors(&certs);
+    let push = |name: &'static str, size: usize| {
+        let image = Layout::new(dir, &format!("image-{size}"), &["amd64"], &[size]);
+        Skopeo
+            .push(&image, &format!("{}/{name}", origin.registry(0)))
+            .unwrap();
+        (name, image)
+    };
+    let pull_all = |configs: &[String], images: &[(&str, Layout)]| {
+        for config in configs {
+            std::fs::write(&file, config).unwrap();
+            for (name, image) in images {
+                assert_eq!(
+                    containerd.pull(&format!("{host}/{name}"), image),
+                    Ok(()),
+                    "{name}: {config}"
+                );
+            }
+        }
+    };
+    let mut twins = [push("web:1.4.0", 1001), push("acme/web:1.4.0", 1002)];
+    let single = [push("api:1", 1003), push("acme/db:1", 1004)];
+    pull_all(&generated, &twins);
+    pull_all(&released, &single);
+
+    twins[1] = push("acme/web:1.4.0", 1005);
+    // The result of the last check lasts at most this long.
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    pull_all(&generated[..1], &twins);
+
+    drop(origin);
+    pull_all(&generated[1..3], &twins);
+    pull_all(&released, &single);
 }

@@ -4,11 +4,12 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::response::Response;
+use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::{FutureExt, StreamExt};
 use http::{HeaderMap, Method, StatusCode, header};
 use tokio::net::TcpListener;
@@ -46,7 +47,24 @@ pub enum Behavior {
     NoBlobs,
 }
 
+/// A deviation in the response to one request.
+#[derive(Clone, Copy)]
+pub enum Fault {
+    Status(u16),
+    /// A status, and the seconds in its `Retry-After` header.
+    RetryAfter(u16, u64),
+    Delay(Duration),
+    RedirectTo(&'static str),
+    WithoutHeader(&'static str),
+    /// Spreads the body evenly over this time.
+    Trickle(Duration),
+}
+
+/// Selects the fault for a method and a path.
+type Faults = Box<dyn Fn(&Method, &str) -> Option<Fault> + Send>;
+
 struct Inner {
+    faults: Mutex<Faults>,
     target: String,
     address: SocketAddr,
     client: reqwest::Client,
@@ -56,8 +74,8 @@ struct Inner {
     redirects: AtomicBool,
     /// The method and path of each request so far.
     requests: Mutex<Vec<String>>,
-    /// For each hanging request in order of arrival, a handle that lives until its client gives up.
-    hanging: Mutex<Vec<Weak<()>>>,
+    /// For each hanging request in order of arrival, its path, which lives until its client gives up.
+    hanging: Mutex<Vec<Weak<String>>>,
     /// The requests that sent credentials to the redirect target, which must never get them.
     leaked: Mutex<Vec<String>>,
 }
@@ -70,6 +88,41 @@ pub struct MockUpstream {
 fn plain(status: StatusCode, text: &'static str) -> Response {
     let builder = Response::builder().status(status);
     builder.body(text.into()).expect("a valid response")
+}
+
+impl Fault {
+    async fn apply(self, response: impl Future<Output = Response>) -> Response {
+        let status = |code: u16| StatusCode::from_u16(code).expect("a status");
+        match self {
+            Fault::Status(code) => status(code).into_response(),
+            Fault::RetryAfter(code, seconds) => {
+                (status(code), [(header::RETRY_AFTER, seconds)]).into_response()
+            }
+            Fault::RedirectTo(url) => Redirect::temporary(url).into_response(),
+            Fault::Delay(delay) => {
+                tokio::time::sleep(delay).await;
+                response.await
+            }
+            Fault::WithoutHeader(name) => {
+                let mut response = response.await;
+                response.headers_mut().remove(name);
+                response
+            }
+            Fault::Trickle(duration) => {
+                let (head, body) = response.await.into_parts();
+                let bytes = axum::body::to_bytes(body, usize::MAX)
+                    .await
+                    .expect("a body");
+                let chunks =
+                    Vec::from_iter(bytes.chunks(bytes.len() / 100 + 1).map(<[u8]>::to_vec));
+                let chunks = futures_util::stream::iter(chunks).then(move |chunk| async move {
+                    tokio::time::sleep(duration / 100).await;
+                    Ok::<_, std::io::Error>(chunk)
+                });
+                Response::from_parts(head, Body::from_stream(chunks))
+            }
+        }
+    }
 }
 
 impl Inner {
@@ -105,7 +158,7 @@ impl Inner {
         let behavior = *self.behavior.borrow();
         match behavior {
             Behavior::Hang => {
-                let request = Arc::new(());
+                let request = Arc::new(path.to_owned());
                 let handle = Arc::downgrade(&request);
                 self.hanging.lock().expect("no panic").push(handle);
                 std::future::pending::<()>().await;
@@ -153,8 +206,12 @@ impl Inner {
                 .body(Body::empty())
                 .expect("a valid response");
         }
-        self.forward(parts.method, path, parts.headers, behavior, is_blob)
-            .await
+        let fault = self.faults.lock().expect("no panic")(&parts.method, parts.uri.path());
+        let response = self.forward(parts.method, path, parts.headers, behavior, is_blob);
+        match fault {
+            Some(fault) => fault.apply(response).await,
+            None => response.await,
+        }
     }
 
     async fn forward(
@@ -218,7 +275,7 @@ impl Inner {
                     .map(bytes::Bytes::copy_from_slice)
                     .collect();
                 Body::from_stream(futures_util::stream::iter(chunks).then(|chunk| async {
-                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                    tokio::time::sleep(Duration::from_millis(50)).await;
                     Ok::<_, std::io::Error>(chunk)
                 }))
             }
@@ -239,6 +296,7 @@ impl MockUpstream {
         let listener = listener.expect("bind");
         let client = reqwest::Client::builder().no_proxy().build();
         let inner = Arc::new(Inner {
+            faults: Mutex::new(Box::new(|_, _| None)),
             target: target.to_owned(),
             address: listener.local_addr().expect("its address"),
             client: client.expect("a client"),
@@ -268,6 +326,21 @@ impl MockUpstream {
 
     pub fn set_behavior(&self, behavior: Behavior) {
         self.inner.behavior.send_replace(behavior);
+    }
+
+    /// Applies the fault that `select` returns for the method and path of each authorized request.
+    pub fn set_faults(&self, select: impl Fn(&Method, &str) -> Option<Fault> + Send + 'static) {
+        *self.inner.faults.lock().expect("no panic") = Box::new(select);
+    }
+
+    /// Counts the requests that still hang, and whose path contains `pattern`.
+    pub fn count_hanging(&self, pattern: &str) -> usize {
+        let hanging = self.inner.hanging.lock().expect("no panic");
+        hanging
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|path| path.contains(pattern))
+            .count()
     }
 
     pub fn require_tokens(&self) {

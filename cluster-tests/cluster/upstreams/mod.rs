@@ -2,7 +2,10 @@
 
 pub mod admission;
 mod completion;
+mod differential;
+mod roles;
 mod running;
+mod tag_checks;
 
 use std::io::Write;
 use std::process::Stdio;
@@ -59,6 +62,12 @@ pub async fn push_to_origin(origin: &Cluster, repository: &str, tag: &str, image
 pub async fn pull(client: &Client, repository: &str, tag: &str, image: &Image) {
     let pulled = client.pull(repository, tag, image).await;
     pulled.unwrap_or_else(|error| panic!("{repository}:{tag}: {error}"));
+}
+
+/// Waits for as long as the result of a tag's check may be reused. This is the promised bound, so
+/// waiting for a condition instead would not test it.
+async fn wait_for_check_to_expire() {
+    tokio::time::sleep(Duration::from_secs(2)).await;
 }
 
 /// Waits until every region has `blobs` blobs of the image.

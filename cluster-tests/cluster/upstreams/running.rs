@@ -6,13 +6,13 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok, put_policy, token};
-use crate::harness::client::Image;
+use crate::harness::client::{Image, sha256};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{command, output_text};
+use crate::harness::commands::{command, output_text, run_line};
 use crate::harness::images::run;
 use crate::harness::mock_upstream::{Behavior, MockUpstream};
 use crate::harness::wait::eventually;
-use crate::upstreams::push_to_origin;
+use crate::upstreams::{add, push_to_origin};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -149,7 +149,13 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
     .await;
     cli(&root, "upstream remove up");
     shows("in-use list", "0 of 6").await;
+    shows(
+        "status",
+        &format!("prod pulls images of {host} through this registry"),
+    )
+    .await;
     cli(&root, "in-use remove prod --yes");
+    assert!(!cli(&root, "status").contains("no upstream"));
     expect_ok(
         call(
             &admin,
@@ -163,4 +169,70 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
         admin.json("/api/v1/in-use").await.unwrap()["reports"][0]["coverage"],
         Value::Null
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_index_without_platforms_is_covered_and_a_foreign_layer_is_a_gap() {
+    let origin = Cluster::start(1).await;
+    let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
+    let cluster = Cluster::start_with(2, &[("ROADSTEAD_TEST__PINS_EVERY", "300")]).await;
+    add(&cluster, "up", &upstream, &["--cache-running"]);
+    let edited = |image: &Image, edit: &dyn Fn(&mut Value)| {
+        let mut manifest = serde_json::from_slice(&image.manifest).unwrap();
+        edit(&mut manifest);
+        let manifest = bytes::Bytes::from(manifest.to_string());
+        Image {
+            digest: sha256(&manifest),
+            manifest,
+            blobs: image.blobs.clone(),
+        }
+    };
+    let wrap = |image: &Image| {
+        edited(&Image::index(&[("amd64", image)]), &|it| {
+            drop(
+                it["manifests"][0]
+                    .as_object_mut()
+                    .unwrap()
+                    .remove("platform"),
+            )
+        })
+    };
+    let plain = Image::small("plain");
+    let foreign = edited(&Image::small("foreign"), &|it| {
+        let layer = json!({"mediaType": "application/vnd.oci.image.layer.nondistributable.v1.tar", "digest": sha256(b"x").to_string(), "size": 1, "urls": ["http://127.0.0.1:1/x"]});
+        it["layers"].as_array_mut().unwrap().push(layer);
+    });
+    for (tag, image) in [
+        ("plain", &plain),
+        ("inner", &wrap(&plain)),
+        ("nested", &wrap(&wrap(&plain))),
+        ("foreign", &foreign),
+    ] {
+        push_to_origin(&origin, "app", tag, image).await;
+    }
+    let host = upstream.host();
+    let containers = ["nested", "foreign"]
+        .map(|tag| json!({"name": tag, "image": format!("{host}/app:{tag}"), "imageID": "id"}));
+    let listing = json!({"items": [
+        {"kind": "Pod", "spec": {"nodeName": "n", "containers": containers}, "status": {"containerStatuses": containers}},
+        {"kind": "Node", "metadata": {"name": "n"}, "status": {"nodeInfo": {"operatingSystem": "linux", "architecture": "amd64"}}},
+    ]});
+    let file = cluster.dir().join("pods");
+    std::fs::write(&file, listing.to_string()).unwrap();
+    let report = format!(
+        "in-use report prod -f {} --node-failover true --mirror {host}",
+        file.display()
+    );
+    eventually("one image is covered", TIMEOUT, || async {
+        run_line(&cluster, &report, true);
+        let list = run_line(&cluster, "in-use list", true);
+        (list.contains("1 of 2") && list.contains("foreign layer")).then_some(())
+    })
+    .await;
+    drop(upstream);
+    cluster
+        .client(1)
+        .pull("up/app", &plain.digest.to_string(), &plain)
+        .await
+        .unwrap();
 }

@@ -1,0 +1,97 @@
+//! Tests which callers can make the cache send a request with the upstream's credentials.
+
+use reqwest::Method;
+use serde_json::json;
+
+use crate::harness::admin::{call, expect_ok, put_policy, put_user};
+use crate::harness::client::Image;
+use crate::harness::cluster::Cluster;
+use crate::harness::mock_upstream::{MockUpstream, PASSWORD, USER};
+use crate::upstreams::{pull, push_to_origin, wait_for_check_to_expire};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_pull_grant_fetches_and_every_puller_updates() {
+    let (origin, cluster) = tokio::join!(Cluster::start(1), Cluster::start_with_accounts(1, &[]));
+    let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
+    upstream.require_tokens();
+    let admin = cluster.client(0);
+    let settings = json!({"registry": upstream.url(), "user": USER, "password": PASSWORD, "cache_running": true});
+    expect_ok(call(&admin, Method::PUT, "/api/v1/upstreams/up", &settings).await);
+    put_policy(&admin, "up/open", json!({"anonymous-from": "127.0.0.0/8"})).await;
+    let password = "a-long-enough-password";
+    put_user(&admin, "ungranted", password, &[]).await;
+    put_user(&admin, "elsewhere", password, &["other/*:pull"]).await;
+    put_user(&admin, "granted", password, &["up/*:pull"]).await;
+
+    // A network rule admits everyone to `open`, and nobody to `closed`.
+    let roles = [
+        ("anonymous", "open", true, false),
+        ("ungranted", "open", true, false),
+        ("elsewhere", "open", true, false),
+        ("granted", "open", true, true),
+        ("anonymous", "closed", false, false),
+        ("ungranted", "closed", false, false),
+        ("granted", "closed", true, true),
+    ];
+    let index = |salt: &str| {
+        let platform = Image::small(salt);
+        (Image::index(&[("amd64", &platform)]), platform)
+    };
+    let push_index = async |repository: &str, (index, platform): &(Image, Image)| {
+        push_to_origin(&origin, repository, &platform.digest.to_string(), platform).await;
+        push_to_origin(&origin, repository, "cached", index).await;
+    };
+    for (role, prefix, _, _) in roles {
+        let (repository, old) = (format!("{prefix}/{role}"), index("old"));
+        push_index(&repository, &old).await;
+        pull(&admin, &format!("up/{repository}"), "cached", &old.0).await;
+        pull(
+            &admin,
+            &format!("up/{repository}"),
+            &old.1.digest.to_string(),
+            &old.1,
+        )
+        .await;
+        push_index(&repository, &index(&repository)).await;
+    }
+    wait_for_check_to_expire().await;
+
+    for (role, prefix, may_update, may_fetch) in roles {
+        let client = match role {
+            "anonymous" => admin.anonymous(),
+            name => admin.logged_in(name, password),
+        };
+        let (repository, secret) = (
+            format!("{prefix}/{role}"),
+            Image::small(&format!("secret {prefix} {role}")),
+        );
+        push_to_origin(&origin, &repository, "secret", &secret).await;
+        for resource in [
+            format!("blobs/{}", secret.blobs[0].0),
+            format!("referrers/{}", secret.digest),
+            format!("manifests/{}", secret.digest),
+            "manifests/secret".to_owned(),
+            "tags/list".to_owned(),
+        ] {
+            let mirror = format!("/v2/up/{repository}/{resource}?ns={}", upstream.host());
+            for path in [format!("/v2/up/{repository}/{resource}"), mirror] {
+                client.get(&path).await.unwrap();
+            }
+            let has_reached = upstream.count_requests(&format!("{repository}/{resource}")) > 0;
+            assert_eq!(has_reached, may_fetch, "{role}: {repository}/{resource}");
+        }
+        let (local, (new, platform)) = (format!("up/{repository}"), index(&repository));
+        let updated = client.pull(&local, "cached", &new).await;
+        assert_eq!(
+            updated.is_ok(),
+            may_update,
+            "{role}: {repository}: {updated:?}"
+        );
+        let has_checked =
+            upstream.count_requests(&format!("HEAD /v2/{repository}/manifests/cached")) > 0;
+        assert_eq!(has_checked, may_update, "{role}: {repository}");
+        if may_update {
+            pull(&client, &local, &platform.digest.to_string(), &platform).await;
+        }
+    }
+}
