@@ -78,7 +78,9 @@ impl Prometheus {
 
     /// Starts a Prometheus that scrapes only these `regions`.
     fn scraping(cluster: &Cluster, regions: Range<usize>, scale: &str) -> Prometheus {
-        let dir: PathBuf = cluster.dir().join(format!("prometheus-{}", regions.len()));
+        let dir: PathBuf = cluster
+            .dir()
+            .join(format!("prometheus-{}-{scale}", regions.len()));
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join("rules.yaml"), accelerated(&rule_file(), scale)).unwrap();
         let target = |i| {

@@ -15,8 +15,10 @@ use crate::harness::wait::eventually;
 async fn people_strangers_a_freeze_and_a_regional_restart_do_not_page() {
     let mut cluster = Cluster::start_with_accounts(3, &[FAST_STATUS]).await;
     let all = Prometheus::start(&cluster, "");
-    // A minute takes ten seconds here, so that the restart cannot outlast the warning.
+    // A minute takes ten seconds for these two, so that the restart cannot outlast the warning, and
+    // the start of a node on a busy machine does not count as minutes without pushes.
     let regional = Prometheus::scraping(&cluster, 2..3, "0");
+    let slow = Prometheus::start(&cluster, "0");
     let admin = cluster.client(0);
     put_user(&admin, "ann", "her first password", &["team:pull"]).await;
     let (ann, secret) = (
@@ -51,20 +53,19 @@ async fn people_strangers_a_freeze_and_a_regional_restart_do_not_page() {
     );
     assert!(status["pushes"] == "no" && status["healthy"] == true && status["writable"] == true);
     assert_eq!(cluster.metric(0, "roadstead_writable").await, 1.0);
+    let assert_quiet = async |prometheus: Prometheus| {
+        assert_eq!(prometheus.fired("critical").await, BTreeSet::new());
+        let warnings = prometheus.fired("warning").await;
+        assert!(!warnings.contains("RoadsteadCredentialsRejected"));
+    };
+    assert_quiet(all).await;
 
     cluster.stop(2);
     regional.wait_until_firing(&["RoadsteadDown"]).await;
     cluster.run(2);
     cluster.wait_healthy(Duration::from_secs(60)).await;
-    for prometheus in [all, regional] {
-        assert_eq!(prometheus.fired("critical").await, BTreeSet::new());
-        assert!(
-            !prometheus
-                .fired("warning")
-                .await
-                .contains("RoadsteadCredentialsRejected")
-        );
-    }
+    assert_quiet(regional).await;
+    assert_quiet(slow).await;
 }
 
 /// `fetch` fails one background fetch, `rule` fails only the requests of a replication rule, and
