@@ -229,10 +229,19 @@ impl GarbageCollector {
     }
 
     /// Gathers the facts about a file, and the repository with its longest-lived local link.
-    fn gather_facts(&self, digest: &Digest) -> io::Result<(FileFacts, Option<RepositoryName>)> {
+    /// Without `has_periods`, omits the links that an early deletion may end.
+    fn gather_facts(
+        &self,
+        digest: &Digest,
+        has_periods: bool,
+    ) -> io::Result<(FileFacts, Option<RepositoryName>)> {
         let view = self.node.view();
         let now_ms = view.log_time_ms()?;
-        let link = self.links.longest_lived(digest)?;
+        // A push that has lost a layer is refused and repeated, except under `sparse=allow`. The link
+        // of such a repository therefore always has its full period.
+        let is_counted =
+            |name: &RepositoryName| Ok(has_periods || view.policy(&name.into())?.sparse.value);
+        let link = self.links.longest_lived(digest, is_counted)?;
         let references = view.blob_references(digest)?;
         let is_linked_by_manifest = !view.repositories_with(digest, 1)?.is_empty();
         let pin = self.node.blobs.pins().pinned_until_ms(digest);
@@ -256,17 +265,17 @@ impl GarbageCollector {
         let mut attempts = 0;
         loop {
             let index = self.node.view().applied_index()?;
-            let (facts, repository) = self.gather_facts(digest)?;
             let has_periods = match periods {
                 Periods::Always => true,
                 // A blob's record outlasts its last reference by the grace period.
                 Periods::IfOnceReferenced => self.node.view().blob_size(digest)?.is_some(),
                 Periods::Never => false,
             };
+            let (facts, repository) = self.gather_facts(digest, has_periods)?;
             let mut keep = reason_to_keep(&if has_periods {
                 facts
             } else {
-                facts.without_periods()
+                facts.without_grace()
             });
             if keep.is_none() && self.node.view().applied_index()? != index {
                 attempts += 1;

@@ -56,7 +56,8 @@ pub struct FileFacts {
     pub linked_until_ms: u64,
 }
 
-/// The files to which the grace and link periods apply. All other reasons always apply.
+/// The files to which the grace and link periods apply. All other reasons always apply, and so do the
+/// links of repositories with `sparse=allow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Periods {
     Always,
@@ -67,13 +68,12 @@ pub(crate) enum Periods {
 }
 
 impl FileFacts {
-    /// Returns the facts as they are once the grace and link periods have ended.
-    pub(crate) fn without_periods(self) -> FileFacts {
+    /// Returns the facts as they are once the grace period has ended.
+    pub(crate) fn without_grace(self) -> FileFacts {
         FileFacts {
             grace_ms: 0,
             zero_since_ms: 0,
             stored_ms: Some(0),
-            linked_until_ms: 0,
             ..self
         }
     }

@@ -331,11 +331,18 @@ impl Links {
         Ok(false)
     }
 
-    /// Returns the expiry time and repository of the blob's longest-lived local link.
-    pub fn longest_lived(&self, digest: &Digest) -> io::Result<Option<(u64, RepositoryName)>> {
+    /// Returns the expiry time and repository of the blob's longest-lived local link, among the
+    /// repositories that `is_counted` selects.
+    pub fn longest_lived(
+        &self,
+        digest: &Digest,
+        is_counted: impl Fn(&RepositoryName) -> io::Result<bool>,
+    ) -> io::Result<Option<(u64, RepositoryName)>> {
         let mut longest = None;
         for repository in self.locally_linked_to(digest, usize::MAX)? {
-            if let Some(link) = self.live_link(&repository, digest)? {
+            if is_counted(&repository)?
+                && let Some(link) = self.live_link(&repository, digest)?
+            {
                 let until_ms = self.expires_at_ms(&link)?;
                 if longest
                     .as_ref()

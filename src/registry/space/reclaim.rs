@@ -197,7 +197,7 @@ impl Reclaimer {
     /// A blob is kept if it has a local link to a repository that `spare` selects. For the other
     /// blobs, the garbage collector waives only the grace and link periods. It still keeps a blob
     /// that has a valid receipt or is in use, so no acknowledged push loses a blob (G4). A push
-    /// whose blob is deleted fails, and its retry uploads the blob again (I12).
+    /// under `sparse=allow` keeps its blobs. Any other whose blob is deleted fails, and its retry uploads the blob again (I12).
     async fn delete_unfinished(
         &self,
         prefix: &str,

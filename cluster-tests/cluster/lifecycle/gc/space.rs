@@ -163,3 +163,33 @@ async fn failed_pushes_are_limited_and_give_way_to_an_image_that_fits() {
     let is_stored = |n| blobs(&cluster, 0).contains(sha256(&random_bytes(n, 6 << 20)).hex());
     assert_eq!((0..3).filter(|n| is_stored(*n)).count(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_early_reclaim_keeps_the_layers_of_a_sparse_push_or_its_manifest_is_refused() {
+    let cluster = start(1, &FAST_GC_ENV[1..]).await;
+    set(&cluster, 0, &["set", "sparse", "sparse=allow"]);
+    let client = cluster.client(0);
+    let [sparse, strict] = ["sparse", "strict"].map(Image::small);
+    for (name, image) in [("sparse", &sparse), ("strict", &strict)] {
+        for (digest, bytes) in &image.blobs {
+            let pushed = client.push_blob(name, digest, bytes.clone()).await;
+            assert_eq!(pushed.unwrap(), 201);
+        }
+    }
+    eventually("the other layers are reclaimed", TIMEOUT, || async {
+        roadstead(&cluster, &["gc", "run", "--now", "--yes"]);
+        let stored = blobs(&cluster, 0);
+        let mut layers = strict.blobs.iter();
+        layers
+            .all(|(it, _)| !stored.contains(it.hex()))
+            .then_some(())
+    })
+    .await;
+    for (name, image, status) in [("sparse", &sparse, 201), ("strict", &strict, 400)] {
+        let pushed = client
+            .put_manifest(name, "v1", image.manifest.clone())
+            .await;
+        assert_eq!(pushed.unwrap().status(), status, "{name}");
+    }
+    client.pull("sparse", "v1", &sparse).await.unwrap();
+}
