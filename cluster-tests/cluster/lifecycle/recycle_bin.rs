@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::harness::client::{Client, IMAGE_MEDIA_TYPE, Image, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::commands::run_line;
 use crate::harness::wait::eventually;
 use crate::lifecycle::policies::set;
 use crate::operations::queries::{INDEX, push, run_failing, run_json};
@@ -319,4 +320,40 @@ async fn untagged_image_on_hold_has_no_expiry() {
     let reference = format!("team/app@{digest}");
     run(&["hold", "set", &reference, "--until", "2999-12-31"]);
     assert!(!expires());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_explicit_prefix_covers_several_bins() {
+    let cluster = Cluster::start(1).await;
+    for name in ["team/a", "team/b", "team/frozen", "teams"] {
+        let pushed = cluster
+            .client(0)
+            .push(name, "v1", &Image::small(name))
+            .await;
+        assert_eq!(pushed.unwrap(), 201);
+        run_line(&cluster, &format!("image delete {name}:v1 --yes"), true);
+    }
+    set(&cluster, 0, &["set", "team/frozen", "frozen=true"]);
+    let binned = |pattern: &str| {
+        let listed = run_json(&cluster, 0, &["recycle-bin", "list", pattern]);
+        let rows = listed["manifests"].as_array().unwrap().iter();
+        Vec::from_iter(rows.map(|row| row["repository"].as_str().unwrap())).join(" ")
+    };
+    for (line, is_success, part) in [
+        ("empty team --yes", false, "recycle-bin empty 'team/*'"),
+        ("list team", true, "recycle-bin list 'team/*'"),
+        ("empty taem --yes", true, "repository taem does not exist"),
+        ("empty taem/* --yes", true, "no repository in taem/*"),
+        ("empty team/*", false, "--yes"),
+    ] {
+        let output = run_line(&cluster, &format!("recycle-bin {line}"), is_success);
+        assert!(output.contains(part), "{line}: {output}");
+    }
+    assert_eq!(binned("team/*"), "team/a team/b team/frozen");
+    let output = run_line(&cluster, "recycle-bin empty team/* --yes", false);
+    assert!(
+        output.contains("deleted 2 image(s)") && output.contains("not emptied: team/frozen"),
+        "{output}"
+    );
+    assert_eq!(binned("*"), "team/frozen teams");
 }

@@ -1,16 +1,18 @@
 //! `roadstead recycle-bin`: lists and empties the recycle bin, which holds deleted images until they
 //! expire.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reqwest::Method;
+use serde::de::IgnoredAny;
 
 use crate::api::types::{Bin, BinnedManifest, Emptied, WithUsers};
 use crate::cli::connection::Client;
 use crate::cli::images::delete::warn_if_in_use;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
-use crate::model::oci::RepositoryName;
+use crate::model::access::Pattern;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// Keeps the request line below the 8 KiB that common proxies accept.
@@ -22,17 +24,19 @@ pub enum Command {
     ///
     /// Shows who deleted each image and how long it can still be restored.
     #[command(
-        after_help = "Examples:\n  roadstead recycle-bin list\n  roadstead recycle-bin list team/app"
+        after_help = "Examples:\n  roadstead recycle-bin list\n  roadstead recycle-bin list team/app\n  roadstead recycle-bin list 'team/*'"
     )]
     List {
-        /// Repository name [default: all repositories]
-        repository: Option<RepositoryName>,
+        /// Repository name, or `PREFIX/*` for a prefix and everything under it [default: all repositories]
+        repository: Option<Pattern>,
     },
-    /// Permanently delete the images in a repository's recycle bin
-    #[command(after_help = "Examples:\n  roadstead recycle-bin empty team/app")]
+    /// Permanently delete the images in the recycle bin of a repository or prefix
+    #[command(
+        after_help = "Examples:\n  roadstead recycle-bin empty team/app\n  roadstead recycle-bin empty 'team/*'"
+    )]
     Empty {
-        /// Repository name
-        repository: RepositoryName,
+        /// Repository name, `PREFIX/*` for a prefix and everything under it, or `*` for all repositories
+        repository: Pattern,
         /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
@@ -43,56 +47,86 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     let client = client.with_timeout(REQUEST_TIMEOUT);
     match command {
         Command::List { repository } => {
-            let contents = list(&client, repository.as_ref()).await?;
+            let contents = list(&client, &repository.unwrap_or(Pattern::All), "list").await?;
             let hint = "\nto restore: roadstead undelete REPOSITORY:TAG, REPOSITORY@DIGEST or REPOSITORY\n";
             format.show(&contents, |contents| render(contents) + hint)
         }
-        Command::Empty { repository, yes } => {
-            let contents = list(&client, Some(&repository)).await?;
-            if format == Format::Table && !contents.response.manifests.is_empty() {
-                output::print(&render(&contents))?;
+        Command::Empty { repository, yes } => empty(&client, &repository, yes, format).await,
+    }
+}
+
+/// Purges the bins that `pattern` selects. A repository that is refused does not stop the others.
+async fn empty(
+    client: &Client,
+    pattern: &Pattern,
+    yes: bool,
+    format: Format,
+) -> Result<(), Failure> {
+    let contents = list(client, pattern, "empty").await?;
+    if format == Format::Table && !contents.response.manifests.is_empty() {
+        let note = "\nthese images will be deleted permanently, and cannot be undeleted\n";
+        output::print(&(render(&contents) + note))?;
+    }
+    warn_if_in_use(&contents, "a purge cannot be undone");
+    let listed = contents.response.manifests;
+    if !listed.is_empty() && !output::confirm("Delete these images permanently?", yes)? {
+        return Ok(());
+    }
+    let mut bins: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    // The list omits a repository that the caller may not pull from.
+    if let Pattern::Only(name) = pattern {
+        bins.insert(name.as_str(), Vec::new());
+    }
+    for row in &listed {
+        bins.entry(&row.repository).or_default().push(&row.digest);
+    }
+    let mut emptied = Emptied {
+        repository: pattern.to_string(),
+        manifests: 0,
+        bytes: 0,
+    };
+    let mut refused = Vec::new();
+    for (repository, digests) in &bins {
+        for selection in selections(digests, yes) {
+            let path = format!("/api/v1/bin/{repository}{selection}");
+            match client.call::<Emptied>(Method::DELETE, &path).await {
+                Ok(part) => {
+                    emptied.manifests += part.manifests;
+                    emptied.bytes += part.bytes;
+                }
+                Err(failure) if failure.is_refused() && bins.len() > 1 => {
+                    refused.push(format!("{repository}: {}", failure.message()));
+                    break;
+                }
+                Err(failure) => return Err(failure),
             }
-            warn_if_in_use(&contents, "a purge cannot be undone");
-            let contents = contents.response;
-            let question = "Delete these images permanently?";
-            if !contents.manifests.is_empty() && !output::confirm(question, yes)? {
-                return Ok(());
-            }
-            let path = format!("/api/v1/bin/{repository}");
-            let mut emptied = Emptied {
-                repository: repository.to_string(),
-                manifests: 0,
-                bytes: 0,
-            };
-            for selection in selections(&contents, yes) {
-                let path = format!("{path}{selection}");
-                let part: Emptied = client.call(Method::DELETE, &path).await?;
-                emptied.manifests += part.manifests;
-                emptied.bytes += part.bytes;
-            }
-            format.show(&emptied, render_emptied)
         }
     }
+    format.show(&emptied, render_emptied)?;
+    if refused.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::other(
+        format!("some bins were not emptied: {}", refused.join("; ")),
+        "`roadstead recycle-bin list` shows the remaining images",
+    ))
 }
 
 /// Returns a path suffix for each purge request. A confirmation covers only the listed images,
 /// because more can enter the bin while the prompt is open.
-fn selections(listed: &Bin, skips_prompt: bool) -> Vec<String> {
+fn selections(digests: &[&str], skips_prompt: bool) -> Vec<String> {
     if skips_prompt {
         return vec![String::new()];
     }
-    let digests: Vec<&str> = listed.manifests.iter().map(|row| &*row.digest).collect();
     let batches = digests.chunks(DIGESTS_PER_REQUEST);
     batches
         .map(|batch| format!("@{}", batch.join(",")))
         .collect()
 }
 
-/// Fetches all pages of the recycle bin, optionally filtered to one repository.
-async fn list(
-    client: &Client,
-    repository: Option<&RepositoryName>,
-) -> Result<WithUsers<Bin>, Failure> {
+/// Fetches all pages of the recycle bin, and keeps the images that `pattern` selects. `verb` is the
+/// subcommand.
+async fn list(client: &Client, pattern: &Pattern, verb: &str) -> Result<WithUsers<Bin>, Failure> {
     let path = "/api/v1/bin";
     let mut contents: WithUsers<Bin> = client.get(path).await?;
     while let Some(last) = contents.response.last.take() {
@@ -101,7 +135,11 @@ async fn list(
         contents.response.last = page.response.last;
         contents.in_use.extend(page.in_use);
     }
-    let is_wanted = |name: &str| repository.is_none_or(|repository| name == repository.as_str());
+    let is_wanted = |name: &str| name.parse().is_ok_and(|name| pattern.matches(&name));
+    let rows = &contents.response.manifests;
+    if !rows.iter().any(|row| is_wanted(&row.repository)) {
+        explain_no_match(client, pattern, rows, verb).await?;
+    }
     contents
         .response
         .manifests
@@ -110,6 +148,42 @@ async fn list(
         .in_use
         .retain(|image, _| image.split('@').next().is_some_and(is_wanted));
     Ok(contents)
+}
+
+/// Warns that `pattern` selects none of the images in the recycle bin, `rows`, unless it names an
+/// existing repository. Refuses to empty a name that is only the prefix of other repositories.
+async fn explain_no_match(
+    client: &Client,
+    pattern: &Pattern,
+    rows: &[BinnedManifest],
+    verb: &str,
+) -> Result<(), Failure> {
+    let warning = match pattern {
+        Pattern::All => return Ok(()),
+        Pattern::Under(_) => format!(
+            "no repository in {pattern} that you may pull from has images in the recycle bin"
+        ),
+        Pattern::Only(name) => {
+            let found = client
+                .find::<IgnoredAny>(&format!("/api/v1/repositories/{name}"))
+                .await;
+            let is_unknown = matches!(found, Ok(None));
+            let prefix = format!("{name}/");
+            let hint =
+                format!("to cover the prefix, run `roadstead recycle-bin {verb} '{name}/*'`");
+            let problem = format!("only repositories under {name} have images in the recycle bin");
+            match rows.iter().any(|row| row.repository.starts_with(&prefix)) {
+                true if is_unknown && verb == "empty" => {
+                    return Err(Failure::refused(problem, hint));
+                }
+                true => format!("{problem}; {hint}"),
+                false if is_unknown => format!("repository {name} does not exist"),
+                false => return Ok(()),
+            }
+        }
+    };
+    output::eprint(&format!("warning: {warning}\n"));
+    Ok(())
 }
 
 fn render(contents: &WithUsers<Bin>) -> String {
@@ -151,23 +225,11 @@ mod tests {
 
     #[test]
     fn a_confirmation_covers_only_the_listed_images() {
-        let row = |n: usize| BinnedManifest {
-            repository: "app".to_owned(),
-            digest: format!("d{n}"),
-            tags: Vec::new(),
-            deleted_by: String::new(),
-            deleted_seconds_ago: 0,
-            seconds_left: 0,
-            bytes: 0,
-            allowed: Default::default(),
-        };
-        let bin = |count| Bin {
-            manifests: (0..count).map(row).collect(),
-            last: None,
-        };
-        assert!(selections(&bin(0), false).is_empty());
-        assert_eq!(selections(&bin(2), false), ["@d0,d1"]);
-        assert_eq!(selections(&bin(51), false)[1..], ["@d50"]);
-        assert_eq!(selections(&bin(2), true), [""]);
+        let digests = Vec::from_iter((0..51).map(|n| format!("d{n}")));
+        let digests = Vec::from_iter(digests.iter().map(String::as_str));
+        assert!(selections(&[], false).is_empty());
+        assert_eq!(selections(&digests[..2], false), ["@d0,d1"]);
+        assert_eq!(selections(&digests, false)[1..], ["@d50"]);
+        assert_eq!(selections(&digests[..2], true), [""]);
     }
 }
