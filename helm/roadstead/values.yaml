@@ -42,7 +42,8 @@ cluster:
   # all regions. Generate a key with `openssl rand -base64 32`. Never replace or delete a key that is still needed.
   keyFileSecret: ""
   # -- `voter`, `learner` (serves clients but does not vote) or `witness` (votes but stores no blobs and serves no clients).
-  # Applies only to the first start. To change the role later, use `roadstead region promote` or `roadstead region demote`.
+  # Applies only to the first start. To change the role later, use `roadstead region promote` or `roadstead region demote`, and then
+  # set it here too.
   role: voter
   # -- Without `cluster.regions`: create a new Roadstead cluster. Set this only in the first region. Ignored once the node has data.
   bootstrap: false

@@ -134,13 +134,27 @@ pub fn run(args: Args) -> Result<(), Failure> {
     })
 }
 
+/// Returns the ID of the user of the systemd service, given the contents of `/etc/passwd`.
+fn service_user(accounts: &str) -> Option<u32> {
+    let mut lines = accounts.lines();
+    let fields = lines.find_map(|line| line.strip_prefix("roadstead:"))?;
+    fields.split(':').nth(1)?.parse().ok()
+}
+
 /// Refuses to run as root on the data of another user, who could not read the new files.
 fn refuse_foreign_directory(data_dir: &Path) -> Result<(), Failure> {
     let owner = |path: &Path| std::fs::metadata(path).ok().map(|it| it.uid());
     // A container that always runs as root may have a volume that belongs to any user.
-    let under_sudo = || std::env::var_os("SUDO_UID").and_then(|_| owner(data_dir));
+    let is_meant_for = |uid: &u32| {
+        let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        std::env::var_os("SUDO_UID").is_some() || service_user(&accounts) == Some(*uid)
+    };
+    // A node that waits to join or to rejoin has no metadata yet, but has created its lock file.
+    let user = ["meta", "lock"]
+        .iter()
+        .find_map(|it| owner(&data_dir.join(it)));
     let (Some(uid @ 1..), true) = (
-        owner(&data_dir.join("meta")).or_else(under_sudo),
+        user.or_else(|| owner(data_dir).filter(is_meant_for)),
         rustix::process::geteuid().is_root(),
     ) else {
         return Ok(());
@@ -291,6 +305,27 @@ mod tests {
             adopt_blobs: false,
             no_auth: true,
             ..Args::default()
+        }
+    }
+
+    #[test]
+    fn finds_the_user_of_the_service() {
+        let accounts =
+            "root:x:0:0::/root:/bin/sh\nroadstead-ci:x:7:7::/:\nroadstead:x:998:997::/:\n";
+        assert_eq!(service_user(accounts), Some(998));
+        assert_eq!(service_user("root:x:0:0::/root:/bin/sh\n"), None);
+    }
+
+    #[test]
+    fn only_an_error_in_the_peer_key_advises_moving_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (config, _) = configure(args(dir.path()), std::iter::empty()).unwrap();
+        std::fs::create_dir(dir.path().join("peer")).unwrap();
+        std::fs::write(dir.path().join("peer/key.pem"), "").unwrap();
+        for (file, is_advised) in [("peer/key.pem", true), ("registry.key", false)] {
+            let path = dir.path().join(file);
+            let error = node::NodeError::Certificate(crate::net::certs::FileError::NoKey { path });
+            assert_eq!(error.next_step_for(&config).contains("sudo mv"), is_advised);
         }
     }
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::{ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic};
+use crate::api::types::{
+    LastDrill, ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic,
+};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::connection_check;
 use crate::cli::output;
@@ -235,6 +237,7 @@ fn render_report(report: &StatusReport) -> String {
         text.push('\n');
     }
     text.push_str(&render_last_backups(status));
+    text.push_str(&render_last_drills(&report.last_drills));
     text
 }
 
@@ -269,6 +272,28 @@ fn render_last_backups(status: &Status) -> String {
     };
     let lines = [line("backup", full), line("metadata-only backup", metadata)];
     lines.into_iter().flatten().collect()
+}
+
+/// Formats the last drill of each region, and then names the regions that have never had one.
+fn render_last_drills(drills: &BTreeMap<String, Option<LastDrill>>) -> String {
+    let (mut text, mut never) = (String::new(), Vec::new());
+    for (region, drill) in drills {
+        let Some(drill) = drill else {
+            never.push(region.as_str());
+            continue;
+        };
+        let result = match (drill.passed, drill.checks_not_tested) {
+            (false, _) => "FAILED".to_owned(),
+            (true, 0) => "passed".to_owned(),
+            (true, count) => format!("passed with {count} check(s) not tested"),
+        };
+        let (scenario, time) = (&drill.scenario, output::time(drill.began_ms));
+        text += &format!("last drill of {region}: {time} UTC, {scenario} {result}\n");
+    }
+    if !never.is_empty() {
+        text += &format!("last drill of {}: never\n", never.join(", "));
+    }
+    text
 }
 
 /// Formats the progress of running scrubs. Returns `None` if no region is scrubbing.
@@ -406,6 +431,7 @@ mod tests {
             metadata_logs: Vec::new(),
             remote_regions: BTreeMap::new(),
             rollouts: Vec::new(),
+            last_drills: BTreeMap::new(),
             pulls: None,
             pushes: None,
             conditions: None,

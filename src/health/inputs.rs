@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::consensus::{Profile, RaftStatus};
+use crate::health::drills::DrillHistory;
 use crate::health::round_trips::RoundTrips;
 use crate::health::statuses::{NodeStatuses, serving};
 use crate::health::tolerance::LiveNode;
@@ -29,8 +30,10 @@ pub struct StatusInputs {
     pub state_hash: StateHash,
     pub raft: RaftStatus,
     pub nodes: Vec<NodeInfo>,
-    /// Placeholders for the regions that await their replacement.
+    /// Placeholders for the regions that await their replacement, or have yet to rejoin after a recovery.
     pub awaited: Vec<NodeInfo>,
+    /// The names of the latter.
+    pub survivors: BTreeSet<String>,
     /// The status reports of the nodes that responded.
     pub statuses: NodeStatuses,
     /// The bucket or storage account of each node that reported one.
@@ -48,6 +51,9 @@ pub struct StatusInputs {
     pub under_replicated: u64,
     /// The number of blobs that images need and no member has.
     pub lost_blobs: usize,
+    /// The number of such blobs that are not lost, because one of the `returning` regions may have them.
+    pub awaited_blobs: usize,
+    pub returning: BTreeSet<String>,
     /// The cluster-wide rules that determine which regions may store a blob.
     pub placement_rules: CopyRules,
     /// The number of pushes that are stored in fewer regions than required.
@@ -87,6 +93,7 @@ pub struct StatusInputs {
     pub preferred_leader: Option<String>,
     pub gc_pause: Option<GcPause>,
     pub(crate) last_backups: LastBackups,
+    pub drills: DrillHistory,
     pub maintenance: Option<MaintenanceRecord>,
     pub encryption: Option<EncryptionRecord>,
     pub lost_credentials: Vec<String>,

@@ -9,6 +9,7 @@ mod catching_up;
 mod checks;
 mod clocks;
 mod collect;
+mod drills;
 mod inputs;
 mod jobs;
 mod links;

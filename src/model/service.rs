@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::expiry::Expiry;
 use crate::model::halt::Halt;
+use crate::model::topology::Role;
 
 /// Whether all, some or none of the requests of one kind work.
 #[derive(
@@ -80,4 +81,13 @@ pub(crate) struct ServiceReport {
     pub is_repair_routine: bool,
     /// The requests that worked through this node at its last periodic evaluation.
     pub verdict: Option<Service>,
+    pub declared: Declared,
+}
+
+/// What a node's configuration says about the membership. Empty from releases up to 0.6.0.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Declared {
+    pub role: Option<Role>,
+    /// The regions in `cluster.regions`.
+    pub regions: BTreeSet<String>,
 }

@@ -223,8 +223,10 @@ impl NodeError {
                 remedy::load(&config.data_dir).unwrap_or_else(|| self.next_step().to_owned())
             }
             // The cluster's CA signs any key of a member.
-            NodeError::Certificate(_)
-                if config.peer_tls.is_none() && config.data_dir.join("peer/key.pem").exists() =>
+            NodeError::Certificate(error)
+                if config.peer_tls.is_none()
+                    && error.path().starts_with(config.data_dir.join("peer"))
+                    && config.data_dir.join("peer/key.pem").exists() =>
             {
                 format!(
                     "if the key is corrupt, run `sudo mv '{dir}/peer/key.pem' '{dir}/peer/key.damaged'`, and start the node again; otherwise, {}",

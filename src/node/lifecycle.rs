@@ -38,7 +38,9 @@ use crate::node::error::NodeError;
 use crate::node::listeners::{Listeners, serve_peers, serve_registry};
 use crate::node::member::{Member, MemberConfig, Parts};
 use crate::node::rollout;
-use crate::node::{bootstrap_guard, first_node, handover, remedy, rendezvous, rivals};
+use crate::node::{
+    backup, bootstrap_guard, declared, first_node, handover, remedy, rendezvous, rivals,
+};
 use crate::registry;
 use crate::registry::Registry;
 use crate::util::audit::Audit;
@@ -107,6 +109,11 @@ impl Node {
         let keyring = Keyring::open(extended.secrets_key_file.as_deref());
         let keyring = keyring.map_err(|error| NodeError::State(error.into()))?;
         let lock = lock_data_dir(&config.data_dir)?;
+        if let Err(error) = backup::delete_leftovers(&config.data_dir) {
+            tracing::warn!(%error, "failed to delete the files of an interrupted recovery");
+        }
+        // A joining node may be admitted with another role.
+        let configured_role = config.role;
         let listeners = Listeners::bind(&config).await?;
         let metrics = Metrics::new();
         metrics.loop_panics.include(tasks.loop_panics());
@@ -204,8 +211,8 @@ impl Node {
             };
             let connector = Connector::tcp(source);
             rivals::start_watching_listed(metadata, &extended, introducer, connector, &tasks);
-            rendezvous::start_watching_list(&extended, metadata, &tasks);
         }
+        declared::start_reporting(&extended, configured_role, peers, &tasks);
         let identity = member.identity();
 
         let serve = async {

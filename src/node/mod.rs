@@ -8,6 +8,7 @@ mod blob_volume;
 mod bootstrap_guard;
 pub mod certificates;
 pub mod config;
+mod declared;
 mod directory;
 mod error;
 mod first_node;

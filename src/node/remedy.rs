@@ -22,7 +22,7 @@ pub(super) fn save(metadata: &Metadata, data_dir: &Path) {
     let reset = "move `meta` and `peer` out of the data directory (on Kubernetes, delete the Pod's PersistentVolumeClaims)";
     let text = if metadata.peers().is_excluded() {
         format!(
-            "a recovery has replaced this node's lineage {lineage:.8}, and may lack its last pushes; save them with `roadstead recover export`, then {reset}, and start it as a new node"
+            "a recovery has replaced this node's lineage {lineage:.8}; if this node is a survivor in that plan, run `roadstead recover apply` here, and delete nothing; otherwise, the recovery may lack its last pushes, so save them with `roadstead recover export`, then {reset}, and start it as a new node"
         )
     } else if role == Role::Standby {
         format!(

@@ -16,22 +16,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::ops::{Health, waiting_routes};
 use crate::blobs::Backend;
-use crate::consensus::Metadata;
 use crate::consensus::membership::identity;
 use crate::db::kv::Kv;
-use crate::model::conditions::codes;
 use crate::model::topology::Role;
 use crate::net::certs::{ClientHello, Store};
 use crate::net::peers::Connector;
 use crate::net::peers::introduction::{ANY_NODE, Answer, Candidate, Introducer, Question, Trust};
 use crate::net::server::admin_socket::{self, socket_path};
 use crate::node::bootstrap_guard::starts_with_tls;
-use crate::node::config::{Config, Draft, Extended, JoinMode, JoinTokenSource, ListedNode};
+use crate::node::config::{Config, Extended, JoinMode, JoinTokenSource, ListedNode};
+use crate::node::declared::reread_nodes;
 use crate::node::error::NodeError;
-use crate::util::disk_io::may_block;
-use crate::util::input_file;
 use crate::util::locks::Locked;
-use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,48 +107,6 @@ pub(super) async fn resolve(
     config.entrance = JoinMode::Join([&through].into_iter().chain(others).cloned().collect());
     (config.role, config.join_token) = (role, token.map(JoinTokenSource::Word));
     Ok(config)
-}
-
-/// Returns the nodes that the configuration file lists now, or else those from the start.
-pub(super) fn reread_nodes(extended: &Extended) -> Result<Vec<ListedNode>, String> {
-    let mut draft = Draft::default();
-    if let Some(path) = &extended.file
-        && let Ok(content) = may_block(|| input_file::read(path))
-        && let Some(problem) = draft.add_file(path, &content).first()
-    {
-        return Err(format!("waiting for a valid configuration file: {problem}"));
-    }
-    let listed = Some(draft.extended.nodes).filter(|nodes| !nodes.is_empty());
-    Ok(listed.unwrap_or_else(|| extended.nodes.clone()))
-}
-
-/// Warns whenever this node is listed first and its list lacks a region of the cluster, because it
-/// would not wait for that region after losing its data.
-pub(super) fn start_watching_list(extended: &Extended, metadata: &Metadata, tasks: &Tasks) {
-    let (extended, metadata) = (extended.clone(), metadata.clone());
-    let watch = Loop::restarting(tasks, "region-list").starting_now();
-    watch.every_sync(LISTEN_PERIOD, move || {
-        let listed = reread_nodes(&extended).unwrap_or_default();
-        let is_first = listed
-            .first()
-            .is_some_and(|node| node.region == *metadata.identity().region());
-        let members = metadata.view().nodes()?.into_iter();
-        let missing: BTreeSet<String> = members
-            .filter(|member| is_first && listed.iter().all(|node| node.region != member.region))
-            .map(|member| member.region.to_string())
-            .collect();
-        let region = metadata.identity().region();
-        let missing = Vec::from_iter(missing).join(", ");
-        let warning = format!(
-            "in {region}, cluster.regions lacks regions of the cluster ({missing}); add them, or \
-             that node may create a second cluster if it loses its data while they are down"
-        );
-        metadata.peers().set_notice(
-            codes::REGION_LIST_INCOMPLETE,
-            (!missing.is_empty()).then_some(warning),
-        );
-        Ok(())
-    });
 }
 
 /// How the node gets into a cluster.

@@ -16,7 +16,7 @@ use crate::net::certs::probe_certificate;
 use crate::net::peers::Connector;
 use crate::net::peers::introduction::{Answer, Introducer, Question};
 use crate::node::config::{Extended, ListedNode};
-use crate::node::rendezvous::reread_nodes;
+use crate::node::declared::reread_nodes;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 

@@ -108,4 +108,10 @@ async fn root_does_not_take_over_the_directory_of_the_service() {
             .unwrap()
             .contains("belongs to user 65534")
     );
+
+    // A survivor of a recovery, or a node that waits to join, has no metadata.
+    std::fs::remove_dir_all(cluster.data_dir(0).join("meta")).unwrap();
+    cluster.run(0);
+    assert_eq!(cluster.wait_for_exit(0, TIMEOUT).await.code(), Some(2));
+    assert!(!cluster.data_dir(0).join("meta").exists());
 }

@@ -133,6 +133,15 @@ alerts:
       summary: Some blobs have no intact replica in any region
       description: Run `roadstead risk` to list the affected images, then push them again.
       runbook: docs/reference/conditions.md#blobs_lost
+  - alert: RoadsteadBlobsAwaited
+    expr: roadstead_condition{code="blobs_awaited"} > 0
+    for: 2m
+    labels: {severity: warning, code: blobs_awaited}
+    annotations:
+      summary: Images are unavailable until a region has joined and checked its files
+      description: >-
+        {{ range printf "roadstead_region_up{instance='%s'} == 0" $labels.instance | query }}Region {{ . | label "to" }} is down. {{ end }}Run `roadstead risk` to list the images and the awaited regions. Delete nothing, because the images may be intact there.
+      runbook: docs/reference/conditions.md#blobs_awaited
   - alert: RoadsteadStatesDiffer
     expr: roadstead_state_differs > 0
     for: 5m

@@ -22,6 +22,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Error;
 use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
+use crate::state::query::Absence;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
@@ -145,18 +146,23 @@ async fn blob(State(api): State<Api>, Path(digest): Path<String>) -> Result<Resp
         let message = "a witness does not store or fetch blobs";
         return Err(ApiError::conflict(message, hint));
     };
-    let lost = api.metadata.read(|view| view.is_blob_lost(&digest)).await?;
-    if lost.value && lost.staleness.is_none() {
-        return Err(ApiError::unknown(
-            BLOB_IS_LOST,
-            "list the incomplete images with `roadstead risk`",
-        ));
-    }
-    let found = registry
-        .fetcher()
-        .read_for_backup(&digest, Budget::default())
-        .await;
-    let (size, body) = found.map_err(|error| blob_error(&digest, error))?;
+    let read = api.metadata.read(|view| view.blob_absence(&digest)).await?;
+    let absence = read.value.filter(|_| read.staleness.is_none());
+    let lost = || ApiError::unknown(BLOB_IS_LOST, "list the images with `roadstead risk`");
+    let budget = match absence {
+        Some(Absence::Lost) => return Err(lost()),
+        // This node may have a file that its inventory has yet to record. Waiting finds no other.
+        Some(Absence::Awaited) => Budget::new(Duration::ZERO),
+        None => Budget::default(),
+    };
+    let (size, body) = match registry.fetcher().read_for_backup(&digest, budget).await {
+        Ok(found) => found,
+        // The upstream still has it, so it does not keep the backup from being complete.
+        Err(_) if absence.is_some() && api.metadata.view().is_only_cached(&digest)? => {
+            return Err(lost());
+        }
+        Err(error) => return Err(blob_error(&digest, error)),
+    };
     Ok(binary_response(size, Body::from_stream(body)))
 }
 

@@ -13,7 +13,9 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, QueryParams, Route, gather, parse_optional, parse_query,
     unpullable_in_use,
 };
-use crate::api::types::{Impact, RegionLoss, RegionRisk, RiskReport, StoreLoss, UnmetPush};
+use crate::api::types::{
+    AwaitedImages, Impact, RegionLoss, RegionRisk, RiskReport, StoreLoss, UnmetPush,
+};
 use crate::health::Outage;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::{NodeInfo, UnderReplicatedPush};
@@ -102,6 +104,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             let risk = view.risk_while(&serving, &outage.nodes, MAX_TAGS)?;
             let impact = Impact {
                 incomplete_images: BTreeMap::new(),
+                awaited: None,
                 unpullable_tags: risk.tags.into_iter().collect(),
                 truncated: risk.truncated,
                 unpullable_in_use: Some(in_use).filter(|found| found.count > 0),
@@ -111,8 +114,13 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         }
         let mut impacts = impacts.into_iter();
         let (mut now, ..) = impacts.next().unwrap_or_default();
-        now.incomplete_images =
-            view.images_with(&metadata.lost_blobs(usize::MAX)?.needed, MAX_TAGS)?;
+        let lost = metadata.lost_blobs(usize::MAX)?;
+        now.incomplete_images = view.images_with(&lost.needed, MAX_TAGS)?;
+        let images = view.images_with(&lost.awaited, MAX_TAGS)?;
+        now.awaited = (!images.is_empty()).then(|| AwaitedImages {
+            regions: Vec::from_iter(lost.returning),
+            images,
+        });
         let losses = regions
             .keys()
             .zip(&mut impacts)

@@ -22,7 +22,7 @@ use crate::api::types::{
 };
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
-use crate::state::query::NodeInfo;
+use crate::state::query::{LostBlobs, NodeInfo};
 use crate::util::disk_io::may_block;
 
 pub fn routes() -> Vec<Route> {
@@ -68,15 +68,29 @@ async fn blobs(State(api): State<Api>) -> ApiResult<BlobVerification> {
             },
         }
     });
-    let regions = join_all(regions).await;
-    Ok(Json(summarize(regions, blobs_without_replica(&api)?)))
+    let mut regions = join_all(regions).await;
+    let lost = may_block(|| api.metadata.lost_blobs(usize::MAX))?;
+    for name in lost.returning.iter().filter(|_| !lost.awaited.is_empty()) {
+        regions.retain(|region| region.name != *name);
+        regions.push(RegionFiles {
+            name: name.clone(),
+            error: Some(format!(
+                "it has not joined and checked its files yet, and may have {} blob(s) that no other region has",
+                lost.awaited.len()
+            )),
+            ..RegionFiles::default()
+        });
+    }
+    Ok(Json(summarize(
+        regions,
+        blobs_without_replica(&api, &lost)?,
+    )))
 }
 
 /// Counts the referenced blobs that need a replica but have lost every one. No region reports them
 /// as missing, because the metadata no longer lists any node as storing them (`holders`).
-fn blobs_without_replica(api: &Api) -> io::Result<u64> {
+fn blobs_without_replica(api: &Api, lost: &LostBlobs) -> io::Result<u64> {
     let view = api.metadata.view();
-    let lost = may_block(|| api.metadata.lost_blobs(usize::MAX))?;
     let (rules, mut placements) = (view.copy_rules()?, lost.placements(&view)?);
     placements.retain(|placement| {
         placement.holders.is_empty()
@@ -84,7 +98,8 @@ fn blobs_without_replica(api: &Api) -> io::Result<u64> {
                 .repair_candidates(&placement.wanted, &BTreeSet::new())
                 .is_some()
     });
-    Ok(placements.iter().map(|placement| placement.blobs).sum())
+    let blobs: u64 = placements.iter().map(|placement| placement.blobs).sum();
+    Ok(blobs.saturating_sub(lost.awaited.len() as u64))
 }
 
 async fn compare_files(api: &Api, node: NodeId) -> Result<peer::CompareResponse, String> {

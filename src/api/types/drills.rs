@@ -230,7 +230,7 @@ pub struct DrillReport {
     pub passed: bool,
     /// The reasons the drill failed.
     pub problems: Vec<String>,
-    /// The guarantees that were checked under a partial failure. Absent in other scenarios.
+    /// The checks that passed or failed: the failover of shared names, and the guarantees under a partial failure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<DrillCheck>,
     /// The longest period without an acknowledged push in any of the other regions.
@@ -266,4 +266,38 @@ pub struct Drills {
     pub running: Option<Maintenance>,
     /// Reports of past drills, newest first.
     pub reports: Vec<DrillReport>,
+}
+
+/// A check that a drill could not make. It does not fail the drill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UntestedCheck {
+    pub what: String,
+    /// The reason, and how to test it.
+    pub detail: String,
+}
+
+/// The result of a drill, as measured by the client that ran it.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillReport")]
+pub(crate) struct FullDrillReport {
+    #[serde(flatten)]
+    pub report: DrillReport,
+    /// The checks that neither passed nor failed, and that `checks` therefore omits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_tested: Vec<UntestedCheck>,
+    /// The regions with a registry that the client did not measure.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmeasured_regions: Vec<String>,
+    /// The release of the client. Absent up to 0.6.0, whose check of a shared name passes even if it tested nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_version: Option<String>,
+}
+
+// Like `Drills`, with the whole reports.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Drills")]
+pub(crate) struct DrillList {
+    pub running: Option<Maintenance>,
+    /// Reports of past drills, newest first.
+    pub reports: Vec<FullDrillReport>,
 }

@@ -208,9 +208,12 @@ pub(crate) struct RegionList {
     pub regions: Vec<RegionMember>,
     #[serde(default)]
     pub pending_joins: Vec<PendingJoin>,
-    /// The regions that await their replacement.
+    /// The regions that await their replacement, or have yet to rejoin after a recovery.
     #[serde(default)]
     pub awaited: Vec<String>,
+    /// Those of `awaited` that survived a recovery.
+    #[serde(default)]
+    pub survivors: std::collections::BTreeSet<String>,
     /// The URLs under which each region that responds serves clients. Empty unless the caller has `*:admin`.
     #[serde(default)]
     pub registry_urls: std::collections::BTreeMap<String, Vec<String>>,

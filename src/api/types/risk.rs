@@ -56,12 +56,24 @@ pub(crate) struct StoreLoss {
     pub impact: Impact,
 }
 
+/// Images that are unavailable until a region has joined and checked its files.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AwaitedImages {
+    /// The regions that may have the missing blobs.
+    pub regions: Vec<String>,
+    /// The first images, as `REPOSITORY@DIGEST` with their tags.
+    pub images: BTreeMap<String, Vec<String>>,
+}
+
 /// The pulls and pushes that fail during an outage.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Impact {
-    /// The first images, as `REPOSITORY@DIGEST` with their tags, that need a blob that no member has. Only under `now`.
+    /// The first images, as `REPOSITORY@DIGEST` with their tags, that need a lost blob. Only under `now`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incomplete_images: BTreeMap<String, Vec<String>>,
+    /// The images that no member has whole, but that are not lost yet. Only under `now`, and absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited: Option<AwaitedImages>,
     /// Images, as `REPOSITORY:TAG`, that need a blob that no working region stores or caches.
     pub unpullable_tags: Vec<String>,
     /// Whether `unpullable_tags` may be incomplete.

@@ -12,7 +12,7 @@ use reqwest::Method;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api::types::{BackupReport, BackupState, LOSS_REMEDY};
+use crate::api::types::{BackupReport, BackupState};
 use crate::cli::backup::download;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{location_failure, render_digests};
@@ -105,6 +105,8 @@ async fn create(
     unlocked.await.map_err(location_failure)?;
     let started = Clock::System.now();
     let mut draft = download::snapshot(client, writer).await?;
+    // The number of missing blobs that are not lost.
+    let mut unavailable = 0;
     if !args.no_blobs {
         let lost = RefCell::default();
         let total = draft.manifest.blobs.blobs;
@@ -115,8 +117,11 @@ async fn create(
             |done| progress.update(&format!("{done} of {total} blobs")),
         );
         let missing = copied.await?;
-        draft.lacks_only_lost =
-            !missing.is_empty() && missing.iter().all(|it| lost.borrow().contains(it));
+        unavailable = missing
+            .iter()
+            .filter(|it| !lost.borrow().contains(*it))
+            .count();
+        draft.lacks_only_lost = !missing.is_empty() && unavailable == 0;
         draft.manifest.missing = missing;
         draft.manifest.with_blobs = true;
     }
@@ -141,13 +146,12 @@ async fn create(
         ));
     }
     if draft.lacks_only_lost {
-        created.warnings.push(format!(
-            "the missing blobs are lost: no region has them; if `roadstead risk` lists incomplete \
-             images, {LOSS_REMEDY}"
-        ));
+        let warning = "the missing blobs are lost, or were only cached; \
+                       `roadstead risk` lists the affected images and the next step";
+        created.warnings.push(warning.to_owned());
     }
-    let result = match created.manifest.missing.len() {
-        missing if missing == 0 || draft.lacks_only_lost => {
+    let result = match unavailable {
+        0 => {
             let elapsed = Clock::System.now().saturating_sub(started);
             record_backup(client, can_record, elapsed, &mut created).await;
             prune(writer, args.keep, &mut created).await
@@ -156,7 +160,7 @@ async fn create(
             format!(
                 "failed to back up {missing} blob(s) that no reachable region could provide; images that reference them are incomplete"
             ),
-            "bring the regions that store them back online, then back up to the same location again; only the missing blobs are downloaded",
+            "bring back the regions that `roadstead status` reports as down or awaited, then back up to the same location again; only the missing blobs are downloaded",
         )),
     };
     let incomplete = render_digests("incomplete cached image", &draft.incomplete_images);

@@ -9,11 +9,13 @@
 
 use std::path::{Path, PathBuf};
 
+use futures_util::FutureExt;
 use rustix::fs::Mode;
 use rustix::process::umask;
+use tokio::sync::oneshot;
 
-use crate::cli::backup::report::{failure, render_images};
-use crate::cli::backup::restore::with_data_dir;
+use crate::cli::backup::report::render_images;
+use crate::cli::backup::restore::{unless_interrupted, with_data_dir};
 use crate::cli::backup::salvage;
 use crate::cli::connection::Connection;
 use crate::cli::output;
@@ -153,8 +155,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             format.show(&collected, |collected| render_collected(collected, &out))
         }
         Command::Plan { out, from, lost } => {
-            let plan = recover::create_plan(&out, &from, &lost).await;
-            let plan = plan.map_err(|error| failure(&error))?;
+            let plan = unless_interrupted(recover::create_plan(&out, &from, &lost)).await?;
             warn(&recover::plan_warnings(&out));
             format.show(&plan, |plan| render_plan(plan, &out))
         }
@@ -170,7 +171,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                 ));
             }
             let data_dir = existing_data_dir(connection.data_dir)?;
-            let confirm = &mut |_: &Plan, _: &[String], _: &ImageList| true;
+            let confirm = &mut recover::confirmed;
             let applied = recover::apply_with_role(&plan, &data_dir, confirm);
             let (applied, role) = with_data_dir(&data_dir, applied).await?;
             let report = AppliedReport { applied, role };
@@ -241,7 +242,14 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
         let is_shown = format != Format::Table
             || output::print(&(describe_plan(plan) + &render_images(images))).is_ok();
         warn(warnings);
-        is_shown && output::confirm("Continue with these losses?", args.yes).unwrap_or(false)
+        let (answer, answered) = oneshot::channel();
+        let is_confirmed = args.yes;
+        // Ctrl-C must be handled during the prompt, and the exit does not wait for this thread.
+        std::thread::spawn(move || {
+            let ask = || output::confirm("Continue with these losses?", is_confirmed);
+            let _ = answer.send(is_shown && ask().unwrap_or(false));
+        });
+        answered.map(|answer| answer.unwrap_or(false)).boxed()
     };
     let applied = with_data_dir(
         data_dir,

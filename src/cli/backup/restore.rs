@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::blobs::Backend;
 use crate::cli::backup::location::Location;
@@ -156,17 +157,42 @@ pub async fn run(
     format.show(&report, |report| render(report, &data_dir_text))
 }
 
-/// Runs `work` while no node can use the data directory. Afterward, even if it failed, gives the
-/// files that it created as root to the directory's owner.
+/// Runs `work`, or drops it on a signal to stop, so that its temporary files can be deleted.
+pub async fn unless_interrupted<T>(
+    work: impl Future<Output = Result<T, backup::Error>>,
+) -> Result<T, Failure> {
+    let listen = |kind| signal(kind).map_err(|error| Failure::failed("listen for signals", &error));
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+        result = Box::pin(work) => return result.map_err(|error| failure(&error)),
+    }
+    Err(Failure::other(
+        "the command was interrupted",
+        "run it again; a restore first needs an empty data directory",
+    ))
+}
+
+/// Runs `work` while no node can use the data directory. Afterward, even if it failed, deletes its
+/// temporary copies of the metadata, and gives the files that it created as root to the directory's
+/// owner.
 pub async fn with_data_dir<T>(
     data_dir: &Path,
     work: impl Future<Output = Result<T, backup::Error>>,
 ) -> Result<T, Failure> {
     let _lock = node::lock_data_dir(data_dir)
         .map_err(|error| Failure::refused(error_chain(&error), error.next_step()))?;
-    let result = work.await.map_err(|error| failure(&error));
+    let result = unless_interrupted(work).await;
+    let deleted = backup::delete_leftovers(data_dir);
     let given = backup::give_to_owner(data_dir);
     let value = result?;
+    deleted.map_err(|error| {
+        Failure::file("delete the temporary files in", data_dir, &error)
+            .with_next_step("the command is otherwise complete; delete the `*.part` directories")
+    })?;
     given.map_err(|error| {
         Failure::file("change the owner of the new files in", data_dir, &error).with_next_step(
             "the command is otherwise complete; use `chown -R` before you start the node",

@@ -21,11 +21,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{
     DrillCheck, DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillRequest, DrillStarted,
-    Drills, GoOn, RegionList, Scenario, State, Status,
+    Drills, FullDrillReport, GoOn, RegionList, Scenario, State, Status,
 };
 use crate::cli::connection::{Client, Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::failures::failures;
+use crate::cli::drill::guarantees::Checks;
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::probe::{Images, Measurements, Probe, Server};
@@ -134,6 +135,15 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let naming = test_policy::check(&client).await?;
     check_confirmed(args, &plan)?;
 
+    let is_measured = |name: &str| {
+        let is_shared = |server: &Server| shared_names.iter().any(|it| it.url == server.url);
+        servers.iter().any(|it| it.region == name && !is_shared(it))
+    };
+    let regions = client.get::<Status>("/api/v1/status").await?.regions;
+    let unmeasured = regions
+        .into_iter()
+        .filter(|it| it.role.serves_registry() && !is_measured(&it.name));
+    let unmeasured_regions = unmeasured.map(|it| it.name).collect();
     let image = Image::random();
     let partial = if scenario.is_partial() {
         Some(PartialProbes::prepare(&cluster_client, &servers, &plan, naming).await?)
@@ -150,6 +160,7 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
         probed,
         shared_client,
         shared_names,
+        unmeasured_regions,
         path: format!("{DRILLS_PATH}/{}", started.id),
         images: Images {
             reference: naming
@@ -174,15 +185,16 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
             Err(Failure::other("the drill was interrupted", next_step))
         }
     };
-    let report = match measured {
-        Ok(report) => report,
+    let full = match measured {
+        Ok(full) => full,
         Err(failure) => {
             drill.abort().await?;
             with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
             return Err(failure);
         }
     };
-    format.show(&report, report::summary)?;
+    format.show(&full, report::summary)?;
+    let report = full.report;
     with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
     if report.passed {
         return Ok(());
@@ -292,6 +304,8 @@ struct Drill<'a> {
     probed: Vec<Server>,
     shared_client: Client,
     shared_names: Vec<Server>,
+    /// The regions with a registry whose own URL is not among the `servers`.
+    unmeasured_regions: Vec<String>,
     started: DrillStarted,
     /// The API path of this drill.
     path: String,
@@ -305,7 +319,7 @@ struct Drill<'a> {
 
 impl Drill<'_> {
     /// Runs the scenario and the probes concurrently, then stores the report in the cluster.
-    async fn measure(&self) -> Result<DrillReport, Failure> {
+    async fn measure(&self) -> Result<FullDrillReport, Failure> {
         let id = &self.started.id;
         let client = &self.cluster_client;
         let pushed = selftest::push(
@@ -372,23 +386,28 @@ impl Drill<'_> {
             let limit = self.args.max_write_outage;
             let mut checks = match &self.partial {
                 Some(partial) => partial.evaluate(id, &fault, limit).await,
-                None => Vec::new(),
+                None => Checks::default(),
             };
             let DrillPlan {
                 scenario, region, ..
             } = &self.started.plan;
             if *scenario != Scenario::LeaderMove && !scenario.affects_link() {
-                checks.extend(measurements[self.probed.len()..].iter().map(|shared| {
-                    shared_name::check_failover(
-                        &shared.server.url,
-                        &shared.attempts,
-                        region,
-                        &fault,
-                        limit,
-                    )
-                }));
+                for shared in &measurements[self.probed.len()..] {
+                    let pushes = (shared.server.url.as_str(), shared.attempts.as_slice());
+                    shared_name::check_failover(&mut checks, pushes, region, &fault, limit);
+                }
+                if self.shared_names.is_empty() {
+                    let reason = "none was recognized in `--server`; put it first there, followed by \
+                                  the URL of every region";
+                    checks.skip("a shared host name fails over", reason);
+                }
             }
-            self.evaluate(&measurements, checks).await
+            FullDrillReport {
+                report: self.evaluate(&measurements, checks.made).await,
+                not_tested: checks.not_tested,
+                client_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                unmeasured_regions: self.unmeasured_regions.clone(),
+            }
         };
         let report =
             with_elapsed_time("verifying that all regions have every push", evaluation).await;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::DrillCheck;
+use crate::api::types::{DrillCheck, UntestedCheck};
 use crate::cli::drill::image_probe::{Attempt, Operation};
 use crate::cli::drill::report::format_seconds;
 use crate::util::clock::milliseconds;
@@ -20,6 +20,30 @@ const TOO_SHORT_HINT: &str = "if the drill was too short, increase `--for`";
 
 /// A measurement that meets a guarantee, or the reason why the guarantee is not met.
 pub type Outcome = Result<String, String>;
+
+/// The checks of a drill.
+#[derive(Default)]
+pub struct Checks {
+    /// Those that passed or failed.
+    pub made: Vec<DrillCheck>,
+    pub not_tested: Vec<UntestedCheck>,
+}
+
+impl Checks {
+    pub fn skip(&mut self, description: impl Into<String>, reason: impl Into<String>) {
+        self.not_tested.push(UntestedCheck {
+            what: description.into(),
+            detail: reason.into(),
+        });
+    }
+}
+
+impl From<Vec<DrillCheck>> for Checks {
+    fn from(made: Vec<DrillCheck>) -> Checks {
+        let not_tested = Vec::new();
+        Checks { made, not_tested }
+    }
+}
 
 pub fn check(description: impl Into<String>, outcome: Outcome) -> DrillCheck {
     DrillCheck {

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 use crate::api::types::{DrillCheck, DrillPlan, Scenario, Status};
 use crate::cli::connection::Client;
 use crate::cli::drill::guarantees::{
-    all_succeeded, check, describe_slowest, not_delayed, observed_within, seconds, select,
-    served_within,
+    Checks, Outcome, all_succeeded, check, describe_slowest, not_delayed, observed_within, seconds,
+    select, served_within,
 };
 use crate::cli::drill::image_probe::{Attempt, Operation, push_and_pull, reference};
 use crate::cli::drill::probe::Server;
@@ -241,15 +241,15 @@ impl PartialProbes {
         drill_id: &str,
         fault: &Range<Instant>,
         limit: Duration,
-    ) -> Vec<DrillCheck> {
+    ) -> Checks {
         let attempts = self.attempts.take();
         let mut checks = match self.plan.scenario {
-            Scenario::BrokenLink => self.broken_link_checks(&attempts, fault, limit),
-            Scenario::SlowLink => self.slow_link_checks(&attempts, fault),
+            Scenario::BrokenLink => self.broken_link_checks(&attempts, fault, limit).into(),
+            Scenario::SlowLink => self.slow_link_checks(&attempts, fault).into(),
             _ => self.stalled_disk_checks(&attempts, fault),
         };
         let recovered = self.verify_recovery(drill_id).await;
-        checks.push(check(
+        checks.made.push(check(
             "every region serves pushes and pulls after the fault",
             recovered.map(describe_slowest),
         ));
@@ -293,9 +293,9 @@ impl PartialProbes {
         checks
     }
 
-    fn stalled_disk_checks(&self, attempts: &[Attempt], fault: &Range<Instant>) -> Vec<DrillCheck> {
+    fn stalled_disk_checks(&self, attempts: &[Attempt], fault: &Range<Instant>) -> Checks {
         let (target, limit) = (self.plan.region.as_str(), seconds(DETECTION_LIMIT));
-        let mut checks = vec![
+        let mut checks = Checks::from(vec![
             check(
                 format!("the status reports the stalled disk within {limit}"),
                 observed_within(self.reported_at.get(), fault, DETECTION_LIMIT),
@@ -304,23 +304,29 @@ impl PartialProbes {
                 format!("/healthz?for=pushes fails in {target} within {limit}"),
                 observed_within(self.unhealthy_at.get(), fault, DETECTION_LIMIT),
             ),
-        ];
+        ]);
         // Until the stall is detected, requests may wait for the disk.
-        let Some(reported_at) = self.reported_at.get() else {
-            return checks;
+        let reported_at = self.reported_at.get();
+        let period = reported_at.map(|at| at + PROPAGATION_TIME..fault.end);
+        let mut add = |description: String, outcome: Option<Outcome>| match outcome {
+            Some(outcome) => checks.made.push(check(description, outcome)),
+            None => checks.skip(description, "the stall was not detected during the fault"),
         };
-        let period = reported_at + PROPAGATION_TIME..fault.end;
         let pulls = select(attempts, Operation::Pull, target);
-        checks.push(check(
+        add(
             format!("{target} serves pulls of new images"),
-            all_succeeded(&pulls, &period).map(describe_slowest),
-        ));
+            period
+                .as_ref()
+                .map(|it| all_succeeded(&pulls, it).map(describe_slowest)),
+        );
         for region in self.regions().into_iter().filter(|name| *name != target) {
             let pushes = select(attempts, Operation::Push, region);
-            checks.push(check(
+            add(
                 format!("pushes to {region} are not delayed"),
-                not_delayed(&pushes, fault.start, &period),
-            ));
+                period
+                    .as_ref()
+                    .map(|it| not_delayed(&pushes, fault.start, it)),
+            );
         }
         checks
     }

@@ -4,7 +4,7 @@
 //! plan lists the preflight checks, and its report what clients experienced. `what` is the
 //! description of a check or event.
 
-use crate::api::types::{DrillCheck, DrillPlan, DrillReport};
+use crate::api::types::{DrillCheck, DrillPlan, DrillReport, FullDrillReport};
 use crate::cli::output;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -47,16 +47,41 @@ pub fn report_target(report: &DrillReport) -> String {
     target(&report.region, peer, report.bytes_per_second)
 }
 
-fn result(check: &DrillCheck) -> &'static str {
-    if check.ok { "ok" } else { "FAILED" }
+/// The result, the description and the details of a check.
+type CheckRow<'a> = (&'static str, &'a str, &'a str);
+
+fn check_row(check: &DrillCheck) -> CheckRow<'_> {
+    let result = if check.ok { "ok" } else { "FAILED" };
+    (result, &check.what, &check.detail)
 }
 
-fn checks_table(checks: &[DrillCheck], detail_title: &'static str) -> String {
+fn check_rows(full: &FullDrillReport) -> Vec<CheckRow<'_>> {
+    let untested = full.not_tested.iter();
+    let untested = untested.map(|it| ("not tested", it.what.as_str(), it.detail.as_str()));
+    full.report
+        .checks
+        .iter()
+        .map(check_row)
+        .chain(untested)
+        .collect()
+}
+
+fn checks_table(checks: &[CheckRow], detail_title: &'static str) -> String {
     output::Columns::of(checks)
-        .column("", result)
-        .column("CHECK", |check| &check.what)
-        .unless_empty(detail_title, |check| &check.detail)
+        .column("", |(result, ..)| *result)
+        .column("CHECK", |(_, description, _)| *description)
+        .unless_empty(detail_title, |(.., detail)| *detail)
         .render()
+}
+
+/// Names the regions that the drill did not measure, if there are any.
+fn unmeasured(full: &FullDrillReport) -> Option<String> {
+    (!full.unmeasured_regions.is_empty()).then(|| {
+        format!(
+            "not measured: {}; to measure a region, add its URL to `--server`",
+            full.unmeasured_regions.join(", ")
+        )
+    })
 }
 
 fn rows(report: &DrillReport) -> Vec<Vec<String>> {
@@ -74,14 +99,19 @@ fn rows(report: &DrillReport) -> Vec<Vec<String>> {
     report.regions.iter().map(row).collect()
 }
 
-fn outcome(report: &DrillReport) -> String {
+fn outcome(full: &FullDrillReport) -> String {
+    let report = &full.report;
+    let untested = match full.not_tested.len() {
+        0 => String::new(),
+        count => format!("; {count} check(s) not tested"),
+    };
     let outage = format!(
         "longest write outage {} (limit {})",
         format_seconds(report.write_outage_ms),
         format_seconds(report.write_outage_limit_ms)
     );
     if report.passed {
-        format!("passed: {outage}, no lost pushes, pull errors within the limit")
+        format!("passed: {outage}, no lost pushes, pull errors within the limit{untested}")
     } else {
         format!("FAILED: {}", report.problems.join("; "))
     }
@@ -99,7 +129,7 @@ pub fn title(report: &DrillReport) -> String {
 
 /// Renders the preflight checks of a drill as a table.
 pub fn plan(plan: &DrillPlan) -> String {
-    let table = checks_table(&plan.checks, "REASON");
+    let table = checks_table(&Vec::from_iter(plan.checks.iter().map(check_row)), "REASON");
     format!(
         "{} {}\n\n{table}",
         plan.scenario.as_str(),
@@ -108,43 +138,42 @@ pub fn plan(plan: &DrillPlan) -> String {
 }
 
 /// Renders the per-region results, the checks and the outcome, without the timeline.
-pub fn summary(report: &DrillReport) -> String {
-    let mut tables = output::table(&HEADER, rows(report));
-    if !report.checks.is_empty() {
-        tables += &format!("\n{}", checks_table(&report.checks, "RESULT"));
+pub fn summary(full: &FullDrillReport) -> String {
+    let (mut tables, checks) = (output::table(&HEADER, rows(&full.report)), check_rows(full));
+    tables.extend(unmeasured(full).map(|line| line + "\n"));
+    if !checks.is_empty() {
+        tables += &format!("\n{}", checks_table(&checks, "RESULT"));
     }
-    format!("\n{tables}\n{}\n", outcome(report))
+    format!("\n{tables}\n{}\n", outcome(full))
 }
 
-pub fn render(report: &DrillReport, format: ReportFormat) -> String {
+pub fn render(full: &FullDrillReport, format: ReportFormat) -> String {
+    let report = &full.report;
     match format {
         ReportFormat::Text => {
             let events = report.timeline.iter();
             let lines: String = events
                 .map(|event| format!("{:>9}  {}\n", format_seconds(event.at_ms), event.what))
                 .collect();
-            format!("{}\n\n{lines}{}", title(report), summary(report))
+            format!("{}\n\n{lines}{}", title(report), summary(full))
         }
-        ReportFormat::Markdown => markdown(report),
-        ReportFormat::Junit => junit(report),
+        ReportFormat::Markdown => markdown(full),
+        ReportFormat::Junit => junit(full),
     }
 }
 
-fn markdown(report: &DrillReport) -> String {
+fn markdown(full: &FullDrillReport) -> String {
+    let report = &full.report;
     let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
     let mut text = format!("## Drill {}: {}\n\n", report.id, title(report));
-    text += &format!("**{}**\n\n", outcome(report));
+    text += &format!("**{}**\n\n", outcome(full));
     text += &line(&HEADER.map(str::to_lowercase));
     text += &line(&HEADER.map(|_| "---".to_owned()));
     text.extend(rows(report).iter().map(|row| line(row)));
     text += "\n";
-    for check in &report.checks {
-        text += &format!(
-            "- **{}**: {} ({})\n",
-            result(check),
-            check.what,
-            check.detail
-        );
+    text.extend(unmeasured(full).map(|line| line + "\n\n"));
+    for (result, description, detail) in check_rows(full) {
+        text += &format!("- **{result}**: {description} ({detail})\n");
     }
     for event in &report.timeline {
         text += &format!("- {}: {}\n", format_seconds(event.at_ms), event.what);
@@ -159,7 +188,8 @@ fn escape_xml(text: &str) -> String {
         .replace('"', "&quot;")
 }
 
-fn junit(report: &DrillReport) -> String {
+fn junit(full: &FullDrillReport) -> String {
+    let report = &full.report;
     let name = escape_xml(&format!(
         "{} {}",
         report.scenario.as_str(),
@@ -169,10 +199,22 @@ fn junit(report: &DrillReport) -> String {
     let failures: String = problems
         .map(|problem| format!("<failure message=\"{}\"/>", escape_xml(problem)))
         .collect();
+    let untested = full.not_tested.iter();
+    let mut skipped = Vec::from_iter(untested.map(|it| (it.what.as_str(), it.detail.clone())));
+    skipped.extend(unmeasured(full).map(|reason| ("every region is measured", reason)));
+    let skipped_cases = String::from_iter(skipped.iter().map(|(name, reason)| {
+        format!(
+            "<testcase classname=\"drill\" name=\"{}\"><skipped message=\"{}\"/></testcase>",
+            escape_xml(name),
+            escape_xml(reason)
+        )
+    }));
     format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"roadstead drill\" tests=\"1\" failures=\"{}\">\
-         <testcase classname=\"drill\" name=\"{name}\" time=\"{}\">{failures}</testcase></testsuite>\n",
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"roadstead drill\" tests=\"{}\" failures=\"{}\" skipped=\"{}\">\
+         <testcase classname=\"drill\" name=\"{name}\" time=\"{}\">{failures}</testcase>{skipped_cases}</testsuite>\n",
+        1 + skipped.len(),
         u8::from(!report.passed),
+        skipped.len(),
         report.seconds
     )
 }
@@ -180,11 +222,11 @@ fn junit(report: &DrillReport) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::types::{DrillRegion, Scenario};
+    use crate::api::types::{DrillRegion, Scenario, UntestedCheck};
 
     #[test]
     fn every_format_shows_outcome() {
-        let mut report = DrillReport {
+        let report = DrillReport {
             id: "d-1".to_owned(),
             scenario: Scenario::RegionDown,
             region: "r2".to_owned(),
@@ -203,14 +245,33 @@ mod tests {
                 ..DrillRegion::default()
             }],
         };
+        // Earlier releases stored only these fields.
+        let stored = serde_json::to_value(report).unwrap();
+        let mut report: FullDrillReport = serde_json::from_value(stored).unwrap();
         let text = render(&report, ReportFormat::Text);
         assert!(
             text.contains("passed: longest write outage 3.4 s (limit 15.0 s)"),
             "{text}"
         );
         assert!(render(&report, ReportFormat::Junit).contains("failures=\"0\""));
-        report.passed = false;
-        report.problems.push("1 < 2".to_owned());
+        report.unmeasured_regions.push("r3".to_owned());
+        report.not_tested.push(UntestedCheck {
+            what: "lb fails over".to_owned(),
+            detail: "it led elsewhere".to_owned(),
+        });
+        for (format, result) in [
+            (ReportFormat::Text, "not tested  lb fails over"),
+            (ReportFormat::Markdown, "**not tested**: lb fails over"),
+            (ReportFormat::Junit, "failures=\"0\" skipped=\"2\""),
+        ] {
+            let text = render(&report, format);
+            assert!(
+                text.contains(result) && text.contains("not measured: r3"),
+                "{text}"
+            );
+        }
+        report.report.passed = false;
+        report.report.problems.push("1 < 2".to_owned());
         assert!(render(&report, ReportFormat::Markdown).contains("**FAILED: 1 < 2**"));
         assert!(render(&report, ReportFormat::Junit).contains("failures=\"1\""));
         assert!(render(&report, ReportFormat::Junit).contains("message=\"1 &lt; 2\""));

@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::DrillCheck;
+use crate::cli::drill::guarantees::{Checks, check, seconds};
 use crate::cli::drill::probe::{Attempt, Server};
-use crate::cli::drill::report::format_seconds;
-use crate::util::clock::milliseconds;
 
 pub const NONE_RECOGNIZED: &str = "note: the failover of a shared host name is not measured; to measure it, \
     put it first in `--server`, followed by the URL of every region\n\n";
@@ -53,14 +51,24 @@ pub fn split(
     (shared, regional)
 }
 
-/// Checks that the pushes to `url` stopped failing or reaching `region` within `limit`.
+/// Checks that the pushes to `url` stopped failing or reaching `region` within `limit`. That is not
+/// tested unless they reached `region` before the fault.
 pub fn check_failover(
-    url: &str,
-    attempts: &[Attempt],
+    checks: &mut Checks,
+    (url, attempts): (&str, &[Attempt]),
     region: &str,
     fault: &Range<Instant>,
     limit: Duration,
-) -> DrillCheck {
+) {
+    let description = format!("{url} fails over within {}", seconds(limit));
+    let mut before_fault = attempts.iter().filter(|it| it.started < fault.start);
+    if !before_fault.any(|it| it.served_by.as_deref() == Some(region)) {
+        let reason = format!(
+            "the name did not lead to {region} before the fault; run the drill from a machine \
+             whose requests go to {region}, such as one in that region"
+        );
+        return checks.skip(description, reason);
+    }
     let during_fault = attempts
         .iter()
         .filter(|attempt| fault.contains(&attempt.started));
@@ -72,20 +80,14 @@ pub fn check_failover(
     };
     let last: Vec<&Attempt> = during_fault.rev().take_while(is_elsewhere).collect();
     let first = last.last().filter(|_| last.len() >= MIN_CONSECUTIVE_PUSHES);
-    let delay = first.map(|attempt| attempt.started - fault.start);
-    DrillCheck {
-        what: format!(
-            "{url} fails over within {}",
-            format_seconds(milliseconds(limit))
-        ),
-        ok: delay.is_some_and(|delay| delay <= limit),
-        detail: match delay {
-            Some(delay) => format!("after {}", format_seconds(milliseconds(delay))),
-            None => format!(
-                "pushes still failed or reached {region} when the fault ended; check the load balancer's health checks, or increase `--for`"
-            ),
-        },
-    }
+    let outcome = match first.map(|attempt| attempt.started - fault.start) {
+        Some(delay) if delay <= limit => Ok(format!("after {}", seconds(delay))),
+        Some(delay) => Err(format!("only after {}", seconds(delay))),
+        None => Err(format!(
+            "pushes still failed or reached {region} when the fault ended; check the load balancer's health checks, or increase `--for`"
+        )),
+    };
+    checks.made.push(check(description, outcome));
 }
 
 #[cfg(test)]
@@ -119,26 +121,35 @@ mod tests {
     fn fails_over_only_if_the_last_pushes_all_succeed_elsewhere() {
         let start = Instant::now();
         let at = |seconds: usize| start + Duration::from_secs(seconds as u64);
-        // One push per second: the digit is the region that served it, and `-` is a failure.
-        let is_ok = |pushes: &str| {
+        // One push per second: the digit is the region that served it, and `-` is a failure. The
+        // fault starts after two of them. Returns `None` if the failover was not tested.
+        let result = |pushes: &str| {
             let attempt = |(second, c): (usize, char)| Attempt {
                 started: at(second),
                 served_by: (c != '-').then(|| format!("r{c}")),
             };
             let attempts: Vec<Attempt> = pushes.chars().enumerate().map(attempt).collect();
+            let (mut checks, limit) = (Checks::default(), Duration::from_secs(4));
             check_failover(
-                "lb",
-                &attempts,
+                &mut checks,
+                ("lb", &attempts),
                 "r1",
-                &(start..at(10)),
-                Duration::from_secs(4),
-            )
-            .ok
+                &(at(2)..at(12)),
+                limit,
+            );
+            assert_eq!(checks.made.len() + checks.not_tested.len(), 1);
+            checks.made.first().map(|check| check.ok)
         };
-        assert!(is_ok("---2323232111"));
-        assert!(!is_ok("----------222222"), "only after the fault");
-        assert!(!is_ok("-23-23-23-23"), "round robin without health checks");
-        assert!(!is_ok("1111111111"), "a draining region still serves");
-        assert!(!is_ok("-----22222"), "too late");
+        assert_eq!(result("21---2323232111"), Some(true));
+        for (pushes, case) in [
+            ("11----------222222", "only after the fault"),
+            ("13-23-23-23-23", "round robin without health checks"),
+            ("111111111111", "a draining region still serves"),
+            ("11-----22222", "too late"),
+        ] {
+            assert_eq!(result(pushes), Some(false), "{case}");
+        }
+        assert_eq!(result("222222222222"), None, "it never led to the region");
+        assert_eq!(result("22--22222222"), None, "an election is no failover");
     }
 }

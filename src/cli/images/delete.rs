@@ -6,11 +6,9 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::api::types::{
-    DeleteReport, DeleteRequest, Impact, NOTHING_DELETED, RiskReport, WithUsers,
-};
+use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED, WithUsers};
 use crate::cli::connection::Client;
-use crate::cli::images::risk::render_incomplete;
+use crate::cli::images::risk::{current_impact, render_awaited, render_images};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
 use crate::model::oci::RepositoryName;
@@ -40,23 +38,10 @@ pub async fn run(
     format: Format,
 ) -> Result<(), Failure> {
     let preview = request(client, name, None).await?;
-    let warn = || {
-        warn_if_in_use(
-            &preview,
-            "after the deletion, Pods that need it cannot start on new nodes",
-        )
-    };
+    show_preview(&preview, format)?;
     if args.dry_run {
-        format.show(&preview, |preview| {
-            render_preview(&preview.response) + "dry run: nothing was deleted\n"
-        })?;
-        warn();
-        return Ok(());
+        return format.show(&preview, |_| "dry run: nothing was deleted\n".to_owned());
     }
-    if format == Format::Table {
-        output::print(&render_preview(&preview.response))?;
-    }
-    warn();
     if !output::confirm("Delete these items?", args.yes)? {
         return Ok(());
     }
@@ -66,45 +51,47 @@ pub async fn run(
     format.show(&report, |report| render_result(name, &report.response))
 }
 
-async fn incomplete(client: &Client) -> Result<Impact, Failure> {
-    Ok(match client.get("/api/v1/risk").await? {
-        RiskReport::All { now, .. } => now,
-        RiskReport::One(_) => Impact::default(),
-    })
+/// Shows what a deletion removes, whether that is permanent, and which clusters use it.
+fn show_preview(preview: &WithUsers<DeleteReport>, format: Format) -> Result<(), Failure> {
+    if format == Format::Table {
+        output::print(&render_preview(&preview.response))?;
+    }
+    let consequence = "after the deletion, Pods that need it cannot start on new nodes";
+    warn_if_in_use(preview, consequence);
+    Ok(())
 }
 
 /// Deletes the images that need a lost blob, once the user has confirmed their list.
 pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Result<(), Failure> {
     let client = &client.with_timeout(DELETION_TIMEOUT);
-    let listed = incomplete(client).await?;
+    let listed = current_impact(client).await?;
     let show = |deleted: bool, text: &str| {
         let report = serde_json::json!({"images": listed.incomplete_images, "deleted": deleted});
         format.show(&report, |_| format!("{text}\n"))
     };
-    if listed.incomplete_images.is_empty() {
+    if let Some(awaited) = &listed.awaited {
+        output::eprint(&render_awaited(awaited));
+        return show(
+            false,
+            "no image is known to be lost, so nothing was deleted",
+        );
+    } else if listed.incomplete_images.is_empty() {
         return show(false, "no image is incomplete");
     }
     if format == Format::Table {
-        output::print(&format!(
-            "to be deleted with all their tags and platforms:\n{}",
-            render_incomplete(&listed)
-        ))?;
-        for name in listed.incomplete_images.keys() {
-            let lines = match request(client, name, None).await {
-                Ok(plan) => {
-                    let names = plan
-                        .response
-                        .manifests
-                        .iter()
-                        .map(|it| format!("{}@{it}", plan.response.repository));
-                    names
-                        .filter(|it| !listed.incomplete_images.contains_key(it))
-                        .map(|it| format!("  {it}  (an intact platform or attachment)\n"))
-                        .collect()
-                }
-                Err(failure) => format!("  {name} is protected for now: {}\n", failure.message()),
-            };
-            output::print(&lines)?;
+        let images = render_images(&listed.incomplete_images);
+        output::print(&format!("incomplete images:\n{images}\n"))?;
+    }
+    for name in listed.incomplete_images.keys() {
+        match request(client, name, None).await {
+            Ok(preview) => show_preview(&preview, format)?,
+            Err(failure) if format == Format::Table => {
+                output::print(&format!(
+                    "{name} is protected for now: {}\n",
+                    failure.message()
+                ))?;
+            }
+            Err(_) => {}
         }
     }
     if args.dry_run {
@@ -116,7 +103,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
     // Each round lists the images again, because one may have been repaired meanwhile. Several
     // rounds may be needed, because a platform can be deleted only after its index.
     loop {
-        let current = incomplete(client).await?.incomplete_images;
+        let current = current_impact(client).await?.incomplete_images;
         let (mut has_deleted, mut refusal) = (false, None);
         for name in current
             .keys()
@@ -131,7 +118,15 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
                 .await
             };
             match delete.await {
-                Ok(_) => has_deleted = true,
+                Ok(report) => {
+                    has_deleted = true;
+                    if format == Format::Table {
+                        output::print(&format!(
+                            "\n{name}{}",
+                            render_result(name, &report.response)
+                        ))?;
+                    }
+                }
                 Err(failure) => refusal = Some(failure),
             }
         }
@@ -144,12 +139,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
                     current.len()
                 )));
             }
-            None if current.is_empty() => {
-                return show(
-                    true,
-                    "deleted; `roadstead recycle-bin list` shows what can be undeleted",
-                );
-            }
+            None if current.is_empty() => return show(true, "no image is incomplete now"),
             None => {
                 return show(
                     true,

@@ -3,10 +3,10 @@
 //! `unmet_pushes` are pushes that were accepted with too few replicas and are still
 //! under-replicated. `blobs_short` is the number of blobs affected.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::types::{
-    Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, RiskReport, UnmetPush,
+    AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, RiskReport, UnmetPush,
 };
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
@@ -83,8 +83,9 @@ fn render_impact(when: &str, impact: &Impact, max_tags: usize) -> String {
     }
     if !impact.incomplete_images.is_empty() {
         text += &format!("warning: these images need blobs that no region has; {LOSS_REMEDY}\n");
-        text += &render_incomplete(impact);
+        text += &render_images(&impact.incomplete_images);
     }
+    text.extend(impact.awaited.as_ref().map(render_awaited));
     if let Some(found) = &impact.unpullable_in_use {
         text += &format!(
             "warning: {} image reference(s) in use cannot be pulled {when}\n",
@@ -94,12 +95,29 @@ fn render_impact(when: &str, impact: &Impact, max_tags: usize) -> String {
     text + &render_blocked(when, &impact.blocked)
 }
 
-pub(super) fn render_incomplete(impact: &Impact) -> String {
+/// Lists images that are given as `REPOSITORY@DIGEST` with their tags.
+pub fn render_images(images: &BTreeMap<String, Vec<String>>) -> String {
     let line = |(image, tags): (&String, &Vec<String>)| match tags.join(",").as_str() {
         "" => format!("  {image}  (untagged)\n"),
         tags => format!("  {image}  {tags}\n"),
     };
-    impact.incomplete_images.iter().map(line).collect()
+    images.iter().map(line).collect()
+}
+
+pub(super) fn render_awaited(awaited: &AwaitedImages) -> String {
+    format!(
+        "warning: these images are unavailable until {} has joined and checked its files, and may be intact there\n{}",
+        awaited.regions.join(", "),
+        render_images(&awaited.images)
+    )
+}
+
+/// Returns the pulls and pushes that fail now.
+pub async fn current_impact(client: &Client) -> Result<Impact, Failure> {
+    Ok(match client.get("/api/v1/risk").await? {
+        RiskReport::All { now, .. } => now,
+        RiskReport::One(_) => Impact::default(),
+    })
 }
 
 fn render_blocked(when: &str, blocked: &Blocked) -> String {

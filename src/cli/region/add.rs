@@ -17,6 +17,7 @@ use crate::api::types::{
     RegionList,
 };
 use crate::cli::connection::Client;
+use crate::cli::images::risk::{current_impact, render_images};
 use crate::cli::output::{Failure, Format};
 use crate::cli::region::tolerance::render_tolerance;
 use crate::cli::{input, output};
@@ -199,7 +200,17 @@ pub async fn cancel(
         output::eprint(&format!(
             "warning: this ends the wait for {region}, so pushes that needed it are acknowledged with fewer replicas\n"
         ));
-        if output::is_interactive() && !output::confirm("Give up waiting?", yes)? {
+        if let Some(awaited) = current_impact(client).await?.awaited
+            && awaited.regions.contains(&region.to_string())
+        {
+            output::eprint(&format!(
+                "warning: give up only if the disk of {region} is destroyed; it may have the only replicas of these images:\n{}",
+                render_images(&awaited.images)
+            ));
+        }
+        // Released scripts give up on a replacement without `--yes`.
+        let asks = output::is_interactive() || list.survivors.contains(region.as_str());
+        if asks && !output::confirm("Give up waiting?", yes)? {
             return Ok(());
         }
     }
@@ -213,8 +224,8 @@ pub async fn cancel(
         };
         let tokens = canceled.revoked.tokens;
         format!(
-            "Join tokens revoked for {region}: {tokens}\nFor certificates from your own CA, \
-             {region} is {name}.\n"
+            "Join tokens revoked for {region}: {tokens}\nFor the join secret and for certificates \
+             from your own CA, {region} is {name}.\n"
         )
     })
 }

@@ -31,22 +31,19 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
             "SOLE REPLICAS",
             "IN PROGRESS",
         ];
-        let pending = regions.pending_joins.iter().map(|join| {
-            let role = join.role.to_string();
-            let cells = [
-                &*join.region,
-                &role,
-                "pending",
-                "-",
-                "-",
-                "-",
-                "-",
-                if regions.awaited.contains(&join.region) {
-                    "awaits its replacement"
-                } else {
-                    join.progress()
-                },
-            ];
+        let mut pending = BTreeMap::new();
+        for join in &regions.pending_joins {
+            pending.insert(&join.region, (join.role.to_string(), join.progress()));
+        }
+        for name in &regions.awaited {
+            let (_, progress) = pending.entry(name).or_insert(("-".to_owned(), ""));
+            *progress = match regions.survivors.contains(name) {
+                true => "survived the recovery, and has yet to rejoin",
+                false => "awaits its replacement",
+            };
+        }
+        let pending = pending.iter().map(|(name, (role, progress))| {
+            let cells: [&str; 8] = [name, role, "pending", "-", "-", "-", "-", progress];
             cells.map(str::to_owned).to_vec()
         });
         output::table(

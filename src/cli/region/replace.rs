@@ -96,7 +96,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         };
         format!(
             "{region} can join again\nnext: within 24 hours, start its new node without the old \
-             metadata, and with {how}\n"
+             metadata, on its old blobs if they still exist, and with {how}\n"
         )
     })
 }

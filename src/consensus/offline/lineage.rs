@@ -6,6 +6,7 @@
 //! store is built next to the existing data, and no node starts on it until it is complete and
 //! synced.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -52,17 +53,29 @@ pub struct Plan<'a> {
     pub actor: &'a str,
 }
 
-/// Fills the empty store `kv` and syncs it. Returns the initial state and the cluster identity.
-pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity)> {
-    begin_with(kv, plan, None, None).await
+/// The further inputs of a restore or recovery.
+#[derive(Default)]
+pub(crate) struct Options<'a> {
+    /// If set, the secrets are discarded, and the credentials among them are listed here.
+    pub lost_credentials: Option<&'a mut Vec<String>>,
+    pub restored_at_ms: Option<u64>,
+    /// The other regions with a surviving node, which the new lineage awaits.
+    pub survivors: BTreeSet<String>,
+    /// The regions that are declared lost. Other survivors of an earlier recovery are still awaited,
+    /// except after a restore.
+    pub lost_regions: BTreeSet<String>,
 }
 
-/// Like [`begin`]. With `lost`, discards the secrets, and lists the credentials among them there.
+/// Fills the empty store `kv` and syncs it. Returns the initial state and the cluster identity.
+pub async fn begin(kv: &Kv, plan: Plan<'_>) -> io::Result<(View, ClusterIdentity)> {
+    begin_with(kv, plan, Options::default()).await
+}
+
+/// Like [`begin`], with the inputs that [`Plan`] lacks.
 pub(crate) async fn begin_with(
     kv: &Kv,
     plan: Plan<'_>,
-    lost: Option<&mut Vec<String>>,
-    restored_at_ms: Option<u64>,
+    options: Options<'_>,
 ) -> io::Result<(View, ClusterIdentity)> {
     let state = StateStore::open(kv, plan.snapshots)?;
     let file = SnapshotFile {
@@ -76,16 +89,25 @@ pub(crate) async fn begin_with(
     }
     forget_other_nodes(&tree, plan.founder.node)?;
     renumber_events(&tree)?;
-    if let Some(lost) = lost {
+    if let Some(lost) = options.lost_credentials {
         *lost = salvage::change(&tree, |apply| apply.discard_secrets())?;
     }
-    if let Some(at_ms) = restored_at_ms {
+    if let Some(at_ms) = options.restored_at_ms {
         tree.apply(lineage::record_restore(
             &Pending::new(&tree),
             &plan.lineage,
             at_ms,
         )?)?;
     }
+    let mut survivors = options.survivors;
+    if options.restored_at_ms.is_none() {
+        survivors.extend(&View::new(tree.clone()).awaited_survivors()? - &options.lost_regions);
+    }
+    tree.apply(lineage::remember_regions(
+        &Pending::new(&tree),
+        plan.founder.node,
+        &survivors,
+    )?)?;
     let log_id = apply_new_lineage(&tree, &plan)?;
     let vote = pb::Vote {
         term: log_id.term,

@@ -236,10 +236,15 @@ impl OfflineStore {
         self.kv.sync().await
     }
 
+    /// Returns the state in `work`, the store that `export` filled.
+    pub(crate) fn exported_state(work: &Kv) -> io::Result<View> {
+        Ok(View::new(work.tree(EXPORT_TREE)?))
+    }
+
     /// Returns the digest and size of each replica that is recorded for this node's region.
     /// `work` is the store that `export` filled.
     pub(crate) fn region_replicas(&self, work: &Kv) -> io::Result<Vec<(Digest, u64)>> {
-        let view = View::new(work.tree(EXPORT_TREE)?);
+        let view = Self::exported_state(work)?;
         let mut replicas = Vec::new();
         for node in view.nodes()? {
             if node.region.as_str() != self.identity.region {

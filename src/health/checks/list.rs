@@ -14,6 +14,8 @@ impl StatusInputs {
         }
         self.check_quorum(&mut all);
         self.check_members(regions, &mut all);
+        self.check_declared(&mut all);
+        all.extend(self.drills.failures(regions));
         self.check_network(regions, &mut all);
         self.check_buckets(regions, &mut all);
         self.check_replication(regions, &mut all);

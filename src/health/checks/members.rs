@@ -139,12 +139,21 @@ impl StatusInputs {
     /// Reports the regions that are expected, but have no node yet.
     fn check_newcomers(&self, all: &mut Vec<Condition>) {
         for NodeInfo { region, role, .. } in &self.awaited {
-            let message = format!(
-                "region {region} awaits its replacement; start its new node, renew an expired \
-                 approval with `roadstead region replace {region}`, or give up with `roadstead \
-                 region cancel-add {region}`"
-            );
-            let condition = codes::REPLACEMENT_AWAITED.of_region(region, [], message);
+            let condition = if self.survivors.contains(region.as_str()) {
+                let message = format!(
+                    "region {region} survived the recovery, and has not rejoined yet; apply the \
+                     plan on its node, and start it; only if its disk is destroyed, start a new \
+                     node, or give up with `roadstead region cancel-add {region}`"
+                );
+                codes::SURVIVOR_AWAITED.of_region(region, [], message)
+            } else {
+                let message = format!(
+                    "region {region} awaits its replacement; start its new node, or renew an \
+                     expired approval with `roadstead region replace {region}`; only if its blobs \
+                     are destroyed too, give up with `roadstead region cancel-add {region}`"
+                );
+                codes::REPLACEMENT_AWAITED.of_region(region, [], message)
+            };
             all.push(condition.failing_if(*role != Role::Learner));
         }
         for join in self
@@ -159,6 +168,17 @@ impl StatusInputs {
             );
             all.push(codes::JOIN_PENDING.of_region(region, [], message));
         }
+    }
+
+    /// Returns a learner, other than the region `except`, that could be promoted now.
+    pub fn ready_learner(&self, except: &str) -> Option<&str> {
+        let ready = self.nodes.iter().filter(|it| {
+            it.target_role() == Role::Learner
+                && it.region.as_str() != except
+                && !it.draining
+                && self.statuses.contains_key(&it.id)
+        });
+        ready.map(|it| it.region.as_str()).min()
     }
 
     /// Reports a cluster that has enough regions to survive the loss of a voter, but too few voters.
@@ -177,11 +197,7 @@ impl StatusInputs {
         if regions < MIN_TOLERANT_VOTERS || voters.len() >= MIN_TOLERANT_VOTERS {
             return None;
         }
-        let can_vote = |name: &str| {
-            let mut nodes = self.nodes.iter().filter(|it| it.region.as_str() == name);
-            nodes.any(|it| self.statuses.contains_key(&it.id) && !it.is_remote())
-        };
-        let remedy = match learners.iter().find(|name| can_vote(name)) {
+        let remedy = match self.ready_learner("") {
             Some(name) => format!("run `roadstead region promote {name}`, or add a witness"),
             None => "add a voter or a witness".to_owned(),
         };

@@ -5,6 +5,7 @@
 
 mod buckets;
 mod certificates;
+mod declared;
 mod disks;
 mod learners;
 mod list;

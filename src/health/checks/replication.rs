@@ -28,6 +28,8 @@ impl StatusInputs {
                 blobs_are(unserved)
             )));
         }
+        let awaited = self.describe_awaited_blobs();
+        all.extend(awaited.map(|it| codes::BLOBS_AWAITED.of_cluster(it)));
         if self.lost_blobs > 0 {
             all.push(codes::BLOBS_LOST.of_cluster(format!(
                 "{} lost, so `roadstead risk` lists incomplete images; {LOSS_REMEDY}",
@@ -48,6 +50,18 @@ impl StatusInputs {
         let storing = self.storing_regions(regions);
         let policies = self.policies.iter().filter(|_| self.has_quorum());
         all.extend(policies.filter_map(|it| Some(self.unmet_ack(it, shortfall(it, &storing)?))));
+    }
+
+    /// Describes the blobs that only a returning region may have, if there are any.
+    pub fn describe_awaited_blobs(&self) -> Option<String> {
+        let regions = abridged(&Vec::from_iter(self.returning.iter().map(String::as_str)))?;
+        (self.awaited_blobs > 0).then(|| {
+            format!(
+                "{} unavailable until {regions} has joined and checked its files; `roadstead \
+                 risk` lists the images, which may be intact there",
+                blobs_are(self.awaited_blobs as u64)
+            )
+        })
     }
 
     /// Reports under-replicated blobs, of which `unserved` have no replica to copy from.

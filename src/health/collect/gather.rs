@@ -8,6 +8,7 @@ use futures_util::future::OptionFuture;
 use crate::consensus::RaftStatus;
 use crate::health::collect::peer_reports::PeerReports;
 use crate::health::collect::sources::Sources;
+use crate::health::drills::DrillHistory;
 use crate::health::inputs::StatusInputs;
 use crate::health::round_trips::RoundTrips;
 use crate::health::types::{PendingJoin, StateHash, StatusReport};
@@ -36,6 +37,7 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
         conditions: Some(inputs.visible(&conditions).cloned().collect()),
         expiries: inputs.all_expiries(),
         tolerance_caveats: inputs.tolerance_caveats(&status),
+        last_drills: inputs.drills.last_of(&status.regions),
         status,
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
         remote_regions: sources.metadata.view().remote_regions()?,
@@ -131,7 +133,11 @@ pub(super) async fn observe(
     let consumers = view.consumers(now_ms)?;
     Ok(StatusInputs {
         lost_blobs: lost.needed.len(),
+        awaited_blobs: lost.awaited.len(),
+        returning: lost.returning.clone(),
         awaited: view.awaited_nodes()?,
+        survivors: view.awaited_survivors()?,
+        drills: DrillHistory::read(&view.drills()?),
         expiries: scan
             .map(|it| it.shared_expiries.clone())
             .unwrap_or_default(),

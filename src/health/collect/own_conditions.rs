@@ -28,6 +28,7 @@ impl Sources {
         findings.report = ServiceReport {
             logins_need_quorum: max_stale.is_some(),
             expiries: scan.map(|it| it.local_expiries.clone()).unwrap_or_default(),
+            declared: std::mem::take(&mut findings.report.declared),
             ..ServiceReport::default()
         };
         Ok(())

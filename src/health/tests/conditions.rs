@@ -7,6 +7,7 @@ use crate::health::tests::fixtures::*;
 use crate::model::conditions::{Audience, Severity, codes};
 use crate::model::expiry::{Expiry, ExpiryKind};
 use crate::model::service::Availability::{Degraded, No, Yes};
+use crate::model::service::Declared;
 use crate::model::topology::{NodeId, Role};
 
 fn codes_of(inputs: &StatusInputs) -> Vec<String> {
@@ -190,4 +191,35 @@ fn corrupt_replica_is_a_warning_until_it_is_repaired() {
         assert_eq!(codes_of(&inputs), expected);
         assert!(inputs.evaluate().healthy);
     }
+}
+
+#[test]
+fn a_configuration_that_differs_from_the_membership_names_the_step() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    let mut warnings = |role, regions: &str| {
+        for id in [1, 2] {
+            inputs.reports.entry(NodeId(id)).or_default().declared = Declared {
+                role: Some(if id == 2 { role } else { Role::Voter }),
+                regions: regions.split_whitespace().map(str::to_owned).collect(),
+            };
+        }
+        let mut conditions = inputs.verdict().conditions;
+        conditions.retain(|it| it.code.starts_with("region_") || it.code == "role_differs");
+        Vec::from_iter(conditions.into_iter().map(|it| it.message)).join("\n")
+    };
+    assert_eq!(warnings(Role::Voter, "r1 r2 r3"), "");
+    assert_eq!(warnings(Role::Standby, ""), "");
+    assert_eq!(
+        warnings(Role::Learner, ""),
+        "region r2 is a voter, but its node is configured as a learner; set its role to voter in \
+         the configuration or the Helm values, or run `roadstead region demote r2`"
+    );
+    let lacking = warnings(Role::Voter, "r1 r2");
+    assert!(
+        lacking.starts_with("in r1, r2, cluster.regions lacks regions of the cluster (r3); add")
+            && !lacking.contains("remove"),
+        "{lacking}"
+    );
+    let surplus = warnings(Role::Voter, "r1 r2 r3 r4");
+    assert!(surplus.contains("are not members (r4)"), "{surplus}");
 }

@@ -88,6 +88,10 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         placements: vec![placement(&[1, 2, 3], 9, 900)],
         under_replicated: 0,
         lost_blobs: 0,
+        awaited_blobs: 0,
+        returning: Default::default(),
+        survivors: Default::default(),
+        drills: Default::default(),
         awaited: Vec::new(),
         placement_rules: CopyRules {
             copies: 3,

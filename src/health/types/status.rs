@@ -375,6 +375,9 @@ pub(crate) struct StatusReport {
     /// The remote learners, each with the number of replicas that it has yet to hand over.
     #[serde(default)]
     pub remote_regions: std::collections::BTreeMap<String, u64>,
+    /// The last drill of each region, or null if it has never had one. Empty from releases up to 0.6.0.
+    #[serde(default)]
+    pub last_drills: BTreeMap<String, Option<LastDrill>>,
     /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<Rollout>,
@@ -386,6 +389,17 @@ impl StatusReport {
         let translate = || released::from_sentences(&self.status.reasons, &self.status.warnings);
         self.conditions.clone().unwrap_or_else(translate)
     }
+}
+
+/// The result of a region's last drill.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct LastDrill {
+    pub id: String,
+    pub scenario: String,
+    /// Start time in milliseconds since the Unix epoch.
+    pub began_ms: u64,
+    pub passed: bool,
+    pub checks_not_tested: usize,
 }
 
 /// The results of a test of new connections. Response of `POST /api/v1/connection-check`.

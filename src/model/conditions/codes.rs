@@ -166,9 +166,16 @@ codes! {
          pulled.",
         "operate/troubleshooting.md#pulls-fail-with-503",
     );
+    BLOBS_AWAITED = Code::failure("blobs_awaited").described(
+        "Images need blobs that no member is known to store, but a region that has yet to rejoin \
+         or to finish its inventory may have them.",
+        "Start the regions that the message names, and delete nothing. `roadstead risk` lists the \
+         images.",
+        "operate/integrity-checks.md#recover-a-lost-blob",
+    );
     BLOBS_LOST = Code::failure("blobs_lost").described(
-        "Images need blobs that no member stores. It is a warning while only an integrity check \
-         reports the loss.",
+        "Images need blobs that no member stores, and no awaited region can have. It is a warning \
+         while only an integrity check reports the loss.",
         "Push the same content again, or restore it from a backup. `roadstead risk` lists the \
          images.",
         "operate/integrity-checks.md#recover-a-lost-blob",
@@ -230,6 +237,13 @@ codes! {
          warning.",
         "Wait for the node to restart, and stop no other region until then.",
         "operate/troubleshooting.md#a-region-is-unreachable",
+    );
+    SURVIVOR_AWAITED = Code::failure("survivor_awaited").described(
+        "A region survived a recovery, and has not rejoined yet. It counts as down. For a learner, \
+         this is only a warning.",
+        "Apply the recovery plan on the region's node, and start it. Give up with `roadstead \
+         region cancel-add` only if its disk is destroyed.",
+        "operate/disaster-recovery.md#several-survivors",
     );
     REPLACEMENT_AWAITED = Code::failure("replacement_awaited").described(
         "A region awaits its replacement. For a learner, this is only a warning.",
@@ -323,6 +337,12 @@ codes! {
         "Name another region in that report.",
         "administer/images-in-use.md",
     );
+    DRILL_FAILED = Code::warning("drill_failed").described(
+        "A check failed in a drill of a region, and has not passed in a later drill of the same \
+         scenario.",
+        "Read the report with `roadstead drill report`, correct the cause, and repeat the drill.",
+        "operate/failover-drills.md#results-and-reports",
+    );
     BACKUP_OLD = Code::warning("backup_old").described(
         "The last successful backup is more than two days old. A cluster that has never made a \
          backup does not report this.",
@@ -365,10 +385,22 @@ codes! {
         "operate/troubleshooting.md#a-node-cannot-join-or-start",
     );
     REGION_LIST_INCOMPLETE = Code::warning("region_list_incomplete").described(
-        "The first region in `cluster.regions` does not list all members. If it lost its data \
-         while they were down, it could create a second cluster.",
+        "A node's `cluster.regions` does not list all members. If the first listed node lost its \
+         data while they were down, it could create a second cluster.",
         "Add the missing regions to `cluster.regions`.",
         "reference/configuration.md",
+    );
+    REGION_NOT_MEMBER = Code::warning("region_not_member").described(
+        "A node's `cluster.regions` lists a region that has not joined, or that was removed.",
+        "Start the region's node, or delete its entry from `cluster.regions`.",
+        "operate/regions.md#roles-and-the-region-list",
+    );
+    ROLE_DIFFERS = Code::warning("role_differs").described(
+        "A node is configured with another role than its region has. The configured role has no \
+         effect on a member.",
+        "Correct the configuration, or run `roadstead region promote` or `roadstead region \
+         demote`.",
+        "operate/regions.md#roles-and-the-region-list",
     );
     ROUND_TRIP_TOO_LONG = Code::warning("round_trip_too_long").described(
         "The round trip between two voters is too long for the Raft profile.",

@@ -77,6 +77,18 @@ pub enum FileError {
 }
 
 impl FileError {
+    /// Returns the file that the error is about. Of a pair that does not match, that is the key.
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            FileError::Read { path, .. }
+            | FileError::Write { path, .. }
+            | FileError::NoCertificate { path }
+            | FileError::NoKey { path }
+            | FileError::Mismatch { key: path, .. }
+            | FileError::Unusable { path, .. } => path,
+        }
+    }
+
     pub(super) fn unusable(path: &Path, reason: impl ToString) -> FileError {
         FileError::Unusable {
             path: path.to_owned(),

@@ -24,6 +24,48 @@ pub(super) const CACHE_MIB: u64 = 64;
 /// The directory of a temporary store within a data directory.
 pub(super) const WORK_DIR: &str = "work.part";
 
+/// The directory for the collected state and the plan of a lone survivor.
+pub(super) const RECOVERY_DIR: &str = "recovery.part";
+
+/// Deletes the temporary copies of the metadata, which contain cluster secrets. The caller must hold
+/// the data directory lock.
+///
+/// Does nothing while `meta` is missing, because only these copies can complete an interrupted swap.
+pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
+    for name in ["meta.part", WORK_DIR, RECOVERY_DIR] {
+        let path = data_dir.join(name);
+        if data_dir.join("meta").exists() && path.exists() {
+            std::fs::remove_dir_all(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// An output directory whose contents are deleted unless its command completes.
+pub(super) struct UnfinishedOutput<'a>(Option<&'a Path>);
+
+impl UnfinishedOutput<'_> {
+    /// Takes over `out`, which must be missing or empty.
+    pub fn create(out: &Path) -> Result<UnfinishedOutput<'_>, Error> {
+        ensure_empty_dir(out)?;
+        Ok(UnfinishedOutput(Some(out)))
+    }
+
+    pub fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for UnfinishedOutput<'_> {
+    fn drop(&mut self) {
+        let entries = self.0.and_then(|out| std::fs::read_dir(out).ok());
+        for path in entries.into_iter().flatten().flatten().map(|it| it.path()) {
+            // The command reports its own error, and a repeated one names a directory that is not empty.
+            let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
+        }
+    }
+}
+
 /// Creates the output directory `out` if it is missing. Fails if it is not empty.
 pub(super) fn ensure_empty_dir(out: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(out).map_err(Error::io("create", out))?;

@@ -25,6 +25,7 @@ mod tests;
 mod verify;
 mod writer;
 
+pub(crate) use data_dir::delete_leftovers;
 pub use error::Error;
 pub(crate) use generations::{Generation, list_generations, select_generation};
 pub use images::ImageList;

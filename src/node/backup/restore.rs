@@ -168,13 +168,12 @@ pub(crate) async fn restore_generation(
         .map(|it| it.taken_at_ms.saturating_add(1))
         .fold(wall_ms(), u64::max);
     let mut lost = Vec::new();
-    let created = lineage::begin_with(
-        &kv,
-        plan,
-        matches!(keys, Keys::Lost).then_some(&mut lost),
-        Some(at_ms),
-    )
-    .await;
+    let options = lineage::Options {
+        lost_credentials: matches!(keys, Keys::Lost).then_some(&mut lost),
+        restored_at_ms: Some(at_ms),
+        ..lineage::Options::default()
+    };
+    let created = lineage::begin_with(&kv, plan, options).await;
     let (mut view, cluster) =
         created.map_err(Error::io("create the metadata store in", &staging_dir))?;
     if let Keys::Available(keyring) = keys {

@@ -25,7 +25,7 @@ pub(crate) struct RepairQueue {
     /// The repairs that are queued or running, to drop duplicate requests.
     requested: Mutex<HashSet<Digest>>,
     /// Fetched blobs that are waiting to be registered as replicas.
-    pub(super) replicated: mpsc::Sender<Digest>,
+    replicated: mpsc::Sender<Digest>,
     /// Fetched blobs that are waiting to be registered as cached copies.
     cached: mpsc::Sender<Digest>,
     pub(super) prefetches: mpsc::Sender<Vec<SizedBlob>>,
@@ -83,6 +83,11 @@ impl RepairQueue {
     /// Marks a repair as finished, so that it can be requested again.
     pub fn remove(&self, digest: &Digest) {
         self.requested().remove(digest);
+    }
+
+    /// Queues the registration of a replica. Waits while the queue is full.
+    pub async fn register_replica(&self, digest: &Digest) {
+        let _ = self.replicated.send(digest.clone()).await;
     }
 
     /// Queues the registration of a cached copy. It is dropped if the queue is full, because

@@ -101,7 +101,7 @@ impl Repairer {
             self.fetcher.fetch_for_repair(digest, size).await?;
         }
         // Blocks while registrations are stuck, so that fetching does not run ahead of them.
-        let _ = self.repairs.replicated.send(digest.clone()).await;
+        self.repairs.register_replica(digest).await;
         Ok(())
     }
 

@@ -85,6 +85,9 @@ enum StoredAs {
     /// With a local link (a temporary permission for the repository to read the blob), like an
     /// upload, because the replicated state has no such link yet.
     Linked,
+    /// As a replica of a referenced blob that only the upstream could supply. No manifest follows
+    /// that would record it.
+    Replica,
 }
 
 impl BlobFetcher {
@@ -192,7 +195,11 @@ impl BlobFetcher {
                 Err(_) if fetcher.node.blobs.volume().is_stalled() => FetchStatus::Stalled,
                 Err(_) => FetchStatus::Failed,
             });
-            if purpose != Purpose::Repair && matches!(result, Ok(StoredAs::Cached)) {
+            if matches!(result, Ok(StoredAs::Replica)) {
+                let registered = fetcher.repairs.register_replica(&digest);
+                let stop = fetcher.node.tasks.stop_token();
+                stop.run_until_cancelled(registered).await;
+            } else if purpose != Purpose::Repair && matches!(result, Ok(StoredAs::Cached)) {
                 fetcher.repairs.register_cached(&digest);
             } else if result.is_ok() && fetcher.node.drain_record().is_ok_and(|own| own.is_some()) {
                 // This node issues no receipts, so the manifest does not record its copy.
@@ -251,7 +258,14 @@ impl BlobFetcher {
         {
             let index = view.applied_index()?;
             self.links.create(repository, digest, index).await?;
-            return Ok(StoredAs::Linked);
+            let is_replica = is_from_upstream
+                && view.blob_references(digest)?.refs > 0
+                && self.node.drain_record()?.is_none()
+                && self.node.may_store(digest, None)?;
+            return Ok(match is_replica {
+                true => StoredAs::Replica,
+                false => StoredAs::Linked,
+            });
         }
         Ok(StoredAs::Cached)
     }

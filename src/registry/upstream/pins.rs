@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use crate::model::oci::{Reference, children_of};
+use crate::model::oci::{Digest, Reference, children_of};
 use crate::model::upstream::Pinned;
 use crate::registry::error::Error;
+use crate::registry::push::late_blobs::parsed_manifest;
 use crate::registry::upstream::cache::UpstreamCache;
+use crate::registry::upstream::origin::Origin;
 use crate::registry::upstream::store::Absence;
 use crate::util::loops::Loop;
 
@@ -101,6 +103,23 @@ impl UpstreamCache {
             .await?;
         for image in images.iter().chain([&manifest.digest]) {
             self.complete_manifest(&origin, image).await?;
+            self.refetch_absent_blobs(&origin, image).await?;
+        }
+        Ok(())
+    }
+
+    /// Fetches the blobs of a cached manifest again if no member has them any more.
+    async fn refetch_absent_blobs(&self, origin: &Origin, manifest: &Digest) -> Result<(), Error> {
+        let manifest = parsed_manifest(&self.node.view(), &origin.repository, manifest)?;
+        for blob in manifest.map(|it| it.blobs).unwrap_or_default() {
+            if self.node.view().blob_absence(&blob.digest)?.is_some()
+                && !self
+                    .fetcher
+                    .fetch_from_upstream(origin, &blob.digest)
+                    .await?
+            {
+                return Err(Error::ReferencesUnknown(vec![blob.digest]));
+            }
         }
         Ok(())
     }

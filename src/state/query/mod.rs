@@ -34,7 +34,7 @@ pub use images::sync_ledger::SyncPeer;
 pub use integrations::scans::ScanResult;
 pub use integrations::upstreams::CachedImage;
 pub use placement::blobs::{Blob, Holder};
-pub(crate) use placement::lost::LostBlobs;
+pub(crate) use placement::lost::{Absence, LostBlobs};
 pub(crate) use placement::policies::AckPolicy;
 pub use placement::risk::Risk;
 pub(crate) use placement::risk::Serving;

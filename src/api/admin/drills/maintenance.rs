@@ -183,10 +183,10 @@ fn check_other_regions(inputs: &StatusInputs, region: &str) -> Result<(), ApiErr
         && let Some(danger) = danger_without(inputs, &status, region)
     {
         let message = format!(
-            "region {} awaits its replacement, and without {region} {danger}",
+            "region {} has not joined again yet, and without {region} {danger}",
             awaited.region
         );
-        return Err(ApiError::conflict(message, "start its new node first"));
+        return Err(ApiError::conflict(message, "start its node first"));
     }
     let mut links = status.broken_links.iter();
     match links.find(|link| link.relays.iter().any(|relay| relay == region)) {

@@ -1,6 +1,7 @@
 //! Preflight checks that decide whether a failover drill can start. A drill makes one region,
 //! link or disk fail on purpose, to test how the cluster handles the failure.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use axum::Json;
@@ -138,7 +139,7 @@ fn cluster_checks(inputs: &StatusInputs, status: &Status) -> Vec<DrillCheck> {
     let awaited = inputs
         .awaited
         .iter()
-        .map(|it| format!("{} awaits its replacement", it.region));
+        .map(|it| format!("{} has not joined again yet", it.region));
     let not_up: Vec<String> = status
         .regions
         .iter()
@@ -173,8 +174,9 @@ fn scenario_checks(
         Scenario::LeaderMove | Scenario::RegionDrain => vec![quorum_check(inputs, region, status)],
         Scenario::Partition | Scenario::RegionDown => {
             let name = &region.name;
-            let survivors = inputs.serving().without(&inputs.outage_of(name).nodes);
-            let unserved = survivors.unserved_blobs(&inputs.placements);
+            // A blob that no region has is unavailable with or without the drill.
+            let lost = inputs.outage_of(name).nodes;
+            let (unserved, _) = inputs.serving().cost(&inputs.placements, &lost);
             let local_region = api.metadata.identity().region().to_string();
             vec![
                 quorum_check(inputs, region, status),
@@ -216,8 +218,16 @@ async fn in_use_check(
         return Ok(None);
     }
     let (serving, lost) = (inputs.serving(), inputs.outage_of(&region.name).nodes);
-    let walked = api.walk(move |view| unpullable_in_use(view, &serving, &[lost]));
-    let found = walked.await?.pop().unwrap_or_default();
+    let losses = [BTreeSet::new(), lost];
+    let walked = api.walk(move |view| unpullable_in_use(view, &serving, &losses));
+    let mut impacts = walked.await?.into_iter();
+    let mut next = || impacts.next().unwrap_or_default();
+    // An image that cannot be pulled now does not depend on the region.
+    let (already, mut found) = (next(), next());
+    found.count -= already.count;
+    found
+        .images
+        .retain(|it, _| !already.images.contains_key(it));
     let examples = found.images.into_iter().take(MAX_EXAMPLES);
     let examples = examples
         .map(|(image, clusters)| format!("{image} (in {})", Vec::from_iter(clusters).join(", ")));

@@ -60,6 +60,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
         registry_urls,
         remote_regions: api.metadata.view().remote_regions()?,
         pending_joins: inputs.pending_joins,
+        survivors: inputs.survivors,
         awaited: inputs
             .awaited
             .iter()

@@ -3,12 +3,14 @@
 //! The active node votes and stores the region's blobs. Any other nodes are its standbys, which
 //! also serve clients and can take over from it.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use crate::api::admin::call::{Api, ApiError, active_node};
 use crate::model::proto::peer::v1::VouchedRequest;
+use crate::state::View;
 use crate::state::query::NodeInfo;
 
 pub const HINT: &str = "check the regions and pending changes with `roadstead region list`";
@@ -31,8 +33,8 @@ pub fn member_node(api: &Api, region: &str) -> Result<NodeInfo, ApiError> {
         .any(|it| it.region.as_str() == region);
     active_node(api, region)?.ok_or_else(|| match is_awaited {
         true => ApiError::unknown(
-            format!("region {region:?} is not a member while it awaits its replacement"),
-            "start its new node, or give up with `roadstead region cancel-add`",
+            format!("region {region:?} is not a member until its node has joined"),
+            "start its node; if its disk is destroyed and it gets no new one, give up with `roadstead region cancel-add`",
         ),
         false => unknown_region(region),
     })
@@ -68,4 +70,17 @@ async fn unfinished_pushes_on(api: &Api, node: &NodeInfo) -> Option<(u64, u64)> 
     let request = api.peers.vouched(node.id, VouchedRequest {}, PEER_TIMEOUT);
     let response = request.await.ok()?;
     Some((response.links, response.uploads))
+}
+
+/// Describes the running drill if it targets `region`, which then only appears to have failed.
+pub(super) fn describe_drill(view: &View, region: &str) -> io::Result<Option<String>> {
+    let running = view.maintenance()?.map(|(record, _)| record);
+    // Only drill IDs start with `d-`.
+    let drill = running.filter(|it| it.region == region && it.id.starts_with("d-"));
+    Ok(drill.map(|it| {
+        format!(
+            "region {region} is in the drill {} ({}, started by {}), so it may not have failed",
+            it.id, it.what, it.actor
+        )
+    }))
 }

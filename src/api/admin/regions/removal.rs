@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use crate::api::admin::call::{Api, ApiError};
-use crate::api::admin::regions::node::member_node;
-use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::regions::node::{describe_drill, member_node};
+use crate::api::admin::regions::tolerance::tolerance_with_learner;
 use crate::api::types::{Status, Tolerance};
 use crate::health::StatusInputs;
 use crate::model::topology::NodeId;
@@ -80,7 +80,7 @@ pub(super) async fn plan_removal(
             })
         })
     };
-    let mut tolerance = tolerance(&nodes, name, None);
+    let mut tolerance = tolerance_with_learner(&nodes, name, None, inputs.ready_learner(name));
     let failures = &mut tolerance.failure_tolerance;
     if !status.broken_links.is_empty() {
         failures.before = failures.before.min(status.failure_tolerance as u64);
@@ -93,6 +93,8 @@ pub(super) async fn plan_removal(
         .warnings
         .extend(inputs.departure_warnings(name, change));
     tolerance.warnings.extend(dependents(inputs, &node));
+    tolerance.warnings.extend(describe_drill(&view, name)?);
+    tolerance.warnings.extend(inputs.describe_awaited_blobs());
     if api.peers.tls().and_then(|tls| tls.status()).is_some()
         && view.ca()?.is_none()
         && !view.can_block_regions()?

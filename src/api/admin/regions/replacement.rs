@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, Route, active_node, node_statuses,
 };
-use crate::api::admin::regions::node::unknown_region;
+use crate::api::admin::regions::node::{describe_drill, unknown_region};
 use crate::api::types::Replacement;
 use crate::cluster::enrollment::signing_ca;
 use crate::state::machine::extension::{Extension, RegionSettings};
@@ -70,6 +70,10 @@ async fn plan(api: &Api, name: &str) -> Result<(Replacement, RegionSettings), Ap
     let view = api.metadata.view();
     let mut nodes = view.nodes()?;
     nodes.retain(|node| node.region.as_str() == name);
+    if let Some(reason) = describe_drill(&view, name)? {
+        let hint = "end the drill with `roadstead drill abort`, and check `roadstead status` before you replace the region";
+        return Err(ApiError::conflict(reason, hint));
+    }
     let statuses = node_statuses(api, &Vec::from_iter(nodes.iter().map(|node| node.id))).await?;
     if let Some(node) = nodes
         .iter()
@@ -83,14 +87,7 @@ async fn plan(api: &Api, name: &str) -> Result<(Replacement, RegionSettings), Ap
             "check `roadstead status`; to replace the region anyway, stop its nodes first, or drain and remove it with `roadstead region remove`",
         ));
     }
-    let current = active_node(api, name)?.map(|node| RegionSettings {
-        role: node.target_role(),
-        is_remote: node.is_remote(),
-        place: nodes
-            .iter()
-            .find_map(|node| node.place)
-            .map(|place| (place.latitude, place.longitude)),
-    });
+    let current = active_node(api, name)?.map(|node| RegionSettings::of(&node, &nodes));
     // The drain of an interrupted replacement has already cleared the remote setting.
     let is_started = nodes.iter().any(|node| node.is_leaving()) || current.is_none();
     let settings = view

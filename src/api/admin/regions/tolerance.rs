@@ -10,6 +10,16 @@ use crate::state::query::NodeInfo;
 /// Returns the effect of giving region `name` this role, or of removing it if `role` is `None`.
 /// Pending membership changes are counted as complete.
 pub fn tolerance(nodes: &[NodeInfo], name: &str, role: Option<Role>) -> Tolerance {
+    tolerance_with_learner(nodes, name, role, None)
+}
+
+/// Like [`tolerance`]. If the change costs a voter, suggests promoting `learner` in its place.
+pub fn tolerance_with_learner(
+    nodes: &[NodeInfo],
+    name: &str,
+    role: Option<Role>,
+    learner: Option<&str>,
+) -> Tolerance {
     let is_changed = |node: &&NodeInfo| node.region.as_str() == name;
     let before = |predicate: fn(Role) -> bool| {
         let nodes = nodes.iter().filter(|node| predicate(node.target_role()));
@@ -38,7 +48,7 @@ pub fn tolerance(nodes: &[NodeInfo], name: &str, role: Option<Role>) -> Toleranc
         quorum: from_to(from, to, |voters| voters / 2 + 1),
         failure_tolerance: from_to(from, to, tolerated_failures),
         data_regions,
-        warnings: warnings(name, from, to, data_regions),
+        warnings: warnings(name, from, to, data_regions, learner),
     }
 }
 
@@ -54,14 +64,27 @@ fn tolerated_failures(voters: u64) -> u64 {
     voters.saturating_sub(1) / 2
 }
 
-fn warnings(name: &str, before: u64, after: u64, data_regions: FromTo) -> Vec<String> {
+fn warnings(
+    name: &str,
+    before: u64,
+    after: u64,
+    data_regions: FromTo,
+    learner: Option<&str>,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     if after > before && after > 7 {
         warnings.push(format!(
             "the cluster already has the maximum of {before} voters; add {name} with role learner"
         ));
     }
-    if after != before && after == 2 {
+    let is_weakened = after < before && (after < 3 || after.is_multiple_of(2));
+    if let Some(learner) = learner.filter(|_| is_weakened) {
+        warnings.push(format!(
+            "{after} voter(s) tolerate {} failure(s); to keep {before} voters, first run \
+             `roadstead region promote {learner}`",
+            tolerated_failures(after)
+        ));
+    } else if after != before && after == 2 {
         warnings.push(
             "with two voters, pushes stop if either one fails; add a third region or a witness soon"
                 .to_owned(),
@@ -99,7 +122,7 @@ mod tests {
     fn warns_about_even_or_excess_voters() {
         let warned = |before, after| {
             let data_regions = FromTo { before, after };
-            warnings("r9", before, after, data_regions)
+            warnings("r9", before, after, data_regions, None)
         };
         assert!(warned(1, 2)[0].contains("two voters"));
         assert!(warned(1, 2)[1].contains("on-unmet"));
@@ -111,6 +134,23 @@ mod tests {
         assert!(warned(4, 4).is_empty());
         assert!(warned(1, 0).is_empty(), "the state machine rejects this");
         assert_eq!([1, 2, 3, 4, 5].map(tolerated_failures), [0, 0, 1, 1, 2]);
+    }
+
+    #[test]
+    fn a_ready_learner_is_suggested_in_place_of_a_voter() {
+        let mut inputs = tests::three_regions(&[1, 2, 3, 4]);
+        inputs.nodes = tests::voters(4);
+        inputs.nodes[3].role = Role::Learner;
+        let removed = |inputs: &crate::health::StatusInputs, name| {
+            let learner = inputs.ready_learner(name);
+            tolerance_with_learner(&inputs.nodes, name, None, learner)
+                .warnings
+                .concat()
+        };
+        assert!(removed(&inputs, "r3").ends_with("first run `roadstead region promote r4`"));
+        assert_eq!(removed(&inputs, "r4"), "");
+        inputs.statuses.pop_last();
+        assert!(removed(&inputs, "r3").contains("add a third region"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ const SCENARIOS = {
 };
 const target = ({ region, peer_region: peer, bytes_per_second: rate }) =>
   region + (peer ? ` to ${peer}` : '') + (rate ? ` at ${Math.round(rate / 1024)} KiB/s` : '');
-const CHECK_COLUMNS = [['Check', check => check.what], ['Result', check => check.ok ? '✓ passed' : '✕ failed'], ['Details', check => check.detail]];
+const CHECK_COLUMNS = [['Check', check => check.what], ['Result', check => check.ok === undefined ? 'not tested' : check.ok ? '✓ passed' : '✕ failed'], ['Details', check => check.detail]];
 const seconds = ms => `${(ms / 1000).toFixed(1)} s`;
 
 function Running({ running, events, isAdmin, done }) {
@@ -72,11 +72,13 @@ function Report({ report }) {
   const columns = [['Region', row => row.region], ['Pushes', row => row.pushes, 'number'], ['Failed pushes', row => row.failed_pushes, 'number'],
     ['Longest outage', row => seconds(row.longest_outage_ms), 'number'], ['Pulls', row => row.pulls, 'number'],
     ['Failed pulls', row => row.failed_pulls, 'number'], ['Lost pushes', row => row.lost_pushes, 'number']];
-  return html`<details><summary>${report.passed ? '✓ passed' : '✕ failed'}: ${report.scenario} of ${target(report)},
+  const { checks = [], not_tested: untested = [], unmeasured_regions: unmeasured } = report;
+  return html`<details><summary>${report.passed ? '✓ passed' : '✕ failed'}${untested.length > 0 && ` (${counted(untested.length, 'check')} not tested)`}: ${report.scenario} of ${target(report)},
       ${' '}<${Time} at=${report.began_ms} />; write outage: ${seconds(report.write_outage_ms)}</summary>
     ${report.problems.map(problem => html`<p class="warning">${problem}</p>`)}
     <${Table} of="Client impact" columns=${columns} rows=${report.regions} />
-    ${report.checks && html`<${Table} of="Guarantees" columns=${CHECK_COLUMNS} rows=${report.checks} />`}
+    ${unmeasured && html`<p>Not measured: ${unmeasured.join(', ')}.</p>`}
+    ${checks.length + untested.length > 0 && html`<${Table} of="Guarantees" columns=${CHECK_COLUMNS} rows=${[...checks, ...untested]} />`}
     <ol class="events">${report.timeline.map(({ at_ms: at, what }) => html`<li><time>${seconds(at)}</time> ${what}</li>`)}</ol>
     <${Command} text="roadstead drill report ${report.id} --as markdown">Export the report:<//></details>`;
 }

@@ -6,10 +6,14 @@ import { counted, list } from './words.js';
 /**
  * @typedef {{ unpullable_tags?: string[], truncated?: boolean, unpullable_in_use?: { count: number }, blocked_pushes?: string[],
  *   blocked_tag_reads?: string[], incomplete_images?: Record<string, string[]>,
+ *   awaited?: { regions: string[], images: Record<string, string[]> },
  *   blocked_pulls?: Record<string, string>, consumers?: Record<string, keyof typeof PATHS> }} Losses
  */
 
 const PATHS = { none: 'cannot reach any region', unknown: 'has no verified path', shared: 'depends on a load balancer' };
+
+/** @param {Record<string, string[]>} images The tags of each `REPOSITORY@DIGEST`. */
+const imageList = images => html`<ul>${Object.keys(images).map(image => html`<li><a href="#/image/${image}">${image.slice(0, image.indexOf('@') + 20)}</a></li>`)}</ul>`;
 
 /** @param {{ when: string, of?: Losses }} props `when` ends each sentence, as in "without r1". */
 export function Impact({ when, of = {} }) {
@@ -19,7 +23,9 @@ export function Impact({ when, of = {} }) {
     ${Object.entries(of.blocked_pulls ?? {}).map(([region, causes]) => html`<p class="warning">Pulls from region ${region} fail ${when} (${causes}).</p>`)}
     ${Object.entries(consumers).map(([name, path]) => html`<p class="warning">Kubernetes cluster ${name} ${PATHS[path]} ${when}.</p>`)}
     ${of.incomplete_images && html`<p class="warning">These images need blobs that no region has. Push the same content again, or run <code>roadstead image delete --incomplete</code>.</p>
-      <ul>${Object.keys(of.incomplete_images).map(image => html`<li><a href="#/image/${image}">${image.slice(0, image.indexOf('@') + 20)}</a></li>`)}</ul>`}
+      ${imageList(of.incomplete_images)}`}
+    ${of.awaited && html`<p class="warning">These images are unavailable until ${list(of.awaited.regions)} has joined and checked its files. They may be intact there.</p>
+      ${imageList(of.awaited.images)}`}
     ${inUse && html`<p class="warning">${counted(inUse.count, 'image reference')} in use cannot be pulled ${when}.</p>`}
     ${tags.length > 0 && html`<p class="warning">${of.truncated ? 'At least ' : ''}${counted(tags.length, 'tag')} cannot be pulled ${when}:</p>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>`}`;

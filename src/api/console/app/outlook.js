@@ -1,13 +1,14 @@
-// Summarizes for the overview what is about to expire or fill up, and the coverage of each Kubernetes cluster.
+// Summarizes for the overview what is about to expire or fill up, the last backup and drills, and the coverage of each Kubernetes cluster.
 
 import { html } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
-import { Answer } from './ui.js';
-import { bytes, counted } from './words.js';
+import { Answer, Time } from './ui.js';
+import { bytes, counted, list } from './words.js';
 
 /**
  * @import { Report } from './in-use.js'
  * @typedef {{ name: string, disk_free: number, disk_total: ?number }} Region
+ * @typedef {Record<string, ?{ scenario: string, began_ms: number, passed: boolean, checks_not_tested: number }>} LastDrills
  */
 
 const COVERAGE_INTERVAL_MS = 60_000;
@@ -24,12 +25,25 @@ function fullest(regions) {
   return first ? `${first.name}: ${Math.round(100 * first.used)}% used, ${bytes(first.free)} free` : 'Unknown';
 }
 
-/** @param {{ status: { regions: Region[], expiries?: unknown[] }, isAdmin: boolean }} props */
-export function Outlook({ status: { regions, expiries }, isAdmin }) {
+/** @param {LastDrills} drills */
+function drillLines(drills) {
+  const never = Object.keys(drills).filter(name => !drills[name]);
+  return html`${Object.entries(drills).map(([name, drill]) => drill && html`
+    <div><a href="#/drills">${name}</a>: ${drill.scenario} ${drill.passed ? 'passed' : 'failed'}${
+      drill.checks_not_tested > 0 && ` (${counted(drill.checks_not_tested, 'check')} not tested)`}, <${Time} at=${drill.began_ms} /></div>`)}
+    ${never.length > 0 && html`<div>${list(never)}: never</div>`}`;
+}
+
+/**
+ * @param {{ status: { regions: Region[], expiries?: unknown[], last_backup_ms: ?number, last_drills?: LastDrills }, isAdmin: boolean }} props
+ */
+export function Outlook({ status: { regions, expiries, last_backup_ms: backup, last_drills: drills }, isAdmin }) {
   const reports = useLive(isAdmin && '/in-use', COVERAGE_INTERVAL_MS);
   return html`<dl class="facts outlook">
     <div><dt>About to expire</dt><dd>${!expiries ? 'Unknown' : expiries.length ? `${counted(expiries.length, 'item')}; see the warnings`
       : isAdmin ? 'Nothing' : 'No certificate'}</dd></div>
     <div><dt>Fullest disk</dt><dd>${fullest(regions)}</dd></div>
+    <div><dt>Last backup</dt><dd>${backup ? html`<${Time} at=${backup} />` : 'Never'}</dd></div>
+    <div><dt>Last drill</dt><dd>${drills ? drillLines(drills) : 'Unknown'}</dd></div>
     ${isAdmin && html`<div><dt>Coverage if a registry fails</dt><dd><${Answer} of=${reports} what="coverage">${coverageLines}<//></dd></div>`}</dl>`;
 }

@@ -14,6 +14,7 @@ use std::io;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use crate::blobs::relative_path;
@@ -35,7 +36,14 @@ use crate::node::backup::recover::plan::{Plan, Survivor, plan_warnings};
 use crate::node::backup::recover::probe::responding_members;
 use crate::node::backup::{data_dir, images};
 
-pub(crate) type Confirm<'a> = &'a mut (dyn FnMut(&Plan, &[String], &ImageList) -> bool + Send);
+/// Receives the plan, its warnings and the image report, and returns whether to continue.
+pub(crate) type Confirm<'a> =
+    &'a mut (dyn FnMut(&Plan, &[String], &ImageList) -> BoxFuture<'static, bool> + Send);
+
+/// A [`Confirm`] that always continues.
+pub(crate) fn confirmed(_: &Plan, _: &[String], _: &ImageList) -> BoxFuture<'static, bool> {
+    Box::pin(async { true })
+}
 
 /// The result of applying a plan to a data directory.
 #[derive(Clone, Debug, Serialize)]
@@ -54,7 +62,7 @@ pub struct Applied {
 
 /// Applies the plan in `dir` to `data_dir`. The caller must hold the data directory lock.
 pub async fn apply(dir: &Path, data_dir: &Path) -> Result<Applied, Error> {
-    Ok(apply_with_role(dir, data_dir, &mut |_, _, _| true).await?.0)
+    Ok(apply_with_role(dir, data_dir, &mut confirmed).await?.0)
 }
 
 /// Like [`apply`], and also returns the node's role in the new lineage. The first node asks
@@ -95,9 +103,7 @@ pub(crate) async fn apply_with_role(
     }
     check_unchanged(&plan.first, &plan, &local)?;
     let images = build_new_lineage(dir, data_dir, &plan, &local, offline_store).await?;
-    if !confirm(&plan, &plan_warnings(dir), &images) {
-        let staged = data_dir.join("meta.part");
-        std::fs::remove_dir_all(&staged).map_err(Error::io("delete", &staged))?;
+    if !confirm(&plan, &plan_warnings(dir), &images).await {
         return Err(refused(
             "the recovery was not confirmed",
             "nothing was changed; to skip the prompt, pass `--yes`",
@@ -203,10 +209,15 @@ async fn build_new_lineage(
         term: plan.term,
         actor: "recover apply",
     };
+    let options = lineage::Options {
+        survivors: plan.awaited_regions(),
+        lost_regions: plan.lost.iter().map(|it| it.region.clone()).collect(),
+        ..lineage::Options::default()
+    };
     let create_error = Error::io("create the metadata store in", &staging_dir);
     let copied = offline_store.copy_local(&kv);
     let created = match copied {
-        Ok(()) => lineage::begin(&kv, lineage_plan).await,
+        Ok(()) => lineage::begin_with(&kv, lineage_plan, options).await,
         Err(error) => Err(error),
     };
     let (view, _) = created.map_err(create_error)?;

@@ -25,6 +25,7 @@ use crate::node::backup::recover::files::{
     COLLECTED_FILE, FORMAT_VERSION, HISTORY_FILE, INVENTORY_FILE, LogPosition, Member, refused,
     save,
 };
+use crate::node::backup::recover::push_needs::{PUSH_NEEDS_FILE, PushNeeds};
 use crate::node::backup::snapshot::checksum;
 
 const NOT_A_MEMBER_HINT: &str = "specify the data directory of a node that was a cluster member";
@@ -55,7 +56,7 @@ pub struct Collected {
 /// Exports the node in `data_dir` to `out`, which must be missing or empty. The caller must hold
 /// the data directory lock.
 pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
-    data_dir::ensure_empty_dir(out)?;
+    let output = data_dir::UnfinishedOutput::create(out)?;
     let offline_store = open_offline_store(&data_dir.join("meta")).await?;
     let local = offline_store.node().map_err(Error::io("read", data_dir))?;
     // A node that a recovery excluded may hold pushes that no other node has.
@@ -76,6 +77,9 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
         .history(halt)
         .map_err(Error::io("read the log in", data_dir))?;
     save(&history, &out.join(HISTORY_FILE))?;
+    let needs = OfflineStore::exported_state(&kv).and_then(|view| PushNeeds::of(&view));
+    let needs = needs.map_err(Error::io("read the policies in", data_dir))?;
+    save(&needs, &out.join(PUSH_NEEDS_FILE))?;
     let is_local = |member: &&store::Member| member.node == local.node;
     let role = exported.members.iter().find(is_local);
     let role = role.map_or(local.role, |member| member.role);
@@ -122,6 +126,7 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
         blobs,
     };
     save(&collected, &out.join(COLLECTED_FILE))?;
+    output.keep();
     Ok(collected)
 }
 

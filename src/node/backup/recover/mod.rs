@@ -18,12 +18,13 @@ mod export;
 pub(crate) mod files;
 mod plan;
 pub(crate) mod probe;
+mod push_needs;
 mod reinstate;
 pub(crate) mod salvage;
 
 pub(crate) use alone::recover_alone;
-pub(crate) use apply::apply_with_role;
 pub use apply::{Applied, apply};
+pub(crate) use apply::{apply_with_role, confirmed};
 pub use collect::{Collected, collect};
 pub(crate) use export::export;
 pub(crate) use plan::plan_warnings;

@@ -9,7 +9,7 @@
 //! Invariants: every region of the newest state has a surviving node or is declared lost by name,
 //! and the survivors that have not halted have no quorum. A node that was not collected counts as lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::io::{BufRead, BufReader, BufWriter, Write};
@@ -28,6 +28,7 @@ use crate::node::backup::recover::files::{
     load, refused, save, verify_snapshot,
 };
 use crate::node::backup::recover::probe::responding_members;
+use crate::node::backup::recover::push_needs::{PUSH_NEEDS_FILE, PushNeeds};
 
 /// A recovery plan, stored as `plan.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +72,12 @@ impl Plan {
         let active = survivors.find(|survivor| survivor.region == region);
         active.is_some_and(|active| active.node != node)
     }
+
+    /// Returns the regions that have a survivor, other than that of the first node.
+    pub(super) fn awaited_regions(&self) -> BTreeSet<String> {
+        let regions = self.others.iter().map(|survivor| survivor.region.clone());
+        regions.filter(|it| *it != self.first.region).collect()
+    }
 }
 
 const WARNINGS_FILE: &str = "warnings.json";
@@ -111,7 +118,7 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
              recovering; otherwise, stop them first",
         ));
     }
-    data_dir::ensure_empty_dir(out)?;
+    let output = data_dir::UnfinishedOutput::create(out)?;
     let source = verify_snapshot(&from[newest], &survivors[newest].metadata)?;
     let copied = out.join(&plan.metadata.file);
     std::fs::copy(&source, &copied)
@@ -129,6 +136,16 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
             .iter()
             .flat_map(|it| it.losses(&histories)),
     );
+    warnings.extend(fix_instead(&histories, &survivors, newest));
+    if from[newest].join(PUSH_NEEDS_FILE).exists() {
+        let needs: PushNeeds = load(&from[newest], PUSH_NEEDS_FILE, "a collected state")?;
+        // A survivor of an earlier recovery has no state to collect, but it still has its blobs.
+        let mut awaited = needs.awaited.clone();
+        awaited.retain(|region| !lost.contains(region));
+        plan.lost.retain(|member| !awaited.contains(&member.region));
+        awaited.extend(plan.awaited_regions());
+        warnings.extend(needs.warning(&plan.first.region, &awaited));
+    }
     let mut in_region = state
         .members
         .iter()
@@ -141,7 +158,28 @@ pub async fn create_plan(out: &Path, from: &[PathBuf], lost: &[String]) -> Resul
     }
     save(&warnings, &out.join(WARNINGS_FILE))?;
     save(&plan, &out.join(PLAN_FILE))?;
+    output.keep();
     Ok(plan)
+}
+
+/// Advises against a plan that drops changes which a survivor has applied, if the halted survivors
+/// would complete a quorum. `newest` is the index of the survivor whose state is recovered.
+fn fix_instead(histories: &[History], survivors: &[Collected], newest: usize) -> Option<String> {
+    let halt = histories[newest].halt.as_ref()?;
+    let drops_changes = histories.iter().any(|it| it.applied >= halt.index);
+    let is_majority = |quorum: &Vec<String>| {
+        let surviving = survivors.iter().filter(|it| quorum.contains(&it.node));
+        surviving.count() > quorum.len() / 2
+    };
+    let halted = survivors.iter().zip(histories);
+    let halted = halted.filter(|(_, history)| history.halt.is_some());
+    let halted = Vec::from_iter(halted.map(|(it, _)| it.region.as_str())).join(", ");
+    (drops_changes && survivors[newest].quorums.iter().all(is_majority)).then(|| {
+        format!(
+            "no recovery is needed: starting {halted} with the fixed release, beside the other \
+             survivors, restores the quorum and keeps the changes that this plan drops"
+        )
+    })
 }
 
 /// Returns the consequences of the plan in `dir` that [`Plan`] does not show.
@@ -204,7 +242,8 @@ fn build_plan(
         return Err(refused(
             "the surviving nodes still form a quorum",
             "start them, wait for them to elect a leader, then remove each lost region with \
-             `roadstead region remove REGION --force`",
+             `roadstead region remove REGION --force`, or an awaited one with `roadstead region \
+             cancel-add REGION`",
         ));
     }
     let survivor = |collected: &Collected| Survivor {
@@ -289,7 +328,7 @@ fn find_lost_members(
             return Err(refused(reason, LIST_LOST_HINT));
         }
     }
-    // A region that awaits its replacement has no address, and has already been declared lost.
+    // An awaited region has no address, and an earlier command has already accounted for it.
     for Member { region, .. } in lost_members.iter().filter(|it| !it.peer.is_empty()) {
         let has_survivor = survivors.values().any(|node| node.region == *region);
         if !lost.contains(region) && !has_survivor {
@@ -304,7 +343,7 @@ fn find_lost_members(
 /// Merges inventories into one sorted file without duplicates. Merging in memory is acceptable,
 /// because `recover apply` loads the entire result anyway.
 fn merge_inventories(inventories: &[PathBuf], out: &Path) -> io::Result<()> {
-    let mut lines = std::collections::BTreeSet::new();
+    let mut lines = BTreeSet::new();
     for inventory in inventories {
         for line in BufReader::new(File::open(inventory)?).lines() {
             lines.insert(line?);

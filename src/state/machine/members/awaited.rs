@@ -1,7 +1,8 @@
-//! Records the regions whose failed node is being replaced.
+//! Records the regions whose failed node is being replaced, or that survived a recovery and have yet
+//! to rejoin.
 //!
 //! Such a region still counts when `ack` is resolved to a number of regions. Otherwise, removing
-//! the failed node would let pushes succeed with fewer copies until its replacement joins.
+//! the failed node would let pushes succeed with fewer copies until the region is back.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use crate::state::machine::placement::placements::required_ack_regions;
 use crate::state::machine::refusal;
 
 impl Apply<'_> {
-    fn awaited_settings(&self) -> io::Result<BTreeMap<String, RegionSettings>> {
+    pub(super) fn awaited_settings(&self) -> io::Result<BTreeMap<String, RegionSettings>> {
         Ok(self.tx.json(keys::AWAITED_REGIONS)?.unwrap_or_default())
     }
 

@@ -20,7 +20,11 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
 use crate::state::machine::context::Apply;
+use crate::state::machine::extension::{ExpectedRegion, RegionSettings};
 use crate::state::machine::transaction::Pending;
+use crate::state::machine::version::{
+    VERSION_WITH_AWAITED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
+};
 
 /// The maximum number of holder records or webhook events that one step processes.
 const BATCH_SIZE: usize = 1000;
@@ -144,6 +148,46 @@ pub(crate) fn record_restore(before: &Pending, lineage: &str, at_ms: u64) -> io:
     apply.tx.finish()
 }
 
+/// Returns the batch with which each region rejoins with its role and settings, and with which the
+/// `survivors` are awaited until then. Call it before [`begin`] removes the members.
+pub(crate) fn remember_regions(
+    before: &Pending,
+    founder: NodeId,
+    survivors: &BTreeSet<String>,
+) -> io::Result<Batch> {
+    let mut apply = Apply::new(before, 0);
+    let (nodes, mut awaited) = (apply.nodes()?, apply.awaited_settings()?);
+    // A region that awaited its replacement leaves like any other that is down.
+    awaited.retain(|region, _| survivors.contains(region));
+    // Nodes of an earlier release can still join, and would ignore records that they do not know.
+    let keeps_settings = apply.supports(VERSION_WITH_REGION_REPLACEMENT)?;
+    let can_await = apply.supports(VERSION_WITH_AWAITED_REGIONS)?;
+    for node in nodes.iter().filter(|it| keeps_settings && it.id != founder) {
+        let region = node.region.as_str();
+        let is_survivor = survivors.contains(region);
+        if node.target_role() == Role::Standby || node.removing > 0 && !is_survivor {
+            continue;
+        }
+        let settings = RegionSettings::of(node, &nodes);
+        let record = ExpectedRegion {
+            settings,
+            is_survivor,
+        };
+        apply.tx.put_json(keys::expected_region(region), &record)?;
+        if is_survivor && can_await {
+            awaited.insert(region.to_owned(), settings);
+        }
+    }
+    if awaited.is_empty() {
+        apply.tx.delete(keys::AWAITED_REGIONS.to_vec());
+    } else {
+        apply
+            .tx
+            .put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
+    }
+    apply.tx.finish()
+}
+
 /// Returns the final batch, which starts the lineage. Call it after the holder records of all other
 /// nodes have been deleted.
 pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
@@ -179,13 +223,13 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
         node: Some(new_lineage.member.clone()),
         boot: previous.boot,
         version: previous.version,
+        place: previous.place,
         store: previous.store,
         took_over_ms: previous.took_over_ms,
         ..pb::NodeRecord::default()
     };
     apply.tx.put_message(keys::node(node), &record);
-    // An awaited region leaves like any other that is down. Its approval remains, but not as a token.
-    apply.tx.delete(keys::AWAITED_REGIONS.to_vec());
+    // The approval of a replacement remains, but not as a token.
     for (key, value) in apply.tx.scan(keys::JOIN_TOKENS)? {
         let mut token: pb::JoinTokenRecord = decode("join token", &value)?;
         if token.key_hash.is_empty()

@@ -3,12 +3,13 @@
 //! A *join token* is an expiring secret with which a new node joins one region. It is unused while
 //! its `key_hash` is empty.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
-use crate::state::machine::extension::RegionSettings;
+use crate::state::machine::extension::{ExpectedRegion, RegionSettings};
 use crate::state::machine::members::joining;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version::{
@@ -29,14 +30,28 @@ impl View {
         self.dry_run(|apply| apply.expected_region(region))
     }
 
-    /// Returns a placeholder for each region that awaits its replacement, and has no node.
+    /// Returns a placeholder for each region that is awaited, and has no node.
     pub(crate) fn awaited_nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let (mut awaited, nodes) = (self.dry_run(|apply| apply.awaited_nodes())?, self.nodes()?);
         awaited.retain(|it| !has_active_node(&nodes, it.region.as_str()));
         Ok(awaited)
     }
 
-    /// Returns the role that an administrator previewed for a new region, or else the `configured` one.
+    /// Returns the awaited regions that survived a recovery. The others await a replacement.
+    pub(crate) fn awaited_survivors(&self) -> io::Result<BTreeSet<String>> {
+        let mut survivors = BTreeSet::new();
+        for node in self.awaited_nodes()? {
+            let key = keys::expected_region(node.region.as_str());
+            let expected: Option<ExpectedRegion> = self.dry_run(|apply| apply.tx.json(&key))?;
+            if expected.is_some_and(|it| it.is_survivor) {
+                survivors.insert(node.region.to_string());
+            }
+        }
+        Ok(survivors)
+    }
+
+    /// Returns the role that a region had before, or that an administrator previewed for it, or else
+    /// the `configured` one.
     pub(crate) fn approved_role(
         &self,
         region: &str,

@@ -1,13 +1,16 @@
 //! Finds the *lost* blobs, which manifests reference but no member stores or caches, and the images
 //! that need them.
 //!
-//! A blob in an unreachable region is not lost. A lost blob has been *given up* if all its images
-//! are deleted, so that only the recycle bins reference it.
+//! A blob in an unreachable region is not lost. Neither is one that a *returning* region may still
+//! have: a region that is awaited, or whose node has not finished its inventory. Such a blob is
+//! *awaited*. A blob has been *given up* if all its images are deleted, so that only the recycle bins
+//! reference it.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::Digest;
+use crate::model::upstream::owner;
 use crate::state::keys;
 use crate::state::machine::placement::placements::Placement;
 use crate::state::query::placement::blobs::Blob;
@@ -25,7 +28,28 @@ pub(crate) struct LostBlobs {
     cursor: Option<Digest>,
     /// The lost blobs that an image outside the recycle bins needs.
     pub needed: Vec<Digest>,
+    /// The awaited blobs that an image outside the recycle bins needs.
+    pub awaited: Vec<Digest>,
+    /// The regions that may have the `awaited` blobs.
+    pub returning: BTreeSet<String>,
     pub given_up: u64,
+}
+
+/// Why no member has a blob that manifests reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    Awaited,
+    Lost,
+}
+
+impl Absence {
+    /// The only definition of a lost blob. Returns `None` if it is unreferenced, or a member has it.
+    fn of(blob: &Blob, returning: &BTreeSet<String>) -> Option<Absence> {
+        (blob.refs > 0 && blob.holders.is_empty()).then_some(match returning.is_empty() {
+            true => Absence::Lost,
+            false => Absence::Awaited,
+        })
+    }
 }
 
 fn lacks_replica(blob: &Blob) -> bool {
@@ -43,7 +67,8 @@ impl LostBlobs {
             .map(|it| it.blobs)
             .sum();
         let known = std::mem::take(&mut self.without_replica);
-        (self.needed, self.given_up) = (Vec::new(), 0);
+        (self.needed, self.awaited, self.given_up) = (Vec::new(), Vec::new(), 0);
+        self.returning = view.returning_regions()?;
         for digest in known {
             if let Some(blob) = view.blob(&digest)? {
                 self.add(view, digest, &blob)?;
@@ -70,12 +95,12 @@ impl LostBlobs {
     fn add(&mut self, view: &View, digest: Digest, blob: &Blob) -> io::Result<()> {
         if lacks_replica(blob)
             && self.without_replica.insert(digest.clone())
-            && blob.holders.is_empty()
+            && let Some(absence) = Absence::of(blob, &self.returning)
         {
-            if view.is_only_in_bins(&digest)? {
-                self.given_up += 1;
-            } else {
-                self.needed.push(digest);
+            match absence {
+                _ if view.is_only_in_bins(&digest)? => self.given_up += 1,
+                Absence::Awaited => self.awaited.push(digest),
+                Absence::Lost => self.needed.push(digest),
             }
         }
         Ok(())
@@ -104,14 +129,34 @@ impl View {
         Ok(true)
     }
 
-    /// Returns whether `digest` is lost, and every member has checked its files.
-    pub(crate) fn is_blob_lost(&self, digest: &Digest) -> io::Result<bool> {
+    /// Returns the regions that may have blobs which the state does not record for them.
+    ///
+    /// Read them before the blobs, because a node records its replicas before it stops returning.
+    fn returning_regions(&self) -> io::Result<BTreeSet<String>> {
+        let nodes = [self.awaited_nodes()?, self.nodes()?].concat().into_iter();
+        let returning = nodes.filter(|it| it.keeps_blobs() && !it.listed && it.removing == 0);
+        Ok(returning.map(|it| it.region.to_string()).collect())
+    }
+
+    /// Returns why no member has the blob, or `None` if one has it or no manifest references it.
+    pub(crate) fn blob_absence(&self, digest: &Digest) -> io::Result<Option<Absence>> {
+        let returning = self.returning_regions()?;
         Ok(self
             .blob(digest)?
-            .is_some_and(|blob| blob.refs > 0 && blob.holders.is_empty())
-            && self
-                .nodes()?
-                .iter()
-                .all(|node| node.listed || !node.keeps_blobs()))
+            .and_then(|it| Absence::of(&it, &returning)))
+    }
+
+    /// Returns whether only read-only pull-through caches link the blob, so that no push depends on it.
+    pub(crate) fn is_only_cached(&self, digest: &Digest) -> io::Result<bool> {
+        let upstreams = self.upstreams()?;
+        for name in self.all_names(keys::links(digest)) {
+            let name = name?;
+            let repository = keys::repository_of_bin(&name).unwrap_or(&name).parse().ok();
+            let upstream = repository.and_then(|it| owner(&upstreams, &it));
+            if upstream.is_none_or(|it| it.settings.open) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

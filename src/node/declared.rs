@@ -1,0 +1,71 @@
+//! Follows what the configuration says about the membership, so that the status can compare the two.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::model::service::Declared;
+use crate::model::topology::Role;
+use crate::net::peers::Peers;
+use crate::node::config::{Draft, Extended, ListedNode};
+use crate::util::disk_io::may_block;
+use crate::util::input_file;
+use crate::util::loops::Loop;
+use crate::util::tasks::Tasks;
+
+const REREAD_INTERVAL: Duration = Duration::from_secs(2);
+/// A longer list of region names is not compared, because it must fit in the header of a status response.
+const MAX_LIST_BYTES: usize = 1500;
+
+/// Reads the configuration file that has `cluster.regions` again. Without one, sets nothing.
+fn reread(extended: &Extended) -> Result<Draft, String> {
+    let mut draft = Draft::default();
+    if let Some(path) = &extended.file
+        && let Ok(content) = may_block(|| input_file::read(path))
+        && let Some(problem) = draft.add_file(path, &content).first()
+    {
+        return Err(format!("waiting for a valid configuration file: {problem}"));
+    }
+    Ok(draft)
+}
+
+/// Returns the nodes that `draft` lists, or else those from the start.
+fn listed_in<'a>(draft: &'a Draft, extended: &'a Extended) -> &'a [ListedNode] {
+    match draft.extended.nodes.as_slice() {
+        [] => &extended.nodes,
+        nodes => nodes,
+    }
+}
+
+/// Returns the nodes that the configuration file lists now, or else those from the start.
+pub(super) fn reread_nodes(extended: &Extended) -> Result<Vec<ListedNode>, String> {
+    Ok(listed_in(&reread(extended)?, extended).to_vec())
+}
+
+/// Keeps the role and the region list in this node's report current, so that an edit of the file
+/// needs no restart. The node was started with `role`.
+pub(super) fn start_reporting(extended: &Extended, role: Role, peers: &Peers, tasks: &Tasks) {
+    let role_in = |draft: &Draft| draft.role.unwrap_or(Role::Voter);
+    // A flag or a variable overrides the file.
+    let follows_file = reread(extended).is_ok_and(|draft| role_in(&draft) == role);
+    let (extended, peers) = (extended.clone(), peers.clone());
+    let watch = Loop::restarting(tasks, "region-list").starting_now();
+    watch.every_sync(REREAD_INTERVAL, move || {
+        // The last valid file still applies.
+        if let Ok(draft) = reread(&extended) {
+            let listed = listed_in(&draft, &extended).iter();
+            let mut regions = BTreeSet::from_iter(listed.map(|node| node.region.to_string()));
+            if regions.iter().map(|name| name.len() + 3).sum::<usize>() > MAX_LIST_BYTES {
+                regions.clear();
+            }
+            let is_read = !draft.extended.nodes.is_empty();
+            peers.findings().report.declared = Declared {
+                role: Some(match follows_file && is_read {
+                    true => role_in(&draft),
+                    false => role,
+                }),
+                regions,
+            };
+        }
+        Ok(())
+    });
+}
