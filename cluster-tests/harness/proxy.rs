@@ -30,6 +30,8 @@ struct Shared {
 enum Mode {
     /// Each connection goes to the first target that accepts it.
     FailOver,
+    /// Each connection goes to the first target that passes its health check for pushes.
+    HealthChecked,
     /// Round robin, with one request per connection.
     Spread,
     /// Drops one connection after this many bytes.
@@ -49,6 +51,11 @@ impl Proxy {
     /// Starts a proxy that sends every connection to the first target that is up.
     pub async fn failing_over(targets: &[String]) -> Proxy {
         Proxy::start(targets, Mode::FailOver).await
+    }
+
+    /// Starts a proxy that sends every connection to the first target that is healthy for pushes.
+    pub async fn health_checked(targets: &[String]) -> Proxy {
+        Proxy::start(targets, Mode::HealthChecked).await
     }
 
     /// Starts a proxy that drops one connection: the one that brings the total in either direction
@@ -117,11 +124,29 @@ impl Drop for Proxy {
 }
 
 impl Shared {
+    async fn first_healthy(&self) -> Option<SocketAddr> {
+        for target in &self.targets {
+            let check = async {
+                let mut stream = TcpStream::connect(target).await.ok()?;
+                let request = "GET /healthz?for=pushes HTTP/1.1\r\nhost: proxy\r\n\r\n";
+                stream.write_all(request.as_bytes()).await.ok()?;
+                let mut status = [0; 12];
+                stream.read_exact(&mut status).await.ok()?;
+                Some(status)
+            };
+            if check.await.is_some_and(|status| status.ends_with(b"200")) {
+                return Some(*target);
+            }
+        }
+        None
+    }
+
     async fn proxy_connection(&self, mut client: TcpStream) {
         let nth = self.connections.fetch_add(1, Ordering::Relaxed);
         let connected = match self.mode {
             // `connect` tries the addresses in order.
             Mode::FailOver => TcpStream::connect(&self.targets[..]).await,
+            Mode::HealthChecked => TcpStream::connect(self.first_healthy().await.as_slice()).await,
             _ => TcpStream::connect(self.targets[nth % self.targets.len()]).await,
         };
         let Ok(mut server) = connected else {

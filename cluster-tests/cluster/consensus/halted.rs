@@ -271,6 +271,34 @@ async fn a_node_that_halts_alone_leaves_the_load_balancer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_plan_that_drops_pushes_says_that_a_fixed_node_would_keep_them() {
+    let (mut fleet, revoked) = start("FAIL", 3).await;
+    assert_eq!(push(&fleet, 0, "bad").await, 503);
+    assert_stuck(&fleet, 2, &revoked).await;
+    fleet.nodes.clear();
+    for i in 0..2 {
+        fleet.env[i].pop();
+        fleet.start(i);
+    }
+    eventually("the fixed nodes accept a push", TIMEOUT, || async {
+        let pushed = fleet.client(0).push("app", "v2", &Image::small("v2")).await;
+        (pushed.ok()? == 201).then_some(())
+    })
+    .await;
+    fleet.nodes.clear();
+    for i in [0, 2] {
+        offline(&fleet, &format!("collect @s{i} --data-dir @r{i}")).await;
+    }
+    let plan = offline(&fleet, "plan @plan --from @s0 --from @s2 --lost r1").await;
+    let advice =
+        "starting r2 with the fixed release, beside the other survivors, restores the quorum";
+    assert!(
+        plan.contains("push of app:v2") && plan.contains(advice),
+        "{plan}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_returning_node_gets_the_changes_from_before_the_halt() {
     let (mut fleet, _) = start("FAIL", 3).await;
     let revoked = token(&fleet.client(0), "gone", &["app:pull"]).await;

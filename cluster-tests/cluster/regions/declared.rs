@@ -100,8 +100,13 @@ async fn list_and_secrets_change_without_restarts() {
 
     // A list without the running members must not let an empty node found a second cluster.
     fleet.list(&[0]);
-    fleet.logs(0, "cluster.regions lacks regions").await;
-    let status = output_text(&fleet.run_as(NEW_TOKEN, 1, "status").await);
+    let status = eventually("the status warns", TIMEOUT, || async {
+        let status = output_text(&fleet.run_as(NEW_TOKEN, 1, "status").await);
+        status
+            .contains("cluster.regions lacks regions")
+            .then_some(status)
+    })
+    .await;
     assert!(status.contains("may create a second cluster"), "{status}");
     fleet.lose_volume(0);
     fleet.start(0);
@@ -226,4 +231,35 @@ async fn commands_refuse_or_correct_input_of_the_wrong_kind() {
         table.contains("/...") && !table.contains("hidden"),
         "{table}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_region_votes_after_a_restore_whatever_its_file_says() {
+    let mut fleet = Fleet::new(&[0, 1], false);
+    fleet.env[1].push(("ROADSTEAD_NODE__ROLE".into(), "learner".into()));
+    (0..2).for_each(|i| fleet.start(i));
+    fleet.has_regions(0, 2).await;
+    fleet.run(0, "region promote r1").await;
+    let votes = async |fleet: &Fleet| {
+        eventually("r1 votes, and its file is reported", TIMEOUT, || async {
+            let status = fleet.client(0).json("/api/v1/status").await?;
+            let warning = "region r1 is a voter, but its node is configured as a learner";
+            let is_reported = status["warnings"].to_string().contains(warning);
+            (status["regions"][1]["role"] == "voter" && is_reported).then_some(())
+        })
+        .await;
+    };
+    votes(&fleet).await;
+    let backup = fleet.path("backup").display().to_string();
+    fleet.run(0, &format!("backup create {backup}")).await;
+    (0..2).for_each(|i| fleet.lose_volume(i));
+    let restore = format!(
+        "backup restore {backup} --region r0 --peer-advertise {} --data-dir {}",
+        fleet.ports[0].peer,
+        fleet.path("r0").display()
+    );
+    let restored = run_async(&Vec::from_iter(restore.split(' '))).await;
+    assert!(restored.status.success(), "{}", output_text(&restored));
+    (0..2).for_each(|i| fleet.start(i));
+    votes(&fleet).await;
 }

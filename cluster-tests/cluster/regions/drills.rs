@@ -181,6 +181,8 @@ async fn region_recovers_when_drill_runner_dies() {
     .await;
     let refused = cluster.client(target).get("/v2/").await.unwrap();
     assert_eq!(refused.status(), 503, "the region also rejects clients");
+    let replace = roadstead(&cluster, &["region", "replace", &name, "--yes"]);
+    assert_exit(&replace, 2, "(region-down, started by");
     running.kill().unwrap();
     running.wait().unwrap();
     eventually("the region is back", TIMEOUT, || async {
@@ -296,30 +298,79 @@ async fn maintenance_transfers_leadership_and_fails_health_check() {
     .await;
 }
 
+/// Runs a drill through a name that does not fail over, one that does, and one that never leads to
+/// the target. Returns the command line with the regional URLs, and the first name.
+async fn drill_three_names(cluster: &Cluster, scenario: &str, seconds: u64) -> (String, Proxy) {
+    let target = (cluster.leader().await + 1) % 3;
+    let registries = [target, (target + 1) % 3].map(|i| cluster.registry(i));
+    let stuck = Proxy::failing_over(&registries[..1]).await;
+    let moved = Proxy::health_checked(&registries).await;
+    let elsewhere = Proxy::failing_over(&registries[1..]).await;
+    let urls = [&stuck, &moved, &elsewhere].map(|proxy| format!("http://{}", proxy.registry()));
+    let (region, servers) = (cluster.name(target), cluster.servers());
+    let line = format!(
+        "drill run {scenario} --region {region} --confirm {region} --for {seconds}s --max-write-outage 60s -o json --server"
+    );
+    let args = format!("{line} {},{servers}", urls.join(","));
+    let output = run_async(&Vec::from_iter(args.split(' '))).await;
+    assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
+    let history = cluster.client(0).json("/api/v1/drills?scenarios=all").await;
+    let report = json(&output);
+    assert_eq!(history.unwrap()["reports"][0], report, "it is stored whole");
+    let results = urls.map(|url| {
+        let find = |list: &str| {
+            let mut checks = report[list].as_array()?.iter();
+            checks.find(|it| it["what"] == format!("{url} fails over within 60.0 s"))
+        };
+        let reason = find("not_tested").map(|it| it["detail"].to_string());
+        let place = format!("from a machine whose requests go to {region}");
+        let is_untested = reason.is_some_and(|it| it.contains(&place));
+        (find("checks").map(|it| it["ok"] == true), is_untested)
+    });
+    let expected = [(Some(false), false), (Some(true), false), (None, true)];
+    assert_eq!(results, expected, "{scenario}: {report}");
+    (line, stuck)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn drill_fails_unless_the_shared_name_fails_over() {
     let cluster = cluster().await;
-    let target = (cluster.leader().await + 1) % 3;
-    let stuck = Proxy::failing_over(&[cluster.registry(target)]).await;
-    let moved = Proxy::failing_over(&[cluster.registry((target + 1) % 3)]).await;
-    let [stuck_url, moved_url] =
-        [&stuck, &moved].map(|proxy| format!("http://{}", proxy.registry()));
-    let (region, servers) = (cluster.name(target), cluster.servers());
-    let args = format!(
-        "drill run region-down --region {region} --confirm {region} --for 15s -o json --server {stuck_url},{moved_url},{servers}"
+    let status = || output_text(&roadstead(&cluster, &["status"]));
+    assert!(
+        status().contains("last drill of r1, r2, r3: never"),
+        "{}",
+        status()
     );
-    let output = run_async(&args.split(' ').collect::<Vec<_>>()).await;
-    assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
-    let report = json(&output);
-    for (n, (url, fails_over)) in [(stuck_url, false), (moved_url, true)]
-        .into_iter()
-        .enumerate()
-    {
-        assert_eq!(report["regions"][2 + n]["region"], url, "{report}");
-        let check = &report["checks"][n];
-        assert_eq!(check["what"], format!("{url} fails over within 15.0 s"));
-        assert_eq!(check["ok"], fails_over, "{report}");
+    let (line, stuck) = drill_three_names(&cluster, "region-down", 15).await;
+    let warning = format!(
+        "no later one has passed \"http://{} fails over\"",
+        stuck.registry()
+    );
+    assert!(status().contains("region-down FAILED"), "{}", status());
+
+    // A drill that passes without testing that name does not clear its failure.
+    let region = line.split(' ').nth(4).unwrap();
+    let other = (0..3).find(|i| cluster.name(*i) != region).unwrap();
+    let line = format!("{line} http://{}", cluster.registry(other)).replace("15s", "3s");
+    let report = expect_success(&run_async(&Vec::from_iter(line.split(' '))).await);
+    assert_eq!(report["unmeasured_regions"].as_array().unwrap().len(), 2);
+    for part in ["region-down passed with 1 check(s) not tested", &warning] {
+        assert!(status().contains(part), "{part}: {}", status());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn every_kind_of_drill_tells_three_shared_names_apart() {
+    let cluster = cluster().await;
+    for (scenario, seconds) in [
+        ("region-drain", 20),
+        ("partition", 25),
+        ("stalled-disk", 40),
+    ] {
+        cluster.wait_healthy(TIMEOUT).await;
+        drill_three_names(&cluster, scenario, seconds).await;
     }
 }
 

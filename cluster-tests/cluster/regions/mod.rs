@@ -3,6 +3,7 @@
 mod declared;
 mod distant;
 mod drills;
+mod lost_blobs;
 mod membership;
 mod membership_churn;
 mod operator;

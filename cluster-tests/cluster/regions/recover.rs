@@ -1,11 +1,16 @@
 //! Tests `roadstead recover` after the permanent loss of a majority. Every acknowledged image is
 //! either recovered or reported as incomplete, and the lost nodes can never rejoin.
 
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Output;
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{expect_success, output_text, roadstead};
+use crate::harness::commands::{command, expect_success, output_text, roadstead};
 use crate::harness::recovery::{
     RECOVERY_TIMEOUT, REPOSITORY, apply, collect, image, path_str, plan, recover, report_line,
     wait_until_writable,
@@ -125,6 +130,12 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
     let behind = collect(&cluster, 4, "behind").await;
     let from = [behind.as_path(), newest.as_path()];
     let (dir, planned) = plan(&cluster, &from, "r1,r2,r3", "plan").await;
+    let warning = "the cluster will await r5; pushes to * wait";
+    assert!(
+        output_text(&planned).contains(warning),
+        "{}",
+        output_text(&planned)
+    );
     let planned = expect_success(&planned);
     assert_eq!(planned["newest"], "r4", "{planned}");
     assert_eq!(planned["first"]["region"], "r4", "{planned}");
@@ -133,9 +144,39 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
     let other = expect_success(&apply(&cluster, &dir, 4).await);
     assert_eq!(other["is_first"], false);
     cluster.run(3);
-    wait_until_writable(&cluster, 3).await;
+    let awaits_only_the_survivor = async |cluster: &Cluster| {
+        eventually("only the survivor is awaited", RECOVERY_TIMEOUT, || async {
+            let list = cluster.client(3).json("/api/v1/regions").await?;
+            let awaited = serde_json::json!(["r5"]);
+            (list["awaited"] == awaited && list["survivors"] == awaited).then_some(())
+        })
+        .await;
+    };
+    awaits_only_the_survivor(&cluster).await;
+    assert_rejected(
+        &roadstead(&cluster, &["region", "cancel-add", "r5"]),
+        "`--yes`",
+    );
+
+    // A further recovery does not forget it.
+    cluster.add_stopped("r6", "voter").await;
+    cluster.set_join(5, "voter", vec![cluster.advertised(3)]);
+    cluster.run(5);
+    cluster.wait_members(&[3, 5], RECOVERY_TIMEOUT).await;
+    [3, 5].into_iter().for_each(|i| cluster.kill(i));
+    let data_dir = cluster.data_dir(3);
+    let again = recover(&["--lost", "r6", "--yes", "--data-dir", path_str(&data_dir)]).await;
+    assert!(
+        output_text(&again).contains("will await r5"),
+        "{}",
+        output_text(&again)
+    );
+    let first = expect_success(&again);
+    cluster.run(3);
+    awaits_only_the_survivor(&cluster).await;
     cluster.run(4);
     cluster.wait_members(&[3, 4], RECOVERY_TIMEOUT).await;
+    wait_until_writable(&cluster, 3).await;
     for (tag, image) in [("before", &before), ("after", &after)] {
         for i in [3, 4] {
             let pulled = cluster.client(i).pull(REPOSITORY, tag, image).await;
@@ -210,4 +251,40 @@ async fn recovery_rejects_live_nodes_remaining_quorum_and_stale_state() {
         .pull(REPOSITORY, "v1", &image)
         .await
         .unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_recovery_leaves_no_copy_of_the_metadata() {
+    let mut cluster = Cluster::start(2).await;
+    (0..2).for_each(|i| cluster.kill(i));
+    let dir = cluster.data_dir(0);
+    let copies = || {
+        let names = std::fs::read_dir(&dir).unwrap().flatten();
+        let names = names.map(|entry| entry.file_name().into_string().unwrap());
+        Vec::from_iter(names.filter(|name| name.ends_with(".part")))
+    };
+    for signal in [Signal::INT, Signal::KILL] {
+        // The output blocks the command before its prompt if this test is too slow to catch it.
+        let (unread, full) = full_socket();
+        let mut recover = command(&["recover", "--lost", "r2", "--data-dir", path_str(&dir)]);
+        let mut recover = recover.stdout(full).spawn().unwrap();
+        let has_copies = || async { (!copies().is_empty()).then_some(()) };
+        eventually("the metadata is copied", RECOVERY_TIMEOUT, has_copies).await;
+        kill_process(Pid::from_child(&recover), signal).unwrap();
+        drop(unread);
+        assert!(!recover.wait().unwrap().success());
+        assert_eq!(copies().is_empty(), signal == Signal::INT, "{:?}", copies());
+    }
+    (0..2).for_each(|i| cluster.run(i));
+    cluster.wait_healthy(RECOVERY_TIMEOUT).await;
+    assert_eq!(copies(), [""; 0]);
+}
+
+/// Returns both ends of a socket pair whose buffer is full, so that a write blocks.
+fn full_socket() -> (UnixStream, OwnedFd) {
+    let (reader, mut writer) = UnixStream::pair().unwrap();
+    writer.set_nonblocking(true).unwrap();
+    while writer.write(&[0; 4096]).is_ok() {}
+    writer.set_nonblocking(false).unwrap();
+    (reader, writer.into())
 }

@@ -49,7 +49,7 @@ impl Site {
     }
 
     /// Starts a machine that was restored or recovered, and records its disk.
-    async fn start_new_lineage(&mut self, machine: usize) {
+    pub async fn start_new_lineage(&mut self, machine: usize) {
         self.cluster.run(machine);
         let status = eventually("the node responds", TIMEOUT, || {
             self.cluster.status(machine)

@@ -2,13 +2,14 @@
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use serde_json::Value;
+use reqwest::Method;
+use serde_json::{Value, json};
 
 use super::site::{Site, TIMEOUT};
 use crate::harness::commands::{expect_success, output_text};
 use crate::harness::wait::eventually;
 
-const MAX_MEMBERS: usize = 4;
+pub const MAX_MEMBERS: usize = 4;
 
 impl Site {
     /// Adds a region under a new name, or under that of a former member.
@@ -22,12 +23,23 @@ impl Site {
             .find(|name| !names.iter().any(|member| member == name));
         let former = former.filter(|_| self.rng.random_ratio(1, 3));
         let name = former.map_or_else(|| self.new_name(), str::to_owned);
-        let role = if self.voters().len() < 3 {
-            "voter"
-        } else {
-            "learner"
-        };
         let preview = self.run(&format!("region add {name} --dry-run")).await;
+        // A region that a restore or recovery left behind keeps its role.
+        let path = format!("/api/v1/regions/{name}/join-token");
+        let request = self
+            .cluster
+            .client(self.members[0])
+            .request(Method::POST, &path);
+        let response = request
+            .json(&json!({"dry_run": true}))
+            .send()
+            .await
+            .unwrap();
+        let votes = match response.json::<Value>().await.unwrap() {
+            plan if plan["is_role_open"] == false => plan["role"] == "voter",
+            _ => self.voters().len() < 3,
+        };
+        let role = if votes { "voter" } else { "learner" };
         if output_text(&preview).contains("this name is blocked") {
             expect_success(&self.run(&format!("region add {name}")).await);
         }
@@ -38,6 +50,28 @@ impl Site {
         self.settle().await;
         let is_audited = || async { (self.audited_joins(member) > joins_before).then_some(()) };
         eventually("the join is audited", TIMEOUT, is_audited).await;
+    }
+
+    /// Promotes a learner, and leaves its configuration as it is. Adds a region if there is none.
+    pub async fn promote(&mut self) {
+        if self.voters() == self.members {
+            self.add().await;
+        }
+        let Some(learner) = self
+            .members
+            .iter()
+            .copied()
+            .find(|i| self.learners.contains(i))
+        else {
+            return;
+        };
+        let output = self
+            .run(&format!("region promote {}", self.name(learner)))
+            .await;
+        // A draining learner is refused.
+        if output.status.success() {
+            self.learners.retain(|i| *i != learner);
+        }
     }
 
     fn audited_joins(&self, machine: usize) -> usize {

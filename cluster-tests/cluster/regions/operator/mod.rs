@@ -9,6 +9,7 @@ mod disasters;
 mod membership;
 mod pushes;
 mod site;
+mod survivors;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -36,11 +37,14 @@ enum Step {
     /// A recovery from one survivor, after which the lost machines return.
     Recover,
     Undo,
+    Promote,
+    /// A recovery from two survivors, whose operator follows every hint before the second one is back.
+    RecoverSurvivors,
 }
 
 use Step::*;
 
-const STEPS: [Step; 13] = [
+const STEPS: [Step; 15] = [
     Add,
     CancelAdd,
     Drain,
@@ -54,6 +58,8 @@ const STEPS: [Step; 13] = [
     RestoreAll,
     Recover,
     Undo,
+    Promote,
+    RecoverSurvivors,
 ];
 const RANDOM_STEPS: usize = 5;
 
@@ -80,6 +86,8 @@ async fn run(seed: u64, steps: &[Step]) {
             RestoreAll => site.restore_all().await,
             Recover => site.recover().await,
             Undo => site.undo().await,
+            Promote => site.promote().await,
+            RecoverSurvivors => site.recover_survivors().await,
         }
         site.check_guarantees().await;
     }
@@ -96,6 +104,12 @@ async fn regions_are_replaced_and_removed_under_a_policy() {
 #[ignore = "slow"]
 async fn recovery_is_undone_after_the_lost_machines_return() {
     run(seed("operator"), &[Recover, Undo]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_recovery_forgets_neither_a_survivor_nor_its_role() {
+    run(seed("operator"), &[Promote, RecoverSurvivors]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
