@@ -309,7 +309,7 @@ restarts:
   # -- Wait for this region's [turn](../../docs/install/kubernetes.md#upgrade-one-region-at-a-time) before its Pods or routes change.
   # `auto` waits if `cluster.adminTokenSecret` is set. `true` also works with a `jobs.tokenSecret` that has `*:admin`.
   takeTurns: auto
-  # -- Apply one change in one region without a turn. Use the `REGION@REVISION` from the hook's error. Later changes take turns again.
+  # -- Apply one change in one region without a turn. Use the value that the hook's error prints. It works once, so later changes take turns again.
   skipTurn: ""
 
 recovery:

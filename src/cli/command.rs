@@ -375,7 +375,11 @@ pub fn main() -> ExitCode {
         Ok(release) => {
             block_on_current_thread(Box::pin(rollout_hook::run(release, cli.connection)))
         }
-        Err(_) => run(cli),
+        Err(_) => match std::env::var(rollout_hook::guard::VARIABLE) {
+            Ok(members) => block_on_current_thread(Box::pin(rollout_hook::guard::run(members)))
+                .and_then(|()| run(cli)),
+            Err(_) => run(cli),
+        },
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

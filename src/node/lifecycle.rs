@@ -273,7 +273,7 @@ impl Node {
                 gauges::start_usage(metadata.clone(), &metrics, &tasks);
             }
             let reporter = peers.clone();
-            health.set_rollout(move || reporter.rollout());
+            health.set_rollout(move || Some(reporter.rollout()?.for_hook()));
             crate::health::start(&api.health_sources());
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {

@@ -20,6 +20,7 @@ mod remedy;
 mod rendezvous;
 mod rivals;
 mod rollout;
+mod rollout_urls;
 mod run;
 
 pub use directory::lock_data_dir;

@@ -14,11 +14,13 @@ use crate::api::admin::Api;
 use crate::db::decode::decode_json;
 use crate::health::{PeerReports, StatusInputs, gather, gather_changes};
 use crate::model::proto::state::v1 as pb;
-use crate::model::rollout::{self, Baseline, Check, Endpoint, NodeReport, Phase, Turn, Verifier};
+use crate::model::rollout::{self, Baseline, Endpoint, NodeReport, Phase, Turn, Verifier};
+use crate::model::rollout_checks::Check;
+use crate::model::skip_turn::SkipTurn;
+use crate::node::rollout_urls::{check_urls, other_urls, regional_url};
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 use crate::util::disk_io::may_block;
-use crate::util::http_client::{self, SystemRoots};
 use crate::util::loops::Loop;
 use crate::util::telemetry::Metrics;
 
@@ -28,7 +30,6 @@ const BASELINE_KEY: &[u8] = b"rollout";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval of the health checks between rollouts.
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
-const URL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The part of a release that changes without a restart. The file exists only if the release takes turns.
 #[derive(Deserialize)]
@@ -135,11 +136,10 @@ impl Monitor {
                 .is_some_and(|at| at.elapsed() < IDLE_INTERVAL);
         let revision = rollout::revision(&self.pod_revision, &file.network);
         self.verifier.see_turn(turn, now());
-        self.verifier.see_revision(
-            &revision,
-            file.skip == format!("{}@{revision}", self.region),
-            now(),
-        );
+        let is_skipped =
+            SkipTurn::parse(&file.skip).is_some_and(|it| it.leads_to(&self.region, &revision));
+        let skip = is_skipped.then_some(file.skip.as_str());
+        self.verifier.see_revision(&revision, skip, now());
         self.publish(Some(self.report()));
 
         let is_stopping = self
@@ -175,7 +175,12 @@ impl Monitor {
                 ..Default::default()
             });
             self.api.metadata.commit(end, Budget::default()).await?;
-            tracing::info!(revision, "the rollout succeeded; ended the region's turn");
+            let not_tested = self.report().rollout.not_tested.join("; ");
+            tracing::info!(
+                revision,
+                not_tested,
+                "the rollout succeeded; ended the region's turn"
+            );
         }
         Ok(())
     }
@@ -192,30 +197,34 @@ impl Monitor {
         let own = status.regions.iter().find(|it| it.name == self.region);
         let mut results =
             inputs.check_own_region(&verdict, own.context("the region is not a member")?);
-        // A failing check must not rest on an old response.
-        if results.iter().any(|(_, problem)| problem.is_some()) {
-            self.peers.forget();
-        }
         let urls = self
             .api
             .registry
             .as_ref()
             .map(|it| it.urls())
             .unwrap_or_default();
-        if let Some(url) = regional_url(&urls, &self.region) {
-            results.extend(check_url(url).await);
+        results.extend(check_urls(&urls, &self.region).await);
+        // Open connections outlast a change of a firewall or a Service, so only new ones can verify
+        // it. Between rollouts, the nodes' periodic tests keep the baseline current.
+        results.extend(if self.verifier.is_accepted() {
+            inputs.last_connection_tests(&self.region)
+        } else {
+            let tested = self.api.health_sources().check_connections().await?;
+            tested.results_for(&self.region)
+        });
+        // A failing check must not rest on an old response.
+        let is_from_peers = |check: &Check| {
+            !check.depends_on_network_resources() || matches!(check, Check::Connection(..))
+        };
+        if results
+            .iter()
+            .any(|(check, it)| is_from_peers(check) && it.problem().is_some())
+        {
+            self.peers.forget();
         }
-        let passed = Vec::from_iter(
-            results
-                .iter()
-                .filter(|(_, problem)| problem.is_none())
-                .map(|(check, _)| *check),
-        );
-        let problems = results
-            .into_iter()
-            .filter_map(|(check, problem)| Some((check, problem?)));
         self.verifier
-            .see_health(&passed, problems.collect(), is_in_maintenance, now());
+            .see_other_urls(&other_urls(&urls, &self.region));
+        self.verifier.see_health(results, is_in_maintenance, now());
 
         // A rollout without writes checks the other regions at their URLs. Those regions may be
         // unreachable for this node by then, so the baseline stores the URLs.
@@ -279,47 +288,4 @@ impl Monitor {
         }
         Ok(())
     }
-}
-
-/// Returns the last of `urls` that has the region's name, or else the last one.
-fn regional_url<'a>(urls: &'a [String], region: &str) -> Option<&'a str> {
-    let named = urls.iter().rfind(|url| url.contains(region));
-    named.or(urls.last()).map(|url| url.trim_end_matches('/'))
-}
-
-/// Checks that Roadstead responds at `url`, and returns each check with its problem, if any. The
-/// certificate is a separate check, because the node may not know the CA that clients trust.
-async fn check_url(url: &str) -> Vec<(Check, Option<String>)> {
-    let Err(strict) = probe(url, true).await else {
-        return vec![(Check::Url, None), (Check::Certificate, None)];
-    };
-    let describe = |error: String| format!("{url} does not reach the registry: {error}");
-    match probe(url, false).await {
-        Ok(()) => vec![
-            (Check::Url, None),
-            (Check::Certificate, Some(describe(strict))),
-        ],
-        Err(error) => vec![(Check::Url, Some(describe(error)))],
-    }
-}
-
-/// Sends a request without credentials, on a new connection. Without credentials, it is safe to
-/// skip the verification of the certificate.
-async fn probe(url: &str, verifies: bool) -> Result<(), String> {
-    let builder =
-        http_client::external("", SystemRoots::Kept).map_err(|error| error.to_string())?;
-    let request = async {
-        let client = may_block(|| builder.tls_danger_accept_invalid_certs(!verifies).build())?;
-        client
-            .get(format!("{url}/v2/"))
-            .timeout(URL_TIMEOUT)
-            .send()
-            .await
-    };
-    let response = request.await.map_err(http_client::describe_error)?;
-    // The header shows that Roadstead responded and not a gateway, so a 401 is a success.
-    if response.headers().contains_key("roadstead-region") && !response.status().is_server_error() {
-        return Ok(());
-    }
-    Err(format!("status {}", response.status()))
 }

@@ -5,6 +5,7 @@
 {{- if not (or .Values.image.repository (index .Chart.Annotations "roadstead/image")) }}{{ fail (printf "image.repository is not set, and a chart from a checkout has no default image. Build one with `just image`, push it with `skopeo copy oci-archive:target/image/roadstead.tar docker://YOUR-REGISTRY/roadstead:%s`, then pass --set image.repository=YOUR-REGISTRY/roadstead" .Chart.AppVersion) }}{{ end }}
 {{- if not $c.region }}{{ fail "cluster.region is not set. Name the region that this release runs, for example with --set cluster.region=eu-west" }}{{ end }}
 {{- if not (or $c.regions $c.bootstrap $c.join) }}{{ fail "cluster.regions is empty, and neither cluster.bootstrap nor cluster.join is set. List all regions, for example with --set cluster.regions[0].name=eu-west" }}{{ end }}
+{{- include "roadstead.checkRename" . }}
 {{- if and $c.bootstrap (ne $c.role "voter") }}{{ fail "cluster.role must be voter when cluster.bootstrap is set, because the first node has to vote and store blobs" }}{{ end }}
 {{- if and $c.join (not $c.bootstrap) (not .Values.peer.advertise) }}{{ fail "peer.advertise is not set. To join a cluster, set it to the HOST:PORT at which the other regions can reach this one" }}{{ end }}
 {{- if and $c.join (not $c.bootstrap) (not $c.joinTokenSecret) (not (include "roadstead.peerSecret" .)) }}{{ fail (printf "cluster.joinTokenSecret is not set, and a new region needs a join token. Run `roadstead region add %s --peer-advertise %s` in an existing region, store the token in this Kubernetes cluster with `kubectl -n %s create secret generic roadstead-join --from-literal=token=THE-TOKEN`, then pass --set cluster.joinTokenSecret=roadstead-join" $c.region (default "HOST:PORT" .Values.peer.advertise) .Release.Namespace) }}{{ end }}
@@ -45,4 +46,15 @@
 {{- end }}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) }}{{ fail "ingress.hosts is empty. List the host names that clients use to reach this region" }}{{ end }}
 {{- if and .Values.ingress.enabled .Values.registry.tlsSecret }}{{ fail "both ingress.enabled and registry.tlsSecret are set, but the Ingress terminates TLS and connects to the node over HTTP. Remove registry.tlsSecret and set ingress.tls instead" }}{{ end }}
+{{- end }}
+
+{{/* A renamed StatefulSet would start with empty volumes. Tools that render without `lookup` rely on the hook that takes the turn. */}}
+{{- define "roadstead.checkRename" -}}
+{{- $owned := list }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $isOwnChart := regexMatch (printf "^%s-[0-9]" $.Chart.Name) (dig "metadata" "labels" "helm.sh/chart" "" .) }}
+{{- if and $isOwnChart (eq (dig "spec" "selector" "matchLabels" "app.kubernetes.io/instance" "" .) $.Release.Name) }}{{ $owned = append $owned .metadata.name }}{{ end }}
+{{- end }}
+{{- $full := include "roadstead.fullname" . }}
+{{- if and $owned (not (has $full $owned)) }}{{ fail (printf "the new values rename the StatefulSet %s to %s, which would abandon its volumes. Restore nameOverride and fullnameOverride. To rename it deliberately, run `kubectl -n %s delete statefulset %s` in one region at a time, upgrade again, and replace that region with `roadstead region replace`. A single region needs a restore from a backup instead" (first $owned) $full .Release.Namespace (first $owned)) }}{{ end }}
 {{- end }}

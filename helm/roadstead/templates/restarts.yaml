@@ -6,8 +6,7 @@ Argo CD runs the hooks on a first install too, so they must not depend on any ot
 {{- include "roadstead.prepare" . }}
 {{- if not .Values.recovery.enabled }}
 {{- $full := include "roadstead.fullname" . }}
-{{- $revision := printf "%s@%.8s-%.8s" .Values.cluster.region (include "roadstead.podRevision" .) (include "roadstead.networkRevision" .) }}
-{{- $waits := and (ne (include "roadstead.takesTurns" .) "") (ne (toString .Values.restarts.skipTurn) $revision) }}
+{{- $waits := ne (include "roadstead.takesTurns" .) "" }}
 {{- /* A retry of Argo CD does not recreate the first hooks if it has to delete them, so they must not outlast a failure. */}}
 {{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded,hook-failed" }}
 {{- $metadata := dict "name" (printf "%s-check" $full) "namespace" .Release.Namespace "labels" (include "roadstead.labels" . | fromYaml) "annotations" $hook }}
@@ -22,6 +21,8 @@ kind: Role
 metadata: {{- toYaml $metadata | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $full }}], verbs: [get]}
+  # Finds the release's StatefulSet under an earlier name.
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
   # Only the image of release 0.5.0 needs this.
   - {apiGroups: [apps], resources: [controllerrevisions], verbs: [list]}
 ---
@@ -77,6 +78,12 @@ a rejected update is a new revision.
 {{- $server := include "roadstead.server" $root }}
 {{- if and (eq $values.cluster.role "witness") (not $values.jobs.server) }}{{ $server = first $values.registry.externalUrls }}{{ end }}
 {{- $turn := dict "is_end" false "network" (include "roadstead.networkRevision" $root) "region" $values.cluster.region "namespace" $root.Release.Namespace "stateful_set" $full "revision" (include "roadstead.podRevision" $root) "uses_installer" (not (empty $values.cluster.adminTokenSecret)) }}
+{{- $_ := merge $turn (dict "instance" $root.Release.Name "chart" $root.Chart.Name) }}
+{{- /* Only the hook knows the running revision, so it decides whether the value applies. The image of 0.6.0 obeys `is_end` instead. */}}
+{{- $skip := $values.restarts.skipTurn | default "" | toString }}
+{{- if regexMatch (printf `^%s@(.+\.\.)?%.8s-%.8s(\.[0-9]+)?$` $turn.region $turn.revision $turn.network) $skip }}
+{{- $_ := mergeOverwrite $turn (dict "skip" $skip "is_end" true) }}
+{{- end }}
 {{- $env := list
   (dict "name" "RESTART_TURN" "value" (toJson $turn))
   (dict "name" "ROADSTEAD_SERVER" "value" $server)
@@ -95,6 +102,10 @@ a rejected update is a new revision.
 {{- else }}
 {{- $nodeEnv := include "roadstead.env" (list (list (dict "name" "POD_INDEX" "value" "0")) $values.extraEnv) | fromYamlArray }}
 {{- range $nodeEnv }}{{ range pick (.valueFrom | default dict) "secretKeyRef" "configMapKeyRef" }}{{ $_ := set . "optional" true }}{{ end }}{{ end }}
+{{- if and (eq (dig "takeTurns" "auto" $values.restarts | toString) "auto") (not (include "roadstead.takesTurns" $root)) }}
+{{- /* The check then fails if the running nodes take turns. */}}
+{{- $nodeEnv = append $nodeEnv (dict "name" "CHART_WITHOUT_TURNS" "value" (printf "%s.%s.svc" (include "roadstead.members" $root) $root.Release.Namespace)) }}
+{{- end }}
 {{- $check := mergeOverwrite (deepCopy $container) (dict "name" "check" "args" (list "config" "check" "/etc/roadstead/config/roadstead.toml") "env" $nodeEnv "volumeMounts" (list (dict "name" "new-config" "mountPath" "/etc/roadstead/config"))) }}
 {{- $_ := set $spec "containers" (list $check) }}
 {{- $_ := merge $metadata (dict "annotations" (dict "roadstead/config" (include "roadstead.config" $root | trim))) }}

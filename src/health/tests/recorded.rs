@@ -89,6 +89,7 @@ fn rollout(inputs: &mut StatusInputs, phase: Phase) {
         revision: "a-b".to_owned(),
         phase,
         regressions: vec!["its URL returns 404".to_owned()],
+        ..Rollout::default()
     });
 }
 
@@ -363,7 +364,8 @@ fn verdicts(inputs: &StatusInputs) -> Value {
     let (mut status, conditions) = (verdict.status.clone(), &verdict.conditions);
     let own = status.regions.iter().find(|it| it.name == "r2").unwrap();
     let checks = inputs.check_own_region(&verdict, own).into_iter();
-    let checks = checks.filter_map(|(check, problem)| Some((format!("{check:?}"), problem?)));
+    let checks =
+        checks.filter_map(|(check, it)| Some((format!("{check:?}"), it.problem()?.to_owned())));
     let checks = BTreeMap::from_iter(checks);
     let serving = inputs.service_by_region(conditions).into_iter();
     let serving = serving.map(|(region, mut it)| {

@@ -312,9 +312,11 @@ codes! {
         "operate/failover-drills.md",
     );
     ROLLOUT_VERIFYING = Code::warning("rollout_verifying").described(
-        "A region has changed its revision, and fails a check that it passed before.",
-        "Wait for the rollout to be accepted or to fail.",
-        "operate/rollouts.md#turns",
+        "A region has changed its revision, and fails a check that it passed before. It may still \
+         be starting, or waiting for a load balancer to register it.",
+        "Wait up to ten minutes for the rollout to be accepted or to fail. If the change is wrong, \
+         correct it without waiting.",
+        "operate/rollouts.md#slow-rollouts",
     );
     SHARED_STORE = Code::warning("shared_store").described(
         "Several regions use one bucket or storage account, so their replicas can fail \

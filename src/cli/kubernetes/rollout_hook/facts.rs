@@ -63,28 +63,50 @@ fn parse_workload(set: &Value, now: u64) -> Workload {
     }
 }
 
-/// Reads the region's StatefulSet. Returns `None` if it does not exist.
-pub async fn workload(release: &Release, now: u64) -> anyhow::Result<Option<Workload>> {
+/// Reads a path below the StatefulSets of the release's namespace.
+async fn read_stateful_sets(release: &Release, path: &str) -> anyhow::Result<Value> {
     let server = ApiServer::in_cluster()
         .map_err(anyhow::Error::msg)?
         .context("this is not a Pod")?;
     let path = format!(
-        "apis/apps/v1/namespaces/{}/statefulsets/{}",
-        release.namespace, release.stateful_set
+        "apis/apps/v1/namespaces/{}/statefulsets{path}",
+        release.namespace
     );
-    let set = server.call(Method::GET, &path, &Value::Null).await?;
+    server.call(Method::GET, &path, &Value::Null).await
+}
+
+/// Reads the region's StatefulSet. Returns `None` if it does not exist.
+pub async fn workload(release: &Release, now: u64) -> anyhow::Result<Option<Workload>> {
+    let set = read_stateful_sets(release, &format!("/{}", release.stateful_set)).await?;
     Ok((!set.is_null()).then(|| parse_workload(&set, now)))
 }
 
+/// Returns the name of a StatefulSet that this chart has created for the Helm release.
+pub async fn owned_stateful_set(release: &Release) -> anyhow::Result<Option<String>> {
+    // The Role of an earlier chart does not allow the list.
+    if release.instance.is_empty() {
+        return Ok(None);
+    }
+    let list = read_stateful_sets(release, "").await?;
+    let owned = items(&list["items"]).find(|set| {
+        // Argo CD can replace the instance label of an object, but not that of its selector.
+        let instance = &set["spec"]["selector"]["matchLabels"]["app.kubernetes.io/instance"];
+        let chart = set["metadata"]["labels"]["helm.sh/chart"].as_str();
+        let version = chart.and_then(|it| it.strip_prefix(&release.chart)?.strip_prefix('-'));
+        *instance == release.instance && version.is_some_and(|it| it.starts_with(char::is_numeric))
+    });
+    Ok(owned.and_then(|set| Some(set["metadata"]["name"].as_str()?.to_owned())))
+}
+
 /// Returns the headless Service, whose name and ports no value changes.
-fn members(release: &Release) -> String {
+pub fn members(release: &Release) -> String {
     format!("{}-members.{}.svc", release.stateful_set, release.namespace)
 }
 
-/// Returns the reports of the region's nodes that respond and verify rollouts.
-pub async fn nodes(release: &Release) -> anyhow::Result<Vec<NodeReport>> {
+/// Returns the reports of the nodes behind the Service `members` that respond and verify rollouts.
+pub async fn nodes(members: &str) -> anyhow::Result<Vec<NodeReport>> {
     let http = &http_client::direct().timeout(REQUEST_TIMEOUT).build()?;
-    let addresses = tokio::net::lookup_host((members(release), OPS_PORT)).await;
+    let addresses = tokio::net::lookup_host((members, OPS_PORT)).await;
     let reports = addresses.into_iter().flatten().map(|address| async move {
         let response = http
             .get(format!("http://{address}/rollout"))

@@ -3,8 +3,11 @@
 
 use crate::api::admin::sample_status;
 use crate::api::types::{Maintenance, ObjectStorage, Region, State, StoreOperation, StoreState};
-use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, TurnSeconds, Workload};
-use crate::model::rollout::{self, Check, Endpoint, NodeReport, Turn, Verifier};
+use crate::cli::kubernetes::rollout_hook::rule::{
+    self, Cluster, History, Release, TurnSeconds, Workload,
+};
+use crate::model::rollout::{self, Endpoint, NodeReport, Phase, Turn, Verifier};
+use crate::model::rollout_checks::{Check, Outcome};
 
 const NAMES: [&str; 3] = ["r1", "r2", "r3"];
 const STEP: u64 = 5;
@@ -43,7 +46,10 @@ struct Site {
     node: Verifier,
     /// The commit and start of the running hook, and the end of its drain.
     hook: Option<(Commit, u64, Option<u64>)>,
+    history: Option<History>,
     retry_at: u64,
+    /// Until when the other regions cannot connect, because a load balancer registers the new Pod.
+    registers_until: u64,
 }
 
 #[derive(Default)]
@@ -57,6 +63,8 @@ struct World {
     /// Pod templates before this one have expired bucket credentials.
     valid_from: u64,
     is_late: bool,
+    /// How long a load balancer needs to register a new Pod.
+    registration_seconds: u64,
     exempts_reverts: bool,
     slots_used: u32,
     regions: Vec<Region>,
@@ -70,6 +78,7 @@ impl World {
 
     fn reaches(&self, i: usize, j: usize) -> bool {
         let is_cut = |k: usize| match self.sites[k].applied.flaw {
+            _ if self.now < self.sites[k].registers_until => true,
             Flaw::LatePartition => self.is_late,
             flaw => flaw == Flaw::Partition,
         };
@@ -159,7 +168,7 @@ impl World {
         site.node.see_turn(turn.clone(), now);
         site.node.see_revision(
             &format!("{}-{}", site.applied.pods, site.mounted.0),
-            false,
+            None,
             now,
         );
         let checks = [
@@ -167,15 +176,12 @@ impl World {
             (Check::Blobs, has_bucket),
             (Check::Url, site.applied.flaw != Flaw::Route),
         ];
-        let with = |result| {
-            checks
-                .into_iter()
-                .filter(move |it| it.1 == result)
-                .map(|it| it.0)
-        };
-        let problems = with(false).map(|check| (check, String::new())).collect();
-        site.node
-            .see_health(&Vec::from_iter(with(true)), problems, turn.is_some(), now);
+        let results = checks.map(|(check, passes)| match check {
+            _ if passes => (check, Outcome::Passed),
+            Check::Quorum => (check, Outcome::Pending(String::new())),
+            _ => (check, Outcome::Failed(String::new())),
+        });
+        site.node.see_health(results.into(), turn.is_some(), now);
         if has_quorum {
             site.last_write = now;
             self.turn.take_if(|_| site.node.has_finished_turn());
@@ -235,9 +241,17 @@ impl World {
         if rule::refusal(&release, &cluster, &nodes).is_some() {
             return Some(false);
         }
+        let restarts = commit.pods != site.applied.pods;
+        let history = self.sites[i]
+            .history
+            .get_or_insert_with(|| History::new(started_at));
+        history.see(&cluster);
+        let is_outdated = history.newer_change(NAMES[i], &cluster).is_some();
         if rule::obstacle(NAMES[i], &cluster).is_none() && self.has_quorum(i) {
-            let TurnSeconds { wait, length } =
-                rule::turn_seconds(commit.pods != site.applied.pods, &nodes);
+            if is_outdated {
+                return Some(false);
+            }
+            let TurnSeconds { wait, length } = rule::turn_seconds(restarts, &nodes);
             self.turn = Some((i, release.revision(), self.log_time + length));
             self.sites[i].hook = Some((commit, started_at, Some(now + wait)));
         }
@@ -258,12 +272,13 @@ impl World {
                 if is_success && commit.flaw != Flaw::Rejected {
                     if commit.pods != site.applied.pods {
                         (site.restarts_until, site.is_unfinished) = (now + rng.u64(10..60), true);
+                        site.registers_until = site.restarts_until + self.registration_seconds;
                     }
                     (site.previous, site.applied, site.mounted.1) =
                         (site.applied, commit, now + rng.u64(..90));
                 }
             } else if site.hook.is_none() && site.applied != self.head && now >= site.retry_at {
-                site.hook = Some((self.head, now, None));
+                (site.hook, site.history) = (Some((self.head, now, None)), None);
             }
         }
     }
@@ -405,4 +420,64 @@ fn two_failed_regions_are_repaired_in_turn() {
             .iter()
             .all(|it| it.applied == world.head && it.node.is_accepted())
     );
+}
+
+/// Returns three regions that have accepted their first commit.
+fn settled(rng: &mut fastrand::Rng) -> World {
+    let mut world = World {
+        regions: sample_status().regions,
+        ..World::default()
+    };
+    (0..20).for_each(|_| world.step(rng));
+    world
+}
+
+#[test]
+fn a_load_balancer_that_needs_minutes_fails_no_rollout() {
+    let rng = &mut fastrand::Rng::with_seed(1);
+    let mut world = settled(rng);
+    (world.head.pods, world.registration_seconds) = (1, 420);
+    for _ in 0..600 {
+        world.step(rng);
+        assert!((0..3).any(|i| world.has_quorum(i)), "at {} s", world.now);
+        let mut reports = (0..3).filter_map(|i| world.report(i));
+        assert!(reports.all(|it| it.rollout.phase != Phase::Failed));
+    }
+    assert!(
+        world
+            .sites
+            .iter()
+            .all(|it| it.applied == world.head && it.node.is_accepted())
+    );
+}
+
+#[test]
+fn a_correction_reaches_a_slow_region_and_stops_the_hooks_that_wait_for_it() {
+    for seed in 0..20 {
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        let mut world = settled(rng);
+        let (good, bad) = (
+            world.head,
+            Commit {
+                pods: 1,
+                network: 0,
+                flaw: Flaw::Partition,
+            },
+        );
+        world.head = bad;
+        (0..60).for_each(|_| world.step(rng));
+        assert!(world.turn.is_none(), "the turn has lapsed");
+        assert!(world.report(0).unwrap().rollout.is_slow);
+        (world.sites[1].hook, world.sites[1].history) = (Some((bad, world.now, None)), None);
+        (world.head, world.sites[0].retry_at) = (good, 0);
+        (0..2).for_each(|_| world.step(rng));
+        assert_eq!(world.sites[0].applied, good);
+        for _ in 0..100 {
+            world.step(rng);
+            assert!(
+                world.sites.iter().all(|it| it.applied == good),
+                "seed {seed}"
+            );
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Waits for the region's turn, and fails with the reason if it does not come.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -10,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::api::types::{Maintenance, MaintenanceRequest};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::kubernetes::rollout_hook::facts::{self, MAINTENANCE, reason};
-use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, Release, TurnSeconds};
+use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, History, Release, TurnSeconds};
 use crate::cli::output::{self, Failure};
 use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
 use crate::util::clock::wall_ms;
@@ -25,14 +26,16 @@ const MAX_WAIT: Duration = Duration::from_secs(215);
 
 enum Outcome {
     Proceed(&'static str),
-    Refuse(String),
+    /// The reason, and the next step.
+    Refuse(String, String),
 }
 
 struct Hook {
     release: Release,
     connection: Connection,
-    /// The last turn of another region that this hook has waited for.
-    awaited: Option<Maintenance>,
+    history: History,
+    /// The value of `restarts.skipTurn` that would cover this change.
+    skip_value: String,
 }
 
 impl Hook {
@@ -40,7 +43,16 @@ impl Hook {
     async fn attempt(&mut self) -> anyhow::Result<Outcome> {
         let (release, region) = (&self.release, &self.release.region);
         let workload = facts::workload(release, wall_ms() / 1000).await?;
-        let mut nodes = facts::nodes(release).await?;
+        if workload.is_none()
+            && let Some(old) = facts::owned_stateful_set(release).await?
+        {
+            return Ok(refuse_rename(release, &old));
+        }
+        let mut nodes = facts::nodes(&facts::members(release)).await?;
+        if rule::is_skipped(release, workload.as_ref(), &nodes) {
+            return Ok(Outcome::Proceed("restarts.skipTurn covers this change"));
+        }
+        self.skip_value = rule::skip_value(release, workload.as_ref(), &nodes);
         if let Some(exemption) = rule::exemption(release, workload.as_ref(), &nodes) {
             let is_change = workload.as_ref().is_some_and(|live| !live.has(release));
             let seen = if nodes.is_empty() {
@@ -84,28 +96,32 @@ impl Hook {
         }
         if let Some(refusal) = rule::refusal(release, &cluster, &nodes) {
             self.end_turn(&cluster, &client, |_| true).await;
-            return Ok(Outcome::Refuse(refusal));
+            return Ok(Outcome::Refuse(
+                refusal,
+                self.or_skip("resolve that and sync again"),
+            ));
         }
+        self.history.see(&cluster);
         if let Some(obstacle) = rule::obstacle(region, &cluster) {
-            self.awaited = cluster
-                .maintenance
-                .filter(|it| it.region != *region)
-                .or(self.awaited.take());
             bail!(obstacle);
         }
-        if let Some(turn) = self
-            .awaited
-            .as_ref()
-            .filter(|it| rule::was_withdrawn(it, &cluster))
-        {
-            return Ok(Outcome::Refuse(format!(
-                "the turn of region {} ended without its change, so this change may be outdated",
-                turn.region
-            )));
+        if let Some(change) = self.history.newer_change(region, &cluster) {
+            return Ok(Outcome::Refuse(
+                format!("{change}, so this change may be outdated"),
+                "repeat the command with the latest values".to_owned(),
+            ));
         }
         let restarts = workload.is_none_or(|live| live.pods != release.pods);
         self.take_turn(cluster, &client, &nodes, restarts).await?;
         Ok(Outcome::Proceed("it is this region's turn"))
+    }
+
+    /// Adds the way to skip the turn to the `next_step` of a failure.
+    fn or_skip(&self, next_step: &str) -> String {
+        format!(
+            "{next_step}; to change only this region without a turn, set the chart value restarts.skipTurn={}",
+            self.skip_value
+        )
     }
 
     async fn cluster(&self, nodes: &[NodeReport]) -> anyhow::Result<(Cluster, Client)> {
@@ -168,6 +184,9 @@ impl Hook {
             )
             .map_err(reason)?;
         }
+        for check in BTreeSet::from_iter(nodes.iter().flat_map(|it| &it.rollout.not_tested)) {
+            output::print(&format!("not tested: {}\n", escape_line(check))).map_err(reason)?;
+        }
         output::print(&format!("waiting: the change starts in {wait} s\n")).map_err(reason)?;
         sleep(Duration::from_secs(wait)).await;
         let (cluster, client) = self.cluster(nodes).await?;
@@ -200,26 +219,42 @@ impl Hook {
     }
 }
 
+/// A StatefulSet's name is part of the names of its volumes, so a renamed one starts with empty ones.
+fn refuse_rename(release: &Release, old: &str) -> Outcome {
+    let Release {
+        namespace,
+        stateful_set,
+        ..
+    } = release;
+    Outcome::Refuse(
+        format!(
+            "the new values rename the StatefulSet {old} to {stateful_set}, which would abandon its volumes"
+        ),
+        format!(
+            "restore nameOverride and fullnameOverride; to rename it deliberately, run `kubectl -n {namespace} delete \
+             statefulset {old}` in one region at a time, sync again, and replace that region with `roadstead region replace`"
+        ),
+    )
+}
+
 /// Runs the hook. Success tells Helm to apply `release` to this region.
 pub async fn run(release: String, connection: Connection) -> Result<(), Failure> {
     let release: Release = serde_json::from_str(&release)
         .map_err(|error| Failure::failed(&format!("parse {VARIABLE}"), &error))?;
-    if release.is_end {
+    if release.is_end && release.skip.is_empty() {
         return output::print("done: the turn ends by itself\n");
     }
     let mut hook = Hook {
-        awaited: None,
+        history: History::new(wall_ms() / 1000),
+        skip_value: rule::skip_value(&release, None, &[]),
         release,
         connection,
     };
     let (deadline, mut last) = (Instant::now() + MAX_WAIT, String::new());
-    while Instant::now() < deadline {
+    let (reason, next_step) = loop {
         let obstacle = match hook.attempt().await {
             Ok(Outcome::Proceed(result)) => return output::print(&format!("done: {result}\n")),
-            Ok(Outcome::Refuse(refusal)) => {
-                last = refusal;
-                break;
-            }
+            Ok(Outcome::Refuse(reason, next_step)) => break (reason, next_step),
             Err(obstacle) => format!("{obstacle:#}"),
         };
         if obstacle != last {
@@ -227,12 +262,17 @@ pub async fn run(release: String, connection: Connection) -> Result<(), Failure>
         }
         last = obstacle;
         sleep(POLL_INTERVAL).await;
-    }
-    let (region, revision) = (&hook.release.region, hook.release.revision());
+        if Instant::now() >= deadline {
+            let next_step = "repeat the command, and check `roadstead status` if the reason stays the same for ten minutes";
+            break (
+                format!("its turn has not come yet: {last}"),
+                hook.or_skip(next_step),
+            );
+        }
+    };
+    let region = &hook.release.region;
     Err(Failure::other(
-        format!("region {region} keeps its old version: {last}"),
-        format!(
-            "resolve that and sync again; to change only this region without a turn, set the chart value restarts.skipTurn={region}@{revision}"
-        ),
+        format!("region {region} keeps its old version: {reason}"),
+        next_step,
     ))
 }

@@ -5,8 +5,10 @@
 //! as the eviction of a Pod, does not count as broken: otherwise, one eviction would let a harmful
 //! commit reach a second region.
 //!
-//! The hook applies the rules in this order: [`exemption`], [`has_lost_writes`], [`refusal`] and
-//! [`obstacle`].
+//! The hook applies the rules in this order: [`is_skipped`], [`exemption`], [`has_lost_writes`],
+//! [`refusal`], [`obstacle`] and [`History::newer_change`].
+
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
@@ -15,6 +17,7 @@ use crate::model::fault::Fault;
 use crate::model::rollout::{
     self, MAX_UNUSED_TURNS, NodeReport, Phase, REJECTION_SECONDS, Rollout,
 };
+use crate::model::skip_turn::{self, SkipTurn};
 
 /// How long a region must be down, or a cluster without writes, before a change needs no turn.
 pub const OUTAGE_SECONDS: u64 = 600;
@@ -38,8 +41,14 @@ const UNVERIFIED_CHANGE_SECONDS: u64 = 45;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Release {
-    /// Marks the Job with which the chart of 0.5.0 ends a turn.
+    /// Marks the Job with which the chart of 0.5.0 ends a turn. The chart also sets it together with
+    /// `skip`, because the image of 0.6.0 then succeeds, although it does not know that field.
     pub is_end: bool,
+    /// The value of `restarts.skipTurn`, if it leads to this release.
+    pub skip: String,
+    /// The names of the Helm release and its chart. Earlier charts leave them empty.
+    pub instance: String,
+    pub chart: String,
     pub region: String,
     pub namespace: String,
     pub stateful_set: String,
@@ -73,6 +82,12 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// Returns the running revision, unless the StatefulSet is from a chart that had none.
+    fn revision(&self) -> Option<String> {
+        let is_known = !self.pods.is_empty() && !self.network.is_empty();
+        is_known.then(|| rollout::revision(&self.pods, &self.network))
+    }
+
     /// Returns whether the StatefulSet already has the Pod template and the network of `release`.
     pub fn has(&self, release: &Release) -> bool {
         (&self.pods, &self.network) == (&release.pods, &release.network)
@@ -88,10 +103,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// A slow region counts too, because it needs the same way to a repair.
     fn has_failed(&self, region: &str) -> bool {
         self.rollouts
             .iter()
-            .any(|it| it.region == region && it.phase == Phase::Failed)
+            .any(|it| it.region == region && it.may_need_repair())
     }
 
     /// Returns whether `region` has failed while another region has failed too or has a turn, as
@@ -114,6 +130,31 @@ impl Cluster {
     }
 }
 
+/// Returns whether `restarts.skipTurn` covers this change. A region without running nodes cannot say
+/// that it has used the value, but it has no clients to lose either.
+pub fn is_skipped(release: &Release, workload: Option<&Workload>, nodes: &[NodeReport]) -> bool {
+    let running = workload.and_then(Workload::revision);
+    SkipTurn::parse(&release.skip).is_some_and(|skip| {
+        skip.leads_to(&release.region, &release.revision())
+            && skip
+                .from
+                .is_none_or(|from| running.as_deref() == Some(from))
+            && !nodes.iter().any(|it| it.used_skips.contains(&release.skip))
+    })
+}
+
+/// Returns the value of `restarts.skipTurn` that would cover this change.
+pub fn skip_value(release: &Release, workload: Option<&Workload>, nodes: &[NodeReport]) -> String {
+    let running = workload.and_then(Workload::revision);
+    let used = Vec::from_iter(nodes.iter().flat_map(|it| &it.used_skips));
+    skip_turn::new_value(
+        &release.region,
+        running.as_deref(),
+        &release.revision(),
+        &used,
+    )
+}
+
 /// Returns why the region needs no turn, or `None` if it needs one. `nodes` are the reports of its
 /// running nodes.
 pub fn exemption(
@@ -127,14 +168,16 @@ pub fn exemption(
     };
     let is_down =
         |seconds: u64| seconds >= OUTAGE_SECONDS || Fault::EvictionSkipsTurn.is_injected();
+    // An evicted Pod sends no report either, although it may take turns with `jobs.tokenSecret`.
+    let takes_no_turns = nodes.is_empty() && live.down_seconds.is_none();
     if live.has(release) {
         Some("the release is unchanged")
     } else if live.is_in_recovery {
         Some("the region is in recovery mode")
-    } else if release.uses_installer && live.lacks_installer && nodes.is_empty() {
+    } else if release.uses_installer && live.lacks_installer && takes_no_turns {
         Some("the running Pods have no administrator token")
-    } else if live.is_unfinished || nodes.iter().any(|it| it.rollout.phase == Phase::Failed) {
-        Some("the region's last rollout is unfinished or has failed")
+    } else if live.is_unfinished || nodes.iter().any(|it| it.rollout.may_need_repair()) {
+        Some("the region's last rollout is unfinished, slow or failed")
     } else if live.down_seconds.is_some_and(is_down) {
         Some("the region has been down for ten minutes")
     } else {
@@ -190,15 +233,47 @@ pub fn refusal(release: &Release, cluster: &Cluster, nodes: &[NodeReport]) -> Op
         .find_map(Rollout::failure)
 }
 
-/// Returns whether the region of the finished `turn` runs another revision than the turn was for.
-/// That change was corrected or rejected, so a hook that waited for it may have an outdated commit.
-pub fn was_withdrawn(turn: &Maintenance, cluster: &Cluster) -> bool {
-    let revision = rollout::turn_revision(&turn.id, &turn.region);
-    let mut nodes = cluster
-        .rollouts
-        .iter()
-        .filter(|it| it.region == turn.region);
-    revision.is_some_and(|revision| nodes.any(|it| it.revision != revision))
+/// What a hook has seen of the other regions since it started.
+pub struct History {
+    started_at: u64,
+    /// The revision of each region's first turn.
+    turns: BTreeMap<String, String>,
+}
+
+impl History {
+    pub fn new(started_at: u64) -> History {
+        History {
+            started_at,
+            turns: BTreeMap::new(),
+        }
+    }
+
+    pub fn see(&mut self, cluster: &Cluster) {
+        if let Some(Maintenance { id, region, .. }) = &cluster.maintenance
+            && let Some(revision) = rollout::turn_revision(id, region)
+        {
+            self.turns
+                .entry(region.clone())
+                .or_insert_with(|| revision.to_owned());
+        }
+    }
+
+    /// Describes a sign that another region has received a newer commit than the hook's, which may
+    /// correct it. The hook need not have seen that region's turn, which lapses before a slow or
+    /// unreachable region returns. No other region may have a turn when this is called.
+    pub fn newer_change(&self, region: &str, cluster: &Cluster) -> Option<String> {
+        let mut others = cluster.rollouts.iter().filter(|it| it.region != region);
+        others.find_map(|it| match self.turns.get(&it.region) {
+            Some(revision) => (*revision != it.revision)
+                .then(|| format!("the turn of region {} ended without its change", it.region)),
+            None => (it.since > self.started_at).then(|| {
+                format!(
+                    "region {} changed without a turn while this one waited",
+                    it.region
+                )
+            }),
+        })
+    }
 }
 
 /// Returns why `region` cannot have its turn now.
@@ -223,12 +298,16 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
     for node in cluster
         .rollouts
         .iter()
-        .filter(|it| !is_repair || it.phase != Phase::Failed)
+        .filter(|it| !is_repair || !it.may_need_repair())
     {
         let differs = |it: &Rollout| it.region == node.region && it.revision != node.revision;
         if node.phase != Phase::Accepted || cluster.rollouts.iter().any(differs) {
+            let reason = node
+                .regressions
+                .first()
+                .map_or(String::new(), |it| format!(": {it}"));
             return Some(format!(
-                "region {} has not finished its rollout",
+                "region {} has not finished its rollout{reason}",
                 node.region
             ));
         }
@@ -280,5 +359,70 @@ pub(super) fn turn_seconds(restarts: bool, nodes: &[NodeReport]) -> TurnSeconds 
     TurnSeconds {
         wait,
         length: wait + change,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(from: &str, to: &str, skip: &str) -> (Release, Workload) {
+        let release = Release {
+            region: "r1".into(),
+            pods: to.into(),
+            network: "n".into(),
+            skip: skip.into(),
+            ..Release::default()
+        };
+        let workload = Workload {
+            pods: from.into(),
+            network: "n".into(),
+            ..Workload::default()
+        };
+        (release, workload)
+    }
+
+    #[test]
+    fn a_skip_covers_one_change_from_one_revision() {
+        for (skip, from, is_used, expected) in [
+            ("r1@a-n..b-n", "a", false, true),
+            ("r1@a-n..b-n", "c", false, false),
+            ("r1@a-n..b-n", "a", true, false),
+            ("r2@a-n..b-n", "a", false, false),
+            ("r1@a-n..c-n", "a", false, false),
+            ("r1@b-n", "c", false, true),
+            ("r1@b-n", "c", true, false),
+            ("", "a", false, false),
+        ] {
+            let (mut release, live) = change(from, "b", skip);
+            let mut node = rollout::Verifier::default();
+            node.see_revision("b-n", is_used.then_some(skip), 0);
+            node.see_revision(&format!("{from}-n"), None, 0);
+            let nodes = [node.report("r1", 0, 0)];
+            assert_eq!(
+                is_skipped(&release, Some(&live), &nodes),
+                expected,
+                "{skip} from {from}"
+            );
+            release.skip = skip_value(&release, Some(&live), &nodes);
+            assert!(
+                is_skipped(&release, Some(&live), &nodes),
+                "{}",
+                release.skip
+            );
+            assert!(
+                is_skipped(&release, Some(&live), &[]),
+                "it needs no running node"
+            );
+        }
+    }
+
+    #[test]
+    fn an_eviction_does_not_exempt_a_change_of_the_token() {
+        let (mut release, mut live) = change("a", "b", "");
+        (release.uses_installer, live.lacks_installer) = (true, true);
+        assert!(exemption(&release, Some(&live), &[]).is_some());
+        live.down_seconds = Some(20);
+        assert_eq!(exemption(&release, Some(&live), &[]), None);
     }
 }
