@@ -34,7 +34,7 @@ report:
   warmRegions: []
   # -- Secret whose `token` is the secret of a robot account. By default, the reporter logs in with its service account.
   tokenSecret: ""
-  # -- Probe the failover paths with the node's address and DNS settings. This needs the `privileged` Pod Security level.
+  # -- Run the reporter with its node's address and DNS settings. Set this if its identity or a pull secret's has a network rule, or to judge `anonymous-from` without `nodes.enabled`. This needs the `privileged` Pod Security level.
   hostNetwork: false
   # -- Resources of the reporter.
   resources: {requests: {cpu: 10m, memory: 64Mi}}
@@ -46,9 +46,9 @@ pullSecrets:
   resources: {requests: {cpu: 10m, memory: 32Mi}}
 
 nodes:
-  # -- Run a DaemonSet that writes to the directories below. It needs the `privileged` Pod Security level for its host paths.
+  # -- Run a DaemonSet that writes to the directories below. It needs the `privileged` Pod Security level for its host paths and the host's network.
   enabled: false
-  # -- Declare that another tool makes the nodes try all `servers`, for `hosts` and `mirrors`. The reports then count them as fallbacks.
+  # -- Declare that the nodes try all `servers`, for `hosts` and `mirrors`, because another tool configures them or the installer cannot see containerd's configuration. The reports then count them as fallbacks.
   externalFailover: false
   # -- The kubelet's `--image-credential-provider-bin-dir`. If empty, the provider is not installed.
   binDir: ""

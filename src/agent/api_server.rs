@@ -111,16 +111,17 @@ impl ApiServer {
         Ok(response.json().await?)
     }
 
-    /// Returns whether this Pod's namespace has the DaemonSet that writes `hosts.toml`, and none of its Pods works.
-    pub async fn is_installer_down(&self) -> anyhow::Result<bool> {
-        let namespace = std::fs::read_to_string(Path::new(SERVICE_ACCOUNT_DIR).join("namespace"))?;
+    pub fn own_namespace() -> std::io::Result<String> {
+        std::fs::read_to_string(Path::new(SERVICE_ACCOUNT_DIR).join("namespace"))
+    }
+
+    /// Returns whether `namespace` has the DaemonSet that writes `hosts.toml`.
+    pub async fn has_installer(&self, namespace: &str) -> anyhow::Result<bool> {
         let path = format!(
             "apis/apps/v1/namespaces/{namespace}/daemonsets?fieldSelector=metadata.name=roadstead-node"
         );
         let found = self.call(Method::GET, &path, &Value::Null).await?;
-        Ok(found["items"]
-            .get(0)
-            .is_some_and(|it| it["status"]["numberAvailable"].as_u64().unwrap_or(0) == 0))
+        Ok(found["items"].get(0).is_some())
     }
 
     /// Returns the images of all namespaces. Fails unless every page of every workload was read. A
@@ -129,7 +130,7 @@ impl ApiServer {
         // Nodes only refine the coverage, and the roles of earlier charts do not allow them. Their cached images are not in use.
         let (mut listing, mut nodes) = (Listing::default(), Listing::default());
         if self.read("api/v1/nodes", &mut nodes).await.is_ok() {
-            listing.containers = nodes.containers;
+            (listing.containers, listing.inventory) = (nodes.containers, nodes.inventory);
         }
         for resource in extra
             .iter()

@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::agent::running::{Containers, items};
+use crate::agent::survey::Inventory;
 use crate::model::oci::Digest;
 use crate::transfer::{ImagePath, split_host};
 
@@ -56,6 +57,16 @@ fn is_finished(kind: &str, status: &Value) -> bool {
     }
 }
 
+/// Returns whether this is a workload that has no Pod now, but is meant to start one later.
+fn is_idle(kind: &str, object: &Value) -> bool {
+    match kind {
+        "CronJob" => items(&object["status"]["active"]).next().is_none(),
+        "Job" => object["spec"]["suspend"] == true,
+        "Deployment" | "StatefulSet" => object["spec"]["replicas"] == 0,
+        _ => false,
+    }
+}
+
 /// The references that a cluster uses. Only `images` may be printed: a guess can be a password.
 #[derive(Debug, Default)]
 pub struct Listing {
@@ -69,6 +80,9 @@ pub struct Listing {
     /// Why some kinds could not be listed.
     pub gaps: Vec<String>,
     pub containers: Containers,
+    pub inventory: Inventory,
+    /// The images of each workload that has no Pod now, by `KIND NAMESPACE/NAME`.
+    pub idle_workloads: BTreeMap<String, BTreeSet<String>>,
     /// The images of the running Pods that have no other pull secret than the refreshed one, by namespace.
     pub secret_users: BTreeMap<String, BTreeSet<String>>,
 }
@@ -122,7 +136,10 @@ impl Listing {
             "Pod" => self
                 .containers
                 .add_pod(object, is_finished(kind, &object["status"])),
-            "Node" => self.containers.add_node(object),
+            "Node" => {
+                self.containers.add_node(object);
+                self.inventory.add_node(object);
+            }
             _ => {}
         }
         if is_finished(kind, &object["status"]) {
@@ -131,6 +148,13 @@ impl Listing {
         if kind != "Secret" {
             own.collect(object);
             own.add_running(object);
+        }
+        if kind == "Pod" {
+            self.inventory.add_pod(object);
+        } else if is_idle(kind, object) {
+            let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
+            let name = format!("{kind} {}/{}", text("namespace"), text("name"));
+            self.idle_workloads.insert(name, own.images.clone());
         }
         if object["status"]["phase"] == "Running"
             && object["spec"]["imagePullSecrets"] == json!([{"name": PULL_SECRET}])
@@ -276,6 +300,10 @@ mod tests {
         ]});
         let evicted = json!({"kind": "PodList", "items": [{"spec": pod("r/evicted")["spec"], "status": {"phase": "Failed"}}]});
         let listing = parse(&format!("{list}\n{evicted}")).unwrap();
+        assert_eq!(
+            json!(listing.idle_workloads),
+            json!({"CronJob /": ["r/nightly"], "Deployment /": ["r/idle"]})
+        );
         let images = Vec::from_iter(listing.images)
             .join(" ")
             .replace(&digest, "D");

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::model::node_survey::Files;
 use crate::model::oci::Reference;
 use crate::model::running::RunningImage;
 use crate::transfer::reference::{DEFAULT_HOST, parse_runtime_reference};
@@ -167,8 +168,54 @@ impl Containers {
         );
     }
 
-    /// Returns the sandbox images, and the images that have run and are still `in_use`.
-    pub fn running(&self, in_use: &BTreeSet<String>) -> Vec<RunningImage> {
+    /// Returns the nodes that have run an image whose reference `matches`.
+    pub fn nodes_running(&self, matches: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let matching = self
+            .images
+            .values()
+            .filter(|(image, _)| matches(&image.reference));
+        matching.flat_map(|(_, nodes)| nodes).cloned().collect()
+    }
+
+    /// Describes the images of `workloads` that have no Pod, which any Linux node may have to pull.
+    /// Leaves out the images that Roadstead or its agent needs to start.
+    pub fn idle(
+        &self,
+        workloads: &BTreeMap<String, BTreeSet<String>>,
+        files: Files,
+    ) -> Vec<RunningImage> {
+        let bootstrap = self.images.values().filter(|(it, _)| it.is_bootstrap);
+        let bootstrap = BTreeSet::from_iter(bootstrap.map(|(it, _)| &it.reference));
+        let platforms = self
+            .platforms
+            .values()
+            .filter(|it| it.starts_with("linux/"));
+        let platforms = BTreeSet::from_iter(platforms.cloned());
+        let mut idle = Vec::new();
+        for (workload, images) in workloads {
+            idle.extend(
+                images
+                    .iter()
+                    .filter(|it| !bootstrap.contains(it))
+                    .map(|reference| RunningImage {
+                        reference: reference.clone(),
+                        platforms: platforms.clone(),
+                        files,
+                        idle_workload: workload.clone(),
+                        ..RunningImage::default()
+                    }),
+            );
+        }
+        idle
+    }
+
+    /// Returns the sandbox images, and the images that have run and are still `in_use`. `files`
+    /// returns the worst state among some nodes.
+    pub fn running(
+        &self,
+        in_use: &BTreeSet<String>,
+        files: impl Fn(&BTreeSet<String>) -> Files,
+    ) -> Vec<RunningImage> {
         let used = self
             .images
             .values()
@@ -178,6 +225,7 @@ impl Containers {
                 .iter()
                 .filter_map(|node| self.platforms.get(node).cloned())
                 .collect(),
+            files: files(nodes),
             is_bootstrap: image.is_bootstrap
                 || self.runs_roadstead && self.gateways.contains(&image.reference),
             ..image.clone()
@@ -313,7 +361,9 @@ fn an_image_volume_has_run_once_a_container_that_mounts_it_has_started() {
     });
     let mut containers = Containers::default();
     containers.add_pod(&pod, false);
-    let running = containers.running(&names.map(|name| format!("r/{name}:1")).into());
+    let running = containers.running(&names.map(|name| format!("r/{name}:1")).into(), |_| {
+        Files::Read
+    });
     let running = Vec::from_iter(running.iter().map(|it| (it.reference.as_str(), it.has_run)));
     assert_eq!(running, [("r/started:1", true)]);
 }

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::node_survey::{Files, NodeSurvey};
+
 /// The maximum number of addresses that one consumer probes.
 pub const MAX_ADDRESSES: usize = 32;
 /// The maximum number of characters in an address or an error.
@@ -52,10 +54,20 @@ pub struct NodeSetup {
     pub unlisted: BTreeSet<String>,
     /// The hosts of other registries for which the nodes try `servers` first.
     pub mirrors: BTreeSet<String>,
-    /// The reporter's address, which stands in for those of the nodes. The registry sets it.
+    /// The reporter's address, which the registry sets. Release 0.6.0 judges network rules by it.
     pub address: Option<std::net::IpAddr>,
     /// The refreshed pull secrets that need attention.
     pub pull_secrets: Vec<SecretProblem>,
+    /// What was observed on the nodes. Ignored below cluster version 17.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub survey: Option<NodeSurvey>,
+}
+
+impl NodeSetup {
+    /// Returns whether the nodes that pull from this registry read the files that name `servers`.
+    pub fn files(&self) -> Files {
+        self.survey.as_ref().map_or(Files::Read, |it| it.files)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -129,6 +141,15 @@ pub struct Consumer {
 impl Consumer {
     /// Returns the best path while only the regions in `up` serve pulls.
     pub fn reach(&self, up: &[&str]) -> Reach {
+        self.reach_with(up, self.files())
+    }
+
+    fn files(&self) -> Files {
+        self.nodes.as_ref().map_or(Files::Read, NodeSetup::files)
+    }
+
+    /// Like [`Consumer::reach`], for nodes whose `hosts.toml` files are in the state `files`.
+    fn reach_with(&self, up: &[&str], files: Files) -> Reach {
         let through = |probe: &PathProbe| match probe.region.as_deref() {
             _ if probe.error.is_some() => Reach::None,
             _ if probe.shared => Reach::Shared,
@@ -158,8 +179,14 @@ impl Consumer {
                 };
                 // A pull tries every server, but only the host of its own image.
                 let host = among(&nodes.hosts).into_iter().min();
+                let limit = match files {
+                    Files::Read => Reach::Direct,
+                    Files::Unknown => Reach::Unknown,
+                    Files::Unread => Reach::None,
+                };
                 let listed = among(&nodes.servers)
                     .into_iter()
+                    .map(|server| server.min(limit))
                     .chain(host)
                     .max()
                     .unwrap_or(Reach::Unknown);
@@ -175,13 +202,19 @@ impl Consumer {
     /// Returns whether the nodes may pull through the probe's address.
     pub fn may_use(&self, probe: &PathProbe) -> bool {
         self.nodes.as_ref().is_none_or(|it| {
-            it.servers.contains(&probe.address) || it.hosts.contains(&probe.address)
+            it.servers.contains(&probe.address) && it.files() != Files::Unread
+                || it.hosts.contains(&probe.address)
         })
     }
 
     /// Returns the path that remains if any one of the regions in `up` fails.
     pub fn fallback(&self, up: &[&str]) -> Reach {
-        let without = |i: usize| self.reach(&[&up[..i], &up[i + 1..]].concat());
+        self.fallback_with(up, self.files())
+    }
+
+    /// Like [`Consumer::fallback`], for nodes whose `hosts.toml` files are in the state `files`.
+    pub fn fallback_with(&self, up: &[&str], files: Files) -> Reach {
+        let without = |i: usize| self.reach_with(&[&up[..i], &up[i + 1..]].concat(), files);
         (0..up.len()).map(without).min().unwrap_or(Reach::None)
     }
 }
@@ -269,6 +302,17 @@ fn a_fallback_counts_only_if_the_nodes_use_it() {
             ..NodeSetup::default()
         });
         assert_eq!(prod.fallback(&up), expected, "{case}");
+    }
+    for (files, expected) in [
+        (Files::Unknown, Reach::Unknown),
+        (Files::Unread, Reach::None),
+    ] {
+        let mut surveyed = prod.clone();
+        surveyed.nodes.as_mut().unwrap().survey = Some(NodeSurvey {
+            files,
+            ..NodeSurvey::default()
+        });
+        assert_eq!(surveyed.fallback(&up), expected, "{files:?}");
     }
     let mut unlisted = prod.clone();
     unlisted.nodes.as_mut().unwrap().unlisted = set("r1");

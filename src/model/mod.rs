@@ -11,6 +11,7 @@ pub(crate) mod exposure;
 pub(crate) mod fault;
 pub(crate) mod halt;
 pub(crate) mod lineage;
+pub(crate) mod node_survey;
 pub mod oci;
 pub(crate) mod origin;
 pub mod policy;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::node_survey::Files;
 use crate::model::oci::{Digest, ImageName, Reference};
 
 /// The maximum number of running images in one report.
@@ -45,12 +46,22 @@ pub struct RunningImage {
     pub platforms: BTreeSet<String>,
     /// Whether Roadstead, its Gateway or every Pod needs the image to start.
     pub is_bootstrap: bool,
+    /// The worst state among the nodes that run the image. Ignored below cluster version 17.
+    #[serde(skip_serializing_if = "Files::is_read")]
+    pub files: Files,
+    /// The workload without a Pod that names the image, as `KIND NAMESPACE/NAME`. Empty if it runs.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub idle_workload: String,
 }
 
 impl RunningImage {
     /// Identifies the image within its report.
     pub fn id(&self) -> String {
-        format!("{} {}", self.reference, self.digest)
+        format!("{} {}{}", self.reference, self.digest, self.idle_workload)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        !self.idle_workload.is_empty()
     }
 }
 

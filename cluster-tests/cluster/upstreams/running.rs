@@ -54,6 +54,10 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
         let container = json!({"name": "c", "image": format!("{host}/{name}"), "imageID": id});
         json!({"kind": "Pod", "spec": {"nodeName": "n", "containers": [container]}, "status": {"containerStatuses": [container]}})
     };
+    let idle = |name: &str, image: &str| {
+        let template = json!({"spec": {"containers": [{"image": format!("{host}/{image}")}]}});
+        json!({"kind": "Deployment", "metadata": {"namespace": "shop", "name": name}, "spec": {"replicas": 0, "template": template}})
+    };
     let mut pods = vec![
         pod("a/app:moved", Some(&old)),
         pod("a/app:deleted", Some(&old)),
@@ -62,6 +66,8 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
         pod("a/gone:v1", Some(&old)),
         pod("a/secret:v1", None),
         pod("secret:v1", Some(&secret)),
+        idle("idle", "a/secret:v1"),
+        idle("cached", "a/app:multi"),
     ];
     std::fs::write(
         cluster.dir().join("pods"),
@@ -102,9 +108,25 @@ async fn images_that_have_run_survive_their_registry_and_no_other_is_fetched() {
         json!({"items": pods}).to_string(),
     )
     .unwrap();
+    // The reporter's own address says nothing about the nodes, unless it is declared as theirs.
     let report = format!("in-use report prod -f pods --node-failover true --mirror {host}");
     cli(&reporter, &report);
-    shows("in-use list", "4 of 6").await;
+    shows(
+        "in-use list",
+        "0 of 6 running images survive the loss of their registry (4 unknown)",
+    )
+    .await;
+    let report = format!("{report} --node-network");
+    cli(&reporter, &report);
+    put_policy(&admin, "up", json!({"anonymous-from": "192.0.2.0/24"})).await;
+    shows("in-use list", "a node connects from 127.").await;
+    put_policy(&admin, "up", json!({"anonymous-from": "127.0.0.0/8"})).await;
+    shows(
+        "in-use list",
+        "4 of 6 running images survive the loss of their registry; 1 workload(s)",
+    )
+    .await;
+    shows("in-use list", "Deployment shop/idle").await;
     shows("status", "1 running image(s) could not be cached").await;
     shows("risk --lose-upstream up", "a/gone:v1").await;
     shows("dump", "cache_running: true").await;

@@ -5,6 +5,37 @@
 {{- $reads := dict }}
 {{- if hasSuffix "/containerd" (dir (clean $nodes.hostsDir)) }}{{ $_ := set $reads "containerd" (dir (clean $nodes.hostsDir)) }}{{ end }}
 {{- if and $nodes.remove $nodes.kubeletConfig }}{{ $_ := set $reads "kubelet" $nodes.kubeletConfig }}{{ end }}
+{{- $metadata := dict "name" "roadstead-node" "namespace" .Release.Namespace "labels" (include "agent.labels" . | fromYaml) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- toYaml $metadata | nindent 2 }}
+---
+# Each installer writes what it observes on its node to a Lease, which the reporter reads.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- toYaml $metadata | nindent 2 }}
+rules: [{apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, patch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- toYaml $metadata | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: roadstead-node}
+subjects: [{kind: ServiceAccount, name: roadstead-node, namespace: {{ .Release.Namespace | quote }}}]
+---
+{{- if .Values.report.enabled }}
+{{- $_ := set $metadata "name" "roadstead-node-reader" }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- toYaml $metadata | nindent 2 }}
+rules: [{apiGroups: [coordination.k8s.io], resources: [leases], verbs: [list]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- toYaml $metadata | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: roadstead-node-reader}
+subjects: [{kind: ServiceAccount, name: roadstead-reporter, namespace: {{ .Release.Namespace | quote }}}]
+---
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -24,9 +55,10 @@ spec:
         {{- include "agent.labels" . | nindent 8 }}
         app.kubernetes.io/component: node
     spec:
-      # The probes must resolve the regions as containerd does, even while the cluster's DNS is down.
+      # The probes must resolve the regions as containerd does, even while the cluster's DNS is down, and connect from its address.
       dnsPolicy: Default
-      automountServiceAccountToken: false
+      hostNetwork: true
+      serviceAccountName: roadstead-node
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson $nodes.nodeSelector }}
       tolerations: {{ toJson $nodes.tolerations }}
@@ -61,7 +93,10 @@ spec:
             - {{ print "--host=" . | quote }}
             {{- end }}
             {{- end }}
-          env: [{name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}]
+          env:
+            - {name: NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            - {name: CHART_POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: CHART_POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
           resources: {{ toJson $nodes.resources }}
           volumeMounts:
             {{- range $name, $path := $reads }}

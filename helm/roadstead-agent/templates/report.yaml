@@ -86,6 +86,12 @@ spec:
                 {{- $nodes := .Values.nodes }}
                 {{- $failsOver := or $nodes.externalFailover (and $nodes.enabled $nodes.hostsDir (not $nodes.remove)) }}
                 - {name: ROADSTEAD_NODE_FAILOVER, value: {{ not (empty $failsOver) | quote }}}
+                {{- if $nodes.externalFailover }}
+                - {name: CHART_EXTERNAL_FAILOVER, value: "true"}
+                {{- end }}
+                {{- if $report.hostNetwork }}
+                - {name: ROADSTEAD_NODE_NETWORK, value: "true"}
+                {{- end }}
                 {{- with $nodes.mirrors }}
                 - {name: ROADSTEAD_NODE_MIRRORS, value: {{ join "," . | quote }}}
                 {{- end }}

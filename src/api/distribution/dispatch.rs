@@ -55,7 +55,7 @@ pub async fn dispatch(
     };
     let Some(required) = auth::required_access(&route) else {
         return match route {
-            Route::Health => health(registry, request),
+            Route::Health => health(registry, request, login.rule_address(origin.client)),
             Route::GetToken => Box::pin(token::get(registry, login, request, origin)).await,
             Route::PostToken => Box::pin(token::post(registry, login, request, origin, body)).await,
             _ => {

@@ -3,6 +3,7 @@
 //! Callers have already been authorized for the [`Repository`] that a handler receives.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -75,8 +76,15 @@ pub(super) fn query(request: &Parts) -> Query<'_> {
 
 /// Handles `/healthz`: 200 if the node can serve the given kind of request and is in service, and
 /// otherwise 503 with the reason as text. With `planned=404`, planned work gives that status, which
-/// HAProxy takes as a drain.
-pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
+/// HAProxy takes as a drain. `client` is the address that network rules match, which a node's agent
+/// learns from the response.
+pub(super) fn health(
+    registry: &Registry,
+    request: &Parts,
+    client: Option<IpAddr>,
+) -> HandlerResult {
+    let client = client.map_or("none".to_owned(), |it| it.to_string());
+    let respond = |it: Response| Ok(it.with_header(headers::CLIENT, client));
     let purpose = query(request).first("for");
     let result = match purpose.as_deref() {
         None | Some("pulls") => registry.check_pulls(),
@@ -105,9 +113,9 @@ pub(super) fn health(registry: &Registry, request: &Parts) -> HandlerResult {
             planned,
             "this region is out of service for maintenance or a drill",
         ),
-        Ok(()) => return Ok(empty_response(StatusCode::OK)),
+        Ok(()) => return respond(empty_response(StatusCode::OK)),
     };
-    Ok((status, format!("{reason}\n")).into_response())
+    respond((status, format!("{reason}\n")).into_response())
 }
 
 /// Extracts the `If-Match` and `If-None-Match` conditions of a write.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
+use crate::model::node_survey::CLIENT_HEADER;
 use crate::model::oci::Digest;
 use crate::registry::Source;
 
@@ -19,6 +20,8 @@ pub const OCI_FILTERS_APPLIED: HeaderName = HeaderName::from_static("oci-filters
 pub const REQUEST: HeaderName = HeaderName::from_static("roadstead-request");
 /// Response header with the region that served the request.
 pub const REGION: HeaderName = HeaderName::from_static("roadstead-region");
+/// Response header of a health check with the address that network rules match.
+pub(crate) const CLIENT: HeaderName = HeaderName::from_static(CLIENT_HEADER);
 /// Response header with the position in the replicated log that this node has applied.
 pub const INDEX: HeaderName = HeaderName::from_static("roadstead-index");
 /// Response header with a blob's source: local storage, a peer or an upstream.

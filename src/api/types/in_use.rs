@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::{NodeSetup, PathProbe, ProbePlan, Reach};
+use crate::model::node_survey::NodeCounts;
 use crate::model::running::RunningImage;
 
 /// The maximum number of references in one report, including those of other registries.
@@ -124,6 +125,9 @@ pub(crate) struct Report {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningReport {
     pub images: Vec<RunningImage>,
+    /// The images of workloads that have no Pod. Ignored below cluster version 17.
+    #[serde(default)]
+    pub idle: Vec<RunningImage>,
     /// The URLs under which the cluster knows this registry.
     pub addresses: Vec<String>,
 }
@@ -136,6 +140,15 @@ pub(crate) struct Coverage {
     pub gaps: Vec<CoverageGap>,
     /// The images that Roadstead, its Gateway or the Pod sandbox needs to start. They are not counted.
     pub bootstrap: Vec<CoverageGap>,
+    /// The number of `gaps` for which it is unknown whether they survive.
+    #[serde(default)]
+    pub unknown: usize,
+    /// The workloads without a Pod that are not known to start after the loss, each with its images.
+    #[serde(default)]
+    pub idle_workloads: BTreeMap<String, Vec<CoverageGap>>,
+    /// Null unless the agent chart's installer has observed the nodes, which needs cluster version 17.
+    #[serde(default)]
+    pub nodes: Option<NodeCounts>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

@@ -2,9 +2,34 @@
 
 use serde::Serialize;
 
-use crate::api::types::{Report, Reports, Upstream};
+use crate::api::types::{Coverage, Report, Reports, Upstream};
 use crate::cli::output;
 use crate::util::terminal::escape_line;
+
+/// Returns the figure, together with everything that it does not count.
+fn headline(coverage: &Coverage) -> String {
+    let mut text = format!(
+        "{} of {} running images survive the loss of their registry",
+        coverage.covered, coverage.total
+    );
+    if coverage.unknown > 0 {
+        text += &format!(" ({} unknown)", coverage.unknown);
+    }
+    if !coverage.idle_workloads.is_empty() {
+        let count = coverage.idle_workloads.len();
+        text += &format!("; {count} workload(s) without a Pod may not start");
+    }
+    if let Some(nodes) = coverage.nodes {
+        text += &format!(
+            "; {} of {} nodes read the installed files",
+            nodes.reading, nodes.total
+        );
+        if nodes.unknown > 0 {
+            text += &format!(" ({} unknown)", nodes.unknown);
+        }
+    }
+    text
+}
 
 pub fn render(reports: &[Report]) -> String {
     let mut text = String::new();
@@ -12,14 +37,21 @@ pub fn render(reports: &[Report]) -> String {
         .iter()
         .filter_map(|it| Some((&it.name, it.coverage.as_ref()?)))
     {
-        text += &format!(
-            "\n{name}: {} of {} running images survive the loss of their registry\n",
-            coverage.covered, coverage.total
-        );
+        text += &format!("\n{name}: {}\n", headline(coverage));
         if !coverage.gaps.is_empty() {
             text += &output::Columns::of(&coverage.gaps)
                 .column("NOT COVERED", |gap| &gap.image)
                 .column("REASON", |gap| &gap.reason)
+                .render();
+        }
+        let idle = coverage.idle_workloads.iter();
+        let idle =
+            Vec::from_iter(idle.flat_map(|(name, gaps)| gaps.iter().map(move |gap| (name, gap))));
+        if !idle.is_empty() {
+            text += &output::Columns::of(&idle)
+                .column("WITHOUT A POD", |(name, _)| name)
+                .column("IMAGE", |(_, gap)| &gap.image)
+                .column("REASON", |(_, gap)| &gap.reason)
                 .render();
         }
         for gap in &coverage.bootstrap {

@@ -1,5 +1,6 @@
 //! `roadstead in-use`: reports the images that a Kubernetes cluster uses, and lists the reports.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use crate::cli::kubernetes::node_setup::NodeArgs;
 use crate::cli::kubernetes::{coverage, paths};
 use crate::cli::output::{Failure, Format};
 use crate::cli::{input, output};
+use crate::model::node_survey::Files;
+use crate::model::running::MAX_RUNNING_IMAGES;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::util::input_file;
@@ -218,10 +221,16 @@ async fn report(
     };
     let nodes = args
         .nodes
-        .describe(kubernetes.as_ref(), &client, &hosts, &listing)
+        .describe(kubernetes.as_ref(), (&client, connection), &hosts, &listing)
         .await;
+    let files = |named: &BTreeSet<String>| nodes.as_ref().map_or(Files::Read, |it| it.files(named));
+    let mut idle = listing
+        .containers
+        .idle(&listing.idle_workloads, files(&BTreeSet::new()));
+    idle.truncate(MAX_RUNNING_IMAGES);
     let running = RunningReport {
-        images: listing.containers.running(&listing.images),
+        images: listing.containers.running(&listing.images, files),
+        idle,
         addresses: [client.servers(), &hosts].concat(),
     };
     let report = NewReport {
@@ -269,7 +278,7 @@ async fn report(
                     &prober,
                     &hosts,
                     plan.as_ref(),
-                    nodes.clone(),
+                    nodes.as_ref(),
                     &receiver,
                     &format!("{path}/paths"),
                 )

@@ -1,16 +1,20 @@
 //! `roadstead credential-provider install`: writes the provider and containerd's `hosts.toml` to a
 //! node.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, timeout_at};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::agent::failover::{Failover, PROBE_INTERVAL};
 use crate::agent::host::Host;
-use crate::agent::node_files::{Routes, remove_unlisted, replace, warnings};
+use crate::agent::lease::Lease;
+use crate::agent::node_files::{Routes, RuntimeConfig, remove_unlisted, replace, warnings};
+use crate::agent::observation::Observation;
 use crate::cli::connection::Connection;
 use crate::cli::kubernetes::setup::PROVIDER_NAME;
 use crate::cli::output::Failure;
@@ -18,6 +22,9 @@ use crate::cli::{input, output};
 use crate::util::input_file;
 
 const RESTORE_INTERVAL: Duration = Duration::from_secs(60);
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(15);
+/// An unchanged observation is written again this rarely, in case its Lease was deleted.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default, clap::Args)]
 #[command(group = clap::ArgGroup::new("directories").required(true).multiple(true))]
@@ -139,6 +146,70 @@ pub async fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
     for warning in args.hosts_dir.iter().flat_map(|root| warnings(root)) {
         output::eprint(&format!("warning: {warning}\n"));
     }
+    // The observations have a loop of their own, so that a slow API server cannot delay a failover.
+    let (lease, installed) = (Lease::own(), Notify::new());
+    let result = tokio::select! {
+        biased;
+        result = keep_installed(args, connection, &mut terminate, &installed) => result,
+        never = keep_observing(args, connection, lease.as_ref(), &installed) => match never {},
+    };
+    if let (Err(_), Some(lease)) = (&result, lease) {
+        // The restarted Pod is ready for a moment, so its last observation must not remain.
+        let failed = Observation {
+            config: RuntimeConfig::NotInstalled,
+            ..Observation::default()
+        };
+        publish(&lease, &failed).await;
+    }
+    result
+}
+
+/// Returns whether the Lease has the observation.
+async fn publish(lease: &Lease, observation: &Observation) -> bool {
+    let result = lease.publish(observation).await;
+    if let Err(error) = &result {
+        output::eprint(&format!(
+            "warning: failed to publish this node's state for the reporter: {error:#}\n"
+        ));
+    }
+    result.is_ok()
+}
+
+/// Publishes what this node observes once the files are `installed`, if the agent chart runs the
+/// installer. A failure only leaves the node unknown to the reporter.
+async fn keep_observing(
+    args: &Args,
+    connection: &Connection,
+    lease: Option<&Lease>,
+    installed: &Notify,
+) -> Infallible {
+    let Some(lease) = lease else {
+        return std::future::pending().await;
+    };
+    installed.notified().await;
+    let mut published: Option<(Observation, Instant)> = None;
+    loop {
+        if let (Ok(http), Ok(servers)) = (connection.runtime_http(), connection.servers()) {
+            let config = args.hosts_dir.as_deref().map(RuntimeConfig::beside);
+            let observation = Observation::make(config.unwrap_or_default(), &http, &servers).await;
+            let is_current = |(last, at): &(Observation, Instant)| {
+                *last == observation && at.elapsed() < REPUBLISH_INTERVAL
+            };
+            if !published.as_ref().is_some_and(is_current) && publish(lease, &observation).await {
+                published = Some((observation, Instant::now()));
+            }
+        }
+        sleep(OBSERVATION_INTERVAL).await;
+    }
+}
+
+/// Installs the files, and with `--watch` keeps them current until `terminate` arrives.
+async fn keep_installed(
+    args: &Args,
+    connection: &Connection,
+    terminate: &mut Signal,
+    installed: &Notify,
+) -> Result<(), Failure> {
     let mut failover = Failover::new(connection.servers()?);
     let is_probing = args.watch && args.hosts_dir.is_some() && failover.order().len() > 1;
     let read = |path: &PathBuf| {
@@ -166,6 +237,7 @@ pub async fn run(args: &Args, connection: &Connection) -> Result<(), Failure> {
         if is_due || servers != previous {
             let ca = connection.cacert.as_ref().map(read).transpose()?;
             args.install(&Routes { servers, ca })?;
+            installed.notify_one();
         }
         if !args.watch
             || timeout_at(started + PROBE_INTERVAL, terminate.recv())

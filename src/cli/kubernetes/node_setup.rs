@@ -1,6 +1,6 @@
 //! Describes for `in-use report` how the cluster's nodes pull: their addresses and their pull secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,11 +9,17 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::agent::api_server::ApiServer;
+use crate::agent::lease;
 use crate::agent::listing::{Listing, PULL_SECRET};
+use crate::agent::node_files::RuntimeConfig;
+use crate::agent::observation::Observation;
 use crate::agent::paths::STEP_TIMEOUT;
+use crate::agent::survey::Nodes;
 use crate::auth::{CI_USERNAME, unverified_claims};
-use crate::cli::connection::{Client, Credential};
+use crate::cli::connection::{Client, Connection, Credential};
+use crate::cli::output;
 use crate::model::consumer::{NodeSetup, SecretProblem};
+use crate::model::node_survey::{Files, NodeSurvey};
 use crate::transfer::reference::{ImagePath, split_host};
 use crate::util::clock::wall_ms;
 
@@ -21,6 +27,8 @@ use crate::util::clock::wall_ms;
 const MAX_SECRET_AGE_SECONDS: u64 = 3600;
 const MAX_PROBLEMS: usize = 20;
 const CONCURRENCY: usize = 16;
+/// The chart sets this environment variable for `nodes.externalFailover`.
+const EXTERNAL_FAILOVER_VARIABLE: &str = "CHART_EXTERNAL_FAILOVER";
 
 #[derive(Debug, clap::Args)]
 pub struct NodeArgs {
@@ -36,6 +44,9 @@ pub struct NodeArgs {
         requires = "node_failover"
     )]
     mirror: Vec<String>,
+    /// Declare that this command connects from the same address as the nodes, so that network rules can be judged by it
+    #[arg(long, env = "ROADSTEAD_NODE_NETWORK", requires = "node_failover")]
+    node_network: bool,
     /// Inside a Pod, check the refreshed pull secret of these namespaces (comma-separated)
     #[arg(
         long,
@@ -107,10 +118,59 @@ async fn check_secret(
     if claims["exp"].as_u64() <= Some(now) {
         Some(("has expired", true))
     } else if is_refused(client, &token, image).await {
-        Some(("is refused; check the CI identity and its grants", true))
+        Some((
+            "is refused; check the CI identity and its grants, and set report.hostNetwork if it has a network rule",
+            true,
+        ))
     } else {
         (claims["iat"].as_u64() < now.checked_sub(MAX_SECRET_AGE_SECONDS))
             .then_some(("has not been refreshed for an hour", false))
+    }
+}
+
+fn is_failover_external() -> bool {
+    std::env::var_os(EXTERNAL_FAILOVER_VARIABLE).is_some()
+}
+
+/// Judges the nodes by their installers. Returns `None` if the chart runs none.
+async fn survey_nodes(kubernetes: &ApiServer, listing: &Listing) -> anyhow::Result<Option<Nodes>> {
+    let namespace = ApiServer::own_namespace()?;
+    if !kubernetes.has_installer(&namespace).await? {
+        return Ok(None);
+    }
+    // The Role of an earlier chart does not allow this. Its nodes are then unknown.
+    let observations = lease::read_all(kubernetes).await.unwrap_or_else(|error| {
+        output::eprint(&format!(
+            "warning: failed to read what the installers observe: {error:#}\n"
+        ));
+        BTreeMap::new()
+    });
+    let mut nodes = listing.inventory.survey(&namespace, observations);
+    if is_failover_external() {
+        nodes.declare_read();
+    }
+    Ok(Some(nodes))
+}
+
+/// What a reporter knows about the nodes.
+pub struct NodeFacts {
+    pub setup: NodeSetup,
+    /// `None` if no installer runs, so that the declarations apply to all nodes.
+    nodes: Option<Nodes>,
+}
+
+impl NodeFacts {
+    /// Returns the worst state among the `named` nodes, or among all if none is named.
+    pub fn files(&self, named: &BTreeSet<String>) -> Files {
+        self.nodes
+            .as_ref()
+            .map_or(Files::Read, |it| it.files(named))
+    }
+
+    /// Returns why `server` is no path for the nodes, whatever the reporter's own probe finds.
+    pub fn connection_error(&self, server: &str) -> Option<String> {
+        let count = self.nodes.as_ref()?.count_unconnected(server);
+        (count > 0).then(|| format!("connection: it fails on {count} node(s)"))
     }
 }
 
@@ -120,11 +180,11 @@ impl NodeArgs {
     pub async fn describe(
         &self,
         kubernetes: Option<&ApiServer>,
-        client: &Client,
+        (client, connection): (&Client, &Connection),
         hosts: &[String],
         listing: &Listing,
-    ) -> Option<NodeSetup> {
-        let mut fails_over = self.node_failover?;
+    ) -> Option<NodeFacts> {
+        let fails_over = self.node_failover?;
         let is_named = |url: &&String| listing.images.iter().any(|image| is_on(image, url));
         let mut named = BTreeSet::from_iter(
             hosts
@@ -136,9 +196,11 @@ impl NodeArgs {
         if named.is_empty() {
             named.extend(hosts.iter().cloned());
         }
-        let mut pull_secrets = Vec::new();
+        let (mut pull_secrets, mut nodes) = (Vec::new(), None);
         if let Some(kubernetes) = kubernetes {
-            fails_over = fails_over && !kubernetes.is_installer_down().await.ok()?;
+            if fails_over {
+                nodes = survey_nodes(kubernetes, listing).await.ok()?;
+            }
             let check = async |namespace: String| {
                 let mut images = listing.secret_users.get(&namespace).into_iter().flatten();
                 let image = images
@@ -174,13 +236,33 @@ impl NodeArgs {
             .collect();
         // The chart configures the nodes only for `hosts`.
         let is_unlisted = |url: &&String| fails_over && !hosts.is_empty() && !hosts.contains(url);
-        Some(NodeSetup {
+        let is_own = |image: &str| named.iter().any(|url| is_on(image, url));
+        let users = listing.containers.nodes_running(is_own);
+        let mut survey = nodes
+            .as_ref()
+            .map(|it| it.summarize(&users, client.servers()));
+        // A declaration must not look like an observation.
+        if let Some(survey) = survey.as_mut().filter(|_| is_failover_external()) {
+            survey.counts = None;
+        }
+        if self.node_network && survey.as_ref().is_none_or(|it| it.sources.is_empty()) {
+            let http = connection.runtime_http().ok()?;
+            let own = Observation::make(RuntimeConfig::Hidden, &http, client.servers()).await;
+            let sources = own
+                .sources
+                .into_iter()
+                .map(|(server, it)| (server, [it].into()));
+            survey.get_or_insert_with(NodeSurvey::default).sources = sources.collect();
+        }
+        let setup = NodeSetup {
             servers,
             unlisted: named.iter().filter(is_unlisted).cloned().collect(),
             hosts: named,
             mirrors: self.mirror.iter().cloned().collect(),
             address: None,
             pull_secrets,
-        })
+            survey,
+        };
+        Some(NodeFacts { setup, nodes })
     }
 }

@@ -6,9 +6,10 @@ use reqwest::Method;
 use crate::agent::paths::{STEP_TIMEOUT, probe};
 use crate::api::types::{PathReport, Report};
 use crate::cli::connection::{Client, Credential};
+use crate::cli::kubernetes::node_setup::NodeFacts;
 use crate::cli::output;
 use crate::cli::output::Failure;
-use crate::model::consumer::{NodeSetup, ProbePlan};
+use crate::model::consumer::ProbePlan;
 use crate::util::terminal::escape_line;
 
 /// Probes every server of `prober`, and sends the results through `receiver`. The `hosts` among them
@@ -17,7 +18,7 @@ pub async fn check(
     prober: &Client,
     hosts: &[String],
     plan: Option<&ProbePlan>,
-    nodes: Option<NodeSetup>,
+    nodes: Option<&NodeFacts>,
     receiver: &Client,
     path: &str,
 ) -> Result<(), Failure> {
@@ -27,6 +28,9 @@ pub async fn check(
         join_all(pairs.filter_map(|(address, remote)| Some(probe(address, remote, plan?)))).await;
     for probe in &mut probes {
         probe.shared |= hosts.contains(&probe.address);
+        if probe.error.is_none() {
+            probe.error = nodes.and_then(|it| it.connection_error(&probe.address));
+        }
         if let Some(error) = &probe.error {
             eprintln!(
                 "warning: cannot pull from {}: {}",
@@ -35,6 +39,7 @@ pub async fn check(
             );
         }
     }
+    let nodes = nodes.map(|it| it.setup.clone());
     receiver
         .send::<PathReport>(Method::PUT, path, &PathReport { probes, nodes })
         .await

@@ -199,6 +199,8 @@ pub(crate) const VERSION_WITH_TOKEN_HOSTS: u32 = 17;
 pub(crate) const VERSION_WITH_FROZEN_CACHED_TAGS: u32 = 17;
 /// An upstream can pin an image whose name at the upstream starts with the local prefix.
 pub(crate) const VERSION_WITH_PREFIX_LIKE_PINS: u32 = 17;
+/// Stores what a Kubernetes cluster's nodes observe, and its workloads without a Pod.
+pub(crate) const VERSION_WITH_NODE_SURVEYS: u32 = 17;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -296,6 +298,18 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::ExpectRegion { .. } => VERSION_WITH_REGION_REPLACEMENT,
         Extension::MarkUnlisted { .. } => VERSION_WITH_LASTING_REPORTS,
         Extension::MarkForeign { .. } => VERSION_WITH_FOREIGN_BLOBS,
+        Extension::RecordPaths { paths, .. }
+            if paths.nodes.iter().any(|it| it.survey.is_some()) =>
+        {
+            VERSION_WITH_NODE_SURVEYS
+        }
+        Extension::UpdateRunning { added, .. }
+            if added
+                .iter()
+                .any(|it| it.image.is_idle() || !it.image.files.is_read()) =>
+        {
+            VERSION_WITH_NODE_SURVEYS
+        }
         Extension::RecordPaths { paths, .. } if paths.nodes.is_some() => VERSION_WITH_NODE_SETUP,
         Extension::RecordPaths { .. } => VERSION_WITH_CONSUMER_PATHS,
         Extension::UpdateRunning { .. }

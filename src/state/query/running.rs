@@ -165,7 +165,8 @@ impl View {
                     Some(path) => self.has_repository(&path)?,
                     None => false,
                 };
-                if !record.is_own && !is_migrated && hosts.remove(&record.host) {
+                let is_pulled = !record.is_own && !record.image.is_idle();
+                if is_pulled && !is_migrated && hosts.remove(&record.host) {
                     missing.push((record.host, consumer.name.clone()));
                 }
             }

@@ -2,19 +2,23 @@
 //! registry. For an image that was pushed to Roadstead, that means the loss of one region.
 //!
 //! Such an image is *covered*. Otherwise it has a *gap*, which is the reason. Missing information
-//! is a gap too.
+//! is a gap too, whose reason starts with [`UNKNOWN`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use crate::api::admin::in_use::paths::{UNKNOWN_FILES, UNREAD_FILES};
 use crate::api::types::{Coverage, CoverageGap};
-use crate::model::consumer::{Consumer, Reach};
-use crate::model::oci::{Digest, ImageName, Manifest};
+use crate::model::consumer::{Consumer, NodeSetup, Reach};
+use crate::model::node_survey::{Files, NodeCounts};
+use crate::model::oci::{Digest, ImageName, Manifest, RepositoryName};
 use crate::model::running::RunningRecord;
 use crate::model::upstream::{Upstream, owner, parse_address};
 use crate::state::View;
 use crate::state::query::NodeInfo;
 use crate::state::query::Serving;
+
+const UNKNOWN: &str = "it is unknown";
 
 /// One running image, with the reason why it is not covered, if one is known so far.
 pub struct Assessed {
@@ -107,6 +111,10 @@ impl Assessor {
         if !view.is_stored_for(name, platforms)? {
             return Ok(Some(match (upstream, &record.failure) {
                 (None, _) => "missing or incomplete; push it again".to_owned(),
+                (Some(_), _) if record.image.is_idle() => {
+                    "not cached, because no container runs it; pull it once through Roadstead"
+                        .to_owned()
+                }
                 (Some(it), _) if !is_cached => format!(
                     "not cached; run: roadstead upstream set {} --cache-running",
                     it.name
@@ -131,8 +139,8 @@ impl Assessor {
         }
         if known.is_empty() && !view.is_stored_for(name, &[])? {
             return Ok(Some(
-                "only some platforms are stored, and its own is unknown; include the nodes in the \
-                 listing"
+                "it is unknown whether its platform is among the stored ones; include the nodes in \
+                 the listing"
                     .to_owned(),
             ));
         }
@@ -192,7 +200,7 @@ impl Assessor {
                 "it is unknown whether the nodes ask Roadstead for it".to_owned(),
             ));
         };
-        let has_server = consumer.probes.iter().any(|it| {
+        let working = consumer.probes.iter().filter(|it| {
             it.error.is_none()
                 && setup.servers.contains(&it.address)
                 && it
@@ -200,33 +208,76 @@ impl Assessor {
                     .as_deref()
                     .is_some_and(|region| up.contains(&region))
         });
+        let servers = Vec::from_iter(working.map(|it| it.address.as_str()));
+        let files = match record.image.files {
+            Files::Read => None,
+            Files::Unknown => Some(UNKNOWN_FILES),
+            Files::Unread => Some(UNREAD_FILES),
+        };
         Ok(if record.is_own {
-            (consumer.fallback(&up) < Reach::Shared)
-                .then(|| "the nodes have no verified fallback".to_owned())
+            let reason = files.unwrap_or("the nodes have no verified fallback");
+            (consumer.fallback_with(&up, record.image.files) < Reach::Shared)
+                .then(|| reason.to_owned())
         } else if !setup.mirrors.contains(&record.host) || setup.servers.is_empty() {
             Some(format!(
-                "the nodes do not ask Roadstead; set nodes.enabled, and add {} to nodes.mirrors",
+                "the nodes do not ask Roadstead; set nodes.enabled without nodes.remove, and add {} to nodes.mirrors",
                 record.host
             ))
-        } else if !has_server {
+        } else if files.is_some() {
+            files.map(str::to_owned)
+        } else if servers.is_empty() {
             Some("the nodes reach no working region".to_owned())
-        } else if self.has_accounts
-            && !self.view.policy(&repository.into())?.public.value
-            && !self.view.is_open_to(repository, setup.address)?
-        {
-            Some(format!(
-                "a mirror is used anonymously; add the nodes' networks to anonymous-from of {repository}"
-            ))
+        } else if self.has_accounts && !self.view.policy(&repository.into())?.public.value {
+            self.network_gap(repository, setup, &servers)?
         } else {
             None
         })
     }
+
+    /// Returns why none of `servers` is known to let all nodes pull without a login.
+    fn network_gap(
+        &self,
+        repository: &RepositoryName,
+        setup: &NodeSetup,
+        servers: &[&str],
+    ) -> io::Result<Option<String>> {
+        let advice = format!(
+            "a mirror is used anonymously; add the nodes' networks to anonymous-from of {repository}"
+        );
+        let (networks, prefix) = self.view.anonymous_from(repository.as_str())?;
+        if prefix.is_none() {
+            return Ok(Some(advice));
+        }
+        let mut gap = None;
+        for server in servers {
+            let Some(sources) = setup.survey.as_ref().and_then(|it| it.sources.get(*server)) else {
+                continue;
+            };
+            let refused = sources
+                .iter()
+                .find(|it| !it.is_some_and(|it| networks.contains(it)));
+            gap.get_or_insert(match refused {
+                None => return Ok(None),
+                Some(Some(address)) => format!("{advice}; a node connects from {address}"),
+                Some(None) => {
+                    "the nodes connect from an address in trusted_proxies, which matches no \
+                     network rule; make the Gateway preserve their addresses"
+                        .to_owned()
+                }
+            });
+        }
+        Ok(Some(gap.unwrap_or(format!(
+            "{UNKNOWN} from which addresses the nodes connect; that needs cluster version 17, and \
+             the agent chart's installer on the nodes, report.hostNetwork or `--node-network`"
+        ))))
+    }
 }
 
 /// Counts each reference once, although Pods may run several digests of it.
-pub fn summarize(images: Vec<Assessed>) -> Option<Coverage> {
+pub fn summarize(images: Vec<Assessed>, nodes: Option<NodeCounts>) -> Option<Coverage> {
     let (mut counted, mut gaps, mut bootstrap) =
         (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+    let mut idle_workloads: BTreeMap<String, Vec<CoverageGap>> = BTreeMap::new();
     for Assessed {
         record: RunningRecord { image, .. },
         upstream,
@@ -234,27 +285,34 @@ pub fn summarize(images: Vec<Assessed>) -> Option<Coverage> {
         ..
     } in images
     {
-        counted.extend((!image.is_bootstrap).then(|| image.reference.clone()));
-        let list = if image.is_bootstrap {
-            &mut bootstrap
-        } else {
-            &mut gaps
-        };
-        list.extend(gap.map(|reason| {
-            (
-                image.reference.clone(),
-                CoverageGap {
-                    image: image.reference,
-                    upstream,
-                    reason,
-                },
-            )
-        }));
+        let gap = gap.map(|reason| CoverageGap {
+            image: image.reference.clone(),
+            upstream,
+            reason,
+        });
+        if !image.is_idle() && !image.is_bootstrap {
+            counted.insert(image.reference.clone());
+        }
+        match gap {
+            None => {}
+            Some(gap) if image.is_idle() => idle_workloads
+                .entry(image.idle_workload)
+                .or_default()
+                .push(gap),
+            Some(gap) if image.is_bootstrap => drop(bootstrap.insert(image.reference, gap)),
+            Some(gap) => drop(gaps.insert(image.reference, gap)),
+        }
     }
-    (counted.len() + bootstrap.len() > 0).then(|| Coverage {
+    (counted.len() + bootstrap.len() + idle_workloads.len() > 0).then(|| Coverage {
         covered: counted.len() - gaps.len(),
         total: counted.len(),
+        unknown: gaps
+            .values()
+            .filter(|it| it.reason.starts_with(UNKNOWN))
+            .count(),
         gaps: gaps.into_values().collect(),
         bootstrap: bootstrap.into_values().collect(),
+        idle_workloads,
+        nodes,
     })
 }

@@ -166,6 +166,8 @@ async fn coverage(
     assessor: Assessor,
     deadline: Instant,
 ) -> Result<Option<Coverage>, ApiError> {
+    let setup = assessor.consumer.nodes.as_ref();
+    let nodes = setup.and_then(|it| it.survey.as_ref()?.counts);
     let (mut images, view) = (
         api.walk(move |_| assessor.assess()).await?,
         api.metadata.view(),
@@ -184,7 +186,7 @@ async fn coverage(
                 .map(|(_, reason)| reason)
         };
     }
-    Ok(summarize(images))
+    Ok(summarize(images, nodes))
 }
 
 fn describe(caller: &Caller, name: &str, record: &pb::InUseRecord) -> Report {

@@ -7,6 +7,7 @@ use std::io;
 use crate::api::admin::call::NodeStatuses;
 use crate::api::types::ConsumerPaths;
 use crate::model::consumer::{Consumer, PathProbe, ProbePlan, ProbeTarget};
+use crate::model::node_survey::Files;
 use crate::model::oci::ImageName;
 use crate::state::View;
 use crate::state::machine::version::VERSION_WITH_CONSUMER_PATHS;
@@ -16,6 +17,10 @@ use crate::state::query::{NodeInfo, Serving};
 const MAX_CANDIDATES: usize = 100;
 /// A region fetches a whole blob to serve one byte of it.
 const MAX_FETCHED_BYTES: u64 = 1 << 20;
+pub(super) const UNREAD_FILES: &str = "some nodes do not read the installed hosts.toml; check that the agent's \
+    DaemonSet runs on them, and see its logs, which name a wrong config_path or a file in the way";
+pub(super) const UNKNOWN_FILES: &str = "it is unknown whether all nodes read the installed hosts.toml; see the \
+    logs of the agent's DaemonSet, or declare that they do with nodes.externalFailover";
 
 /// Chooses one of `images` for each region. Prefers a private image, which tests the login, and a
 /// large blob that the region stores, which tests a redirect to its bucket.
@@ -122,13 +127,21 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             .iter()
             .filter(|probe| !probe.shared && probe.region.as_deref() == Some(node.region.as_str()));
         let used = own.clone().filter(|probe| consumer.may_use(probe));
+        let is_doubtful = |probe: &PathProbe| {
+            let setup = consumer.nodes.as_ref();
+            setup.is_some_and(|it| {
+                it.files() == Files::Unknown && !it.hosts.contains(&probe.address)
+            })
+        };
+        let is_unknown = used.clone().all(is_doubtful);
         let state = match used.map(|probe| probe.error.is_none()).max() {
             _ if consumer.probes.is_empty() => "unknown",
             None if own.count() > 0 => "not used",
             None => "no address",
             Some(false) => "failed",
-            Some(true) if serving.has(node.id) => "ok",
-            Some(true) => "down",
+            Some(true) if !serving.has(node.id) => "down",
+            Some(true) if is_unknown => "unknown",
+            Some(true) => "ok",
         };
         (node.region.to_string(), state.to_owned())
     };
@@ -141,9 +154,13 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             "it is unknown whether the nodes fail over and their pull secrets work; that needs cluster version 16, and the agent chart of release 0.6.0 or `--node-failover`",
         ),
         Some(setup) if setup.servers.is_empty() && serving.regions(nodes).len() > 1 => Some(
-            "the nodes use only the host in each image reference; set nodes.enabled in the agent chart, and check its DaemonSet",
+            "the nodes use only the host in each image reference; set nodes.enabled without nodes.remove in the agent chart, and check the logs of its DaemonSet",
         ),
-        Some(_) => None,
+        Some(setup) => match setup.files() {
+            Files::Read => None,
+            Files::Unknown => Some(UNKNOWN_FILES),
+            Files::Unread => Some(UNREAD_FILES),
+        },
     };
     let secrets = consumer.secret_problems().iter().map(|it| {
         format!(

@@ -22,7 +22,9 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::{VERSION_WITH_NODE_SETUP, VERSION_WITH_RUNNING_IMAGES};
+use crate::state::machine::version::{
+    VERSION_WITH_NODE_SETUP, VERSION_WITH_NODE_SURVEYS, VERSION_WITH_RUNNING_IMAGES,
+};
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -327,6 +329,13 @@ async fn replace_paths(
     }
     if !view.supports(VERSION_WITH_NODE_SETUP)? {
         setup = None;
+    }
+    if let Some(setup) = &mut setup
+        && !view.supports(VERSION_WITH_NODE_SURVEYS)?
+        && setup.survey.take().is_some_and(|it| !it.files.is_read())
+    {
+        // The earlier form can only say that no node fails over.
+        setup.servers.clear();
     }
     let paths = PathRecord {
         lineage: view

@@ -12,10 +12,12 @@ use crate::api::admin::in_use::report::{
 use crate::api::types::{ReportChange, RunningReport};
 use crate::model::access::Rights;
 use crate::model::consumer::MAX_ADDRESSES;
+use crate::model::node_survey::Files;
 use crate::model::oci::ImageName;
 use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
 use crate::model::upstream::{RemoteName, Upstream, canonical_name};
 use crate::state::machine::extension::Extension;
+use crate::state::machine::version::VERSION_WITH_NODE_SURVEYS;
 use crate::transfer::reference::parse_runtime_reference;
 
 const MAX_IMAGE_BYTES: usize = 1200;
@@ -85,7 +87,8 @@ async fn replace(
     let (reporter, patterns) = owner_of(&api, &caller, &name).await?;
     let (parts, body) = request.into_parts();
     let Body(RunningReport {
-        images,
+        mut images,
+        mut idle,
         mut addresses,
     }) = Body::read_up_to(body, MAX_BODY_BYTES).await?;
     let is_too_long = |image: &RunningImage| {
@@ -102,6 +105,14 @@ async fn replace(
             ),
             HINT,
         ));
+    }
+    if api.metadata.view().supports(VERSION_WITH_NODE_SURVEYS)? {
+        idle.retain(|it| it.is_idle() && !is_too_long(it));
+        idle.truncate(MAX_RUNNING_IMAGES - images.len());
+        images.extend(idle);
+    } else {
+        images.retain(|it| !it.is_idle());
+        images.iter_mut().for_each(|it| it.files = Files::Read);
     }
     addresses.extend(api.login.origins(&parts));
     let (report, principal, now_ms, references) = (

@@ -2,6 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
+import { caveatsOf } from './outlook.js';
 import { Answer, Table } from './ui.js';
 import { counted, list } from './words.js';
 
@@ -35,7 +36,9 @@ const FALLBACKS = { direct: 'ok', shared: 'depends on the load balancer', unknow
  * @typedef {{ regions: Record<string, string>, fallback: keyof typeof FALLBACKS, probes: { address: string, error: ?string }[],
  *   warnings: string[] }} Paths
  * @typedef {{ image: string, reason: string }} Gap
- * @typedef {{ name: string, paths: Paths, coverage: ?{ covered: number, total: number, gaps: Gap[], bootstrap: Gap[] } }} Report
+ * @typedef {{ covered: number, total: number, gaps: Gap[], bootstrap: Gap[], unknown?: number, idle_workloads?: Record<string, Gap[]>,
+ *   nodes?: ?{ reading: number, unknown: number, total: number } }} Coverage
+ * @typedef {{ name: string, paths: Paths, coverage: ?Coverage }} Report
  */
 
 /** @param {Report} report */
@@ -43,9 +46,11 @@ function coverageOf({ name, coverage }) {
   if (!coverage) return null;
   /** @type {import('./ui.js').Column<Gap>[]} */
   const columns = [['Not covered', gap => gap.image], ['Reason', gap => gap.reason]];
-  const rows = [...coverage.gaps, ...coverage.bootstrap];
+  const idle = Object.entries(coverage.idle_workloads ?? {})
+    .flatMap(([workload, gaps]) => gaps.map(gap => ({ ...gap, image: `${gap.image} (${workload})` })));
+  const rows = [...coverage.gaps, ...idle, ...coverage.bootstrap];
   return html`<h2>Coverage of ${name}</h2>
-    <p>${coverage.covered} of ${coverage.total} running images survive the loss of their registry.</p>
+    <p>${coverage.covered} of ${coverage.total} running images survive the loss of their registry${caveatsOf(coverage)}.</p>
     ${rows.length > 0 && Table({ of: `Coverage of ${name}`, columns, rows, stacked: true })}`;
 }
 

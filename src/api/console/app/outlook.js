@@ -6,16 +6,29 @@ import { Answer, Time } from './ui.js';
 import { bytes, counted, list } from './words.js';
 
 /**
- * @import { Report } from './in-use.js'
+ * @import { Coverage, Report } from './in-use.js'
  * @typedef {{ name: string, disk_free: number, disk_total: ?number }} Region
  * @typedef {Record<string, ?{ scenario: string, began_ms: number, passed: boolean, checks_not_tested: number }>} LastDrills
  */
 
 const COVERAGE_INTERVAL_MS = 60_000;
 
+/**
+ * Returns what the figure of the covered images does not show, as clauses that follow it.
+ * @param {Coverage} coverage
+ */
+export function caveatsOf({ unknown, idle_workloads: workloads = {}, nodes }) {
+  const idle = Object.keys(workloads).length;
+  return [
+    unknown ? ` (${unknown} unknown)` : '',
+    idle ? `; ${idle} workload(s) without a Pod may not start` : '',
+    nodes ? `; ${nodes.reading} of ${nodes.total} nodes read the installed files` : '',
+  ].join('');
+}
+
 /** @param {{ reports: Report[] }} response */
 const coverageLines = ({ reports }) => reports.length ? reports.map(({ name, coverage }) => html`
-  <div><a href="#/risk">${name}</a>: ${coverage ? `${coverage.covered} of ${coverage.total} running images survive` : 'unknown'}</div>`)
+  <div><a href="#/risk">${name}</a>: ${coverage ? `${coverage.covered} of ${coverage.total} running images survive${caveatsOf(coverage)}` : 'unknown'}</div>`)
   : 'No Kubernetes cluster reports its images';
 
 /** @param {Region[]} regions */
