@@ -64,7 +64,7 @@ async fn empty(
 ) -> Result<(), Failure> {
     let contents = list(client, pattern, "empty").await?;
     if format == Format::Table && !contents.response.manifests.is_empty() {
-        let note = "\nthese images will be deleted permanently, and cannot be undeleted\n";
+        let note = "\nthese images will be deleted permanently, and cannot be restored\n";
         output::print(&(render(&contents) + note))?;
     }
     warn_if_in_use(&contents, "a purge cannot be undone");
