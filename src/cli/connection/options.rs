@@ -3,6 +3,7 @@
 //! With `--data-dir`, commands use the Unix socket in that directory, which needs no credentials.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use reqwest::redirect;
@@ -36,6 +37,9 @@ pub struct Connection {
     /// Trust these CA certificates (PEM) instead of the system trust store
     #[arg(long, global = true, env = "ROADSTEAD_CACERT", value_name = "FILE")]
     pub cacert: Option<PathBuf>,
+    /// The contents of `cacert`. A command can build several clients, but a pipe can be read only once.
+    #[arg(skip)]
+    ca: Arc<OnceLock<String>>,
     /// Authenticate as this account; prompts for the password if it is omitted
     #[arg(
         long,
@@ -102,6 +106,9 @@ impl Connection {
         let Some(path) = &self.cacert else {
             return Ok(String::new());
         };
+        if let Some(pem) = self.ca.get() {
+            return Ok(pem.clone());
+        }
         let pem = input_file::read_to_string(path)
             .map_err(|error| Failure::file("read", path, &error))?;
         if pem.is_empty() {
@@ -112,7 +119,7 @@ impl Connection {
                 &std::io::Error::other("the file is empty"),
             ));
         }
-        Ok(pem)
+        Ok(self.ca.get_or_init(|| pem).clone())
     }
 
     fn http_builder(&self) -> Result<reqwest::ClientBuilder, Failure> {
@@ -267,11 +274,24 @@ mod tests {
         Connection {
             server: vec!["127.0.0.1:5000/".to_owned()],
             cacert: None,
+            ca: Arc::default(),
             user: user.map(str::to_owned),
             password_stdin: false,
             token: token.map(|token| token.to_owned().into()),
             data_dir: None,
         }
+    }
+
+    #[test]
+    fn reads_the_ca_once() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "certificate").unwrap();
+        let mut first = connection(None, None);
+        first.cacert = Some(file.path().to_owned());
+        let second = first.clone();
+        assert_eq!(first.ca().unwrap(), "certificate");
+        std::fs::write(&file, "").unwrap();
+        assert_eq!(second.ca().unwrap(), "certificate");
     }
 
     #[test]
