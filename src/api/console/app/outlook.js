@@ -55,8 +55,8 @@ export function Outlook({ status: { regions, expiries, last_backup_ms: backup, l
   return html`<dl class="facts outlook">
     <div><dt>About to expire</dt><dd>${!expiries ? 'Unknown' : expiries.length ? `${counted(expiries.length, 'item')}; see the warnings`
       : isAdmin ? 'Nothing' : 'No certificate'}</dd></div>
-    <div><dt>Fullest disk</dt><dd>${fullest(regions)}</dd></div>
     <div><dt>Last backup</dt><dd>${backup ? html`<${Time} at=${backup} />` : 'Never'}</dd></div>
+    <div><dt>Fullest disk</dt><dd>${fullest(regions)}</dd></div>
     <div><dt>Last drill</dt><dd>${drills ? drillLines(drills) : 'Unknown'}</dd></div>
     ${isAdmin && html`<div><dt>Coverage if a registry fails</dt><dd><${Answer} of=${reports} what="coverage">${coverageLines}<//></dd></div>`}</dl>`;
 }
