@@ -9,18 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::auth::issued_token::unverified_claims;
-use crate::consensus::Metadata;
-use crate::db::decode::decode_json;
+use crate::health::collect::lifetimes::{Changes, Stored};
 use crate::health::collect::sources::Sources;
 use crate::model::access::has_expired;
 use crate::model::expiry::{Expiry, ExpiryKind, Lifetime};
 use crate::model::proto::state::v1::{AccountKind, GrantRecord};
 use crate::net::certs::chain::bundle_lifetime;
+use crate::state::machine::version::VERSION_WITH_SEPARATE_LIFETIMES;
 use crate::state::query::View;
 use crate::state::query::access::extent::Extent;
 use crate::state::query::accounts::Account;
 
-const LIFETIMES_KEY: &[u8] = b"lifetimes";
 /// An account is in use if it has logged in within this time, which is enough for a monthly job.
 const IN_USE_DAYS: u64 = 35;
 /// The longest time for which an account, grant or exception stays listed after it has expired.
@@ -36,18 +35,13 @@ pub(super) struct Expiries<'a> {
     now_ms: u64,
     day_ms: u64,
     /// The stored lifetimes from an earlier scan, by subject.
-    known: BTreeMap<String, Lifetime>,
+    known: Stored,
     /// The lifetimes that this scan has found, which replace `known` when they are saved.
     seen: BTreeMap<String, Lifetime>,
     /// The expiries that follow from the replicated state.
     pub shared: Vec<Expiry>,
     /// The expiries that only this node knows.
     pub local: Vec<Expiry>,
-}
-
-/// Stores the result of [`Expiries::unsaved_lifetimes`]. May block.
-pub(super) fn save_lifetimes(metadata: &Metadata, lifetimes: Vec<u8>) -> io::Result<()> {
-    metadata.local().put(LIFETIMES_KEY, lifetimes)
 }
 
 /// An account or group that has grants.
@@ -63,15 +57,12 @@ struct Holder<'a> {
 impl Expiries<'_> {
     /// Finds the expiries that are due. Stores nothing.
     pub fn scan(sources: &Sources) -> io::Result<Expiries<'_>> {
-        let known = sources.metadata.local().get(LIFETIMES_KEY)?;
         let mut found = Expiries {
             sources,
             view: sources.metadata.view(),
             now_ms: sources.metadata.wall_ms(),
             day_ms: sources.metadata.tuning().day_ms,
-            known: known
-                .and_then(|json| decode_json(&json).ok())
-                .unwrap_or_default(),
+            known: Stored::read(&sources.metadata.local())?,
             seen: BTreeMap::new(),
             shared: Vec::new(),
             local: Vec::new(),
@@ -84,10 +75,10 @@ impl Expiries<'_> {
         Ok(found)
     }
 
-    /// Returns the lifetimes of this scan for [`save_lifetimes`], if they have changed.
-    pub fn unsaved_lifetimes(&self) -> io::Result<Option<Vec<u8>>> {
-        let changed = Some(&self.seen).filter(|seen| **seen != self.known);
-        Ok(changed.map(serde_json::to_vec).transpose()?)
+    /// Returns the writes that store the lifetimes of this scan.
+    pub fn unsaved_lifetimes(&self) -> io::Result<Changes> {
+        let are_separate = self.view.supports(VERSION_WITH_SEPARATE_LIFETIMES)?;
+        self.known.changes_to(&self.seen, are_separate)
     }
 
     /// Records the lifetime of an account, grant or exception, and lists its expiry if that is due.

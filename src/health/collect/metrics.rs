@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use crate::health::collect::expiries::save_lifetimes;
 use crate::health::collect::gather::observe;
+use crate::health::collect::lifetimes;
 use crate::health::collect::peer_reports::PeerReports;
 use crate::health::collect::sources::Sources;
 use crate::health::inputs::StatusInputs;
@@ -174,11 +174,14 @@ impl Exporter {
             .saved
             .replace(scan.clone())
             .is_some_and(|it| Arc::ptr_eq(&it, &scan));
-        let Some(lifetimes) = scan.unsaved_lifetimes.clone().filter(|_| !is_saved) else {
+        if is_saved || scan.unsaved_lifetimes.is_empty() {
             return;
-        };
-        let metadata = self.sources.metadata.clone();
-        if let Err(error) = blocking(move || save_lifetimes(&metadata, lifetimes)).await {
+        }
+        let (local, changes) = (
+            self.sources.metadata.local(),
+            scan.unsaved_lifetimes.clone(),
+        );
+        if let Err(error) = blocking(move || lifetimes::save(&local, changes)).await {
             tracing::debug!(%error, "failed to store when expiry dates were first seen");
         }
     }

@@ -4,6 +4,7 @@
 mod connections;
 mod expiries;
 pub(super) mod gather;
+mod lifetimes;
 pub(super) mod metrics;
 mod own_conditions;
 pub(super) mod peer_reports;

@@ -39,6 +39,6 @@ pub(crate) struct Scan {
     /// The blocked IDs of images that are still served.
     pub ineffective_blocks: Vec<String>,
     pub lost_credentials: Vec<String>,
-    /// The record of when each expiry date was first seen, if it differs from the stored one.
-    pub unsaved_lifetimes: Option<Vec<u8>>,
+    /// The local writes that record when each new expiry date was first seen. `None` deletes a key.
+    pub unsaved_lifetimes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }

@@ -39,6 +39,7 @@
 //! q NODE                       RequestsRecord
 //! p NODE SEQ                   the Outcome of a request
 //! a ACCOUNT                    AccountRecord
+//! _                            an upper bound of the number of accounts, as JSON
 //! S HASH                       the name of the account whose secret has this SHA-256
 //! G GROUP                      GroupRecord
 //! K KID                        SigningKeyRecord
@@ -113,6 +114,7 @@ pub const HASH: &[u8] = b"H";
 pub const CLUSTER: &[u8] = b"c";
 pub const CA: &[u8] = b"C";
 pub(crate) const ENCRYPTION: &[u8] = b"$";
+pub(crate) const ACCOUNT_COUNT: &[u8] = b"_";
 pub const TIME: &[u8] = b"t";
 pub const DRILLS: &[u8] = b"D";
 pub const REPOSITORIES: &[u8] = b"r";
@@ -145,7 +147,7 @@ pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,.";
+pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,._";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {

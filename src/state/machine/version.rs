@@ -201,6 +201,10 @@ pub(crate) const VERSION_WITH_FROZEN_CACHED_TAGS: u32 = 17;
 pub(crate) const VERSION_WITH_PREFIX_LIKE_PINS: u32 = 17;
 /// Stores what a Kubernetes cluster's nodes observe, and its workloads without a Pod.
 pub(crate) const VERSION_WITH_NODE_SURVEYS: u32 = 17;
+/// Stores a count of the accounts, so that creating one does not read the others.
+pub(crate) const VERSION_WITH_ACCOUNT_COUNT: u32 = 17;
+/// Each node stores the lifetime of each account, grant and exception under a key of its own.
+pub(crate) const VERSION_WITH_SEPARATE_LIFETIMES: u32 = 17;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {

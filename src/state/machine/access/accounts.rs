@@ -184,17 +184,33 @@ impl Apply<'_> {
         Ok(record)
     }
 
+    /// Refuses a new account if the registry has the maximum number.
+    ///
+    /// The stored count ignores removals, so it is an upper bound. The accounts are read only if it
+    /// is missing or has reached the limit.
+    pub(super) fn count_new_account(&mut self) -> Decision<()> {
+        let count = match self.tx.json::<usize>(keys::ACCOUNT_COUNT)? {
+            Some(bound) if bound < MAX_ACCOUNTS => bound,
+            _ => self.tx.scan(keys::ACCOUNTS)?.len(),
+        };
+        if count >= MAX_ACCOUNTS {
+            return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
+        }
+        if self.supports(version::VERSION_WITH_ACCOUNT_COUNT)? {
+            self.tx
+                .put_json(keys::ACCOUNT_COUNT.to_vec(), &(count + 1))?;
+        }
+        Ok(())
+    }
+
     pub fn put_account(&mut self, put: &pb::PutAccount) -> Decision {
         let mut record = self.validate_new_account(put)?;
         if self.tx.has(&keys::account(&put.name))? {
             return Err(refusal::name_taken(&put.name).into());
         }
-        let accounts = self.tx.scan(keys::ACCOUNTS)?;
-        if accounts.len() >= MAX_ACCOUNTS {
-            return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
-        }
+        self.count_new_account()?;
         // `only_first` asks to create the account only if the registry has none yet.
-        if put.only_first && !accounts.is_empty() {
+        if put.only_first && !self.tx.page(keys::ACCOUNTS, &[], 1)?.is_empty() {
             return Err(refusal::not_first_account().into());
         }
         record.index = self.index;

@@ -10,7 +10,7 @@ use crate::db::decode::decode;
 use crate::model::access::{AccountName, Provider, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::access::accounts::{CallerAuthority, MAX_ACCOUNTS};
+use crate::state::machine::access::accounts::CallerAuthority;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal::{self, invalid};
 use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
@@ -146,7 +146,7 @@ impl Apply<'_> {
     /// Returns the account record for a first sign-in. If the name belongs to an `existing`
     /// account, that account must be linked to the provider and have no subject yet.
     fn account_for_first_sign_in(
-        &self,
+        &mut self,
         sign_in: &pb::SignIn,
         existing: Option<pb::AccountRecord>,
     ) -> Decision<pb::AccountRecord> {
@@ -164,9 +164,7 @@ impl Apply<'_> {
         if let Err(error) = name.parse::<AccountName>() {
             return Err(refusal::invalid_name("an account", name, error).into());
         }
-        if self.tx.scan(keys::ACCOUNTS)?.len() >= MAX_ACCOUNTS {
-            return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
-        }
+        self.count_new_account()?;
         Ok(pb::AccountRecord {
             kind: pb::AccountKind::User.into(),
             index: self.index,

@@ -320,3 +320,30 @@ fn a_revoked_or_replaced_robot_secret_is_refused_from_version_15() {
         assert_eq!(is_done(&replica.propose(1, create(2))), version == 14);
     }
 }
+
+#[test]
+fn account_limit_is_exact_with_and_without_the_stored_count() {
+    use crate::state::keys;
+    use crate::state::machine::access::accounts::MAX_ACCOUNTS;
+    for version in [16, 17] {
+        let mut replica = Replica::with_version(version);
+        let other = prost::Message::encode_to_vec(&record(User, 1, &[]));
+        for n in 2..MAX_ACCOUNTS {
+            let key = keys::account(&format!("other{n}"));
+            replica.tree.put(&key, other.clone()).unwrap();
+        }
+        let create =
+            |replica: &mut Replica, name| is_done(&replica.propose(1, put_user(name, &[])));
+        assert_eq!(
+            ["a", "b", "c"].map(|name| create(&mut replica, name)),
+            [true, true, false]
+        );
+        replica.propose_ok(remove("a", root_authority()));
+        assert_eq!(
+            ["c", "d"].map(|name| create(&mut replica, name)),
+            [true, false]
+        );
+        let count = replica.tree.get(keys::ACCOUNT_COUNT).unwrap();
+        assert_eq!(count.is_some(), version == 17);
+    }
+}
