@@ -232,3 +232,26 @@ fn cached_copy_preserves_tag_but_is_not_a_replica() {
     assert_eq!(tags(&now(&replica)), ["a:v1"]);
     assert_eq!(tags(&risk(&replica, 1, 10)), ["a:v1"]);
 }
+
+#[test]
+fn search_is_linear_in_the_repositories_that_share_a_layer() {
+    let mut replica = Replica::new();
+    for n in 100..200 {
+        replica.propose(1, put(push(&format!("app{n}"), n, &["v1"], &[1])));
+    }
+    // This repository has more manifests than the layer.
+    for n in 2..=255 {
+        replica.propose(
+            1,
+            put(push(
+                "app100",
+                n,
+                &[],
+                &[2 - u8::from((100..200).contains(&n))],
+            )),
+        );
+    }
+    let (tags, is_truncated) = replica.view().tags_with(&digest(1), 1000, 500).unwrap();
+    assert_eq!((tags.len(), is_truncated), (100, false));
+    assert!(replica.view().tags_with(&digest(1), 1000, 50).unwrap().1);
+}

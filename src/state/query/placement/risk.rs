@@ -9,6 +9,7 @@
 //! *placement record* totals all blobs with the same replicas. A node is `gone` once the leader has
 //! declared it unreachable.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -239,17 +240,6 @@ impl View {
         }
         Ok(images)
     }
-
-    /// Returns a page of the manifests that reference the blob.
-    fn manifests_with(
-        &self,
-        blob: &Digest,
-        after: Option<&Digest>,
-        limit: usize,
-    ) -> io::Result<Vec<Digest>> {
-        let after = after.map(|after| keys::blob_reference(blob, after));
-        self.digest_page(&keys::manifests_with(blob), after.as_deref(), limit)
-    }
 }
 
 /// A bounded search from blobs to the tags that need them.
@@ -266,16 +256,42 @@ impl Search<'_> {
     /// Collects the tags that need the blob, in every repository that links it.
     fn collect_blob_tags(&mut self, blob: &Digest) -> io::Result<()> {
         let view = self.view;
+        let manifests = view.digest_page(&keys::manifests_with(blob), None, self.key_budget)?;
+        let is_partial = manifests.len() >= self.key_budget;
         for repository in view.all_names(keys::links(blob)) {
             let repository = repository?;
-            for manifest in paged(|last, limit| view.manifests_with(blob, last, limit)) {
-                self.collect_manifest_tags(&repository, &manifest?)?;
+            for manifest in self.candidates(&repository, &manifests)?.iter() {
+                self.collect_manifest_tags(&repository, manifest)?;
                 if self.risk.truncated {
                     return Ok(());
                 }
             }
         }
+        self.risk.truncated |= is_partial;
         Ok(())
+    }
+
+    /// Returns those of a blob's `manifests`, which are in key order, that the repository may have.
+    ///
+    /// Each of many repositories can have a few manifests with one base layer. Reading the shorter of
+    /// the two lists keeps the search linear.
+    fn candidates<'a>(
+        &self,
+        repository: &str,
+        manifests: &'a [Digest],
+    ) -> io::Result<Cow<'a, [Digest]>> {
+        let prefix = keys::manifests_of(repository);
+        let mut own = self.view.digest_page(&prefix, None, manifests.len())?;
+        if own.len() == manifests.len() {
+            return Ok(Cow::Borrowed(manifests));
+        }
+        own.retain(|manifest| {
+            let key = keys::manifest(manifest);
+            manifests
+                .binary_search_by(|it| keys::manifest(it).cmp(&key))
+                .is_ok()
+        });
+        Ok(Cow::Owned(own))
     }
 
     /// Collects the tags of a manifest and of all indexes that contain it.
