@@ -32,6 +32,7 @@ use crate::blobs::disk::lookup;
 use crate::blobs::disk::lookup::RecentFiles;
 use crate::blobs::disk::pins::Pins;
 use crate::blobs::disk_cache::failure::Failure;
+use crate::blobs::disk_cache::fill::Fills;
 use crate::blobs::disk_cache::suspects::Suspects;
 use crate::blobs::error::{OpenError, ReadError};
 use crate::blobs::incoming::staging::Staging;
@@ -53,8 +54,8 @@ use crate::util::worklist::Feed;
 /// The verified content of a blob, in chunks.
 pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
-/// The number of locks for downloads into the cache, which also limits their concurrency.
-const FILL_LOCK_COUNT: usize = 32;
+/// The number of locks for fetching checksums from the bucket, which also limits their concurrency.
+const CHECKSUM_LOCK_COUNT: usize = 32;
 /// The capacity of the [`BadCopy`] channel. Reports that do not fit are left to an inventory.
 const MAX_PENDING_REPORTS: usize = 1024;
 
@@ -82,7 +83,8 @@ pub(super) struct Inner {
     is_reconciled: AtomicBool,
     /// For each shard, whether this process has synced the entry of the shard's directory.
     pub(super) synced_shards: [AtomicBool; SHARD_COUNT],
-    fill_locks: Vec<Arc<Mutex<()>>>,
+    checksum_locks: Vec<Arc<Mutex<()>>>,
+    pub(super) fills: Arc<Fills>,
     pub(super) suspects: Suspects,
     staging: Staging,
     pins: Pins,
@@ -181,7 +183,8 @@ impl BlobStore {
             delete_count: AtomicU64::new(0),
             is_reconciled: AtomicBool::new(false),
             synced_shards: std::array::from_fn(|_| AtomicBool::new(false)),
-            fill_locks: (0..FILL_LOCK_COUNT).map(|_| Arc::default()).collect(),
+            checksum_locks: (0..CHECKSUM_LOCK_COUNT).map(|_| Arc::default()).collect(),
+            fills: Arc::new(Fills::new()),
             staging: Staging::new(root.join("staging"), &volume),
             volume,
             pins: Pins::new(startup.tuning.receipt_ttl_ms),
@@ -257,13 +260,10 @@ impl BlobStore {
         self.inner.locks.wait_for_holders().await;
     }
 
-    /// Locks one range of a cache file, so that concurrent readers download it only once.
-    pub(super) async fn lock_fill(&self, digest: &Digest, run: u64) -> OwnedMutexGuard<()> {
-        let slot = run.wrapping_add(u64::from(digest.bytes()[1])) % FILL_LOCK_COUNT as u64;
-        self.inner.fill_locks[slot as usize]
-            .clone()
-            .lock_owned()
-            .await
+    /// Locks the checksums of a cache file, so that concurrent readers fetch them only once.
+    pub(super) async fn lock_checksums(&self, digest: &Digest) -> OwnedMutexGuard<()> {
+        let slot = usize::from(digest.bytes()[1]) % CHECKSUM_LOCK_COUNT;
+        self.inner.checksum_locks[slot].clone().lock_owned().await
     }
 
     /// Returns the current storage location and migration state.

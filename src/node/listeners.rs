@@ -16,6 +16,7 @@ use crate::consensus::Metadata;
 use crate::net::certs::{ClientHello, ListenerTls, PeerTls, Wire, rejection_reason};
 use crate::net::peers::introduction::{ANY_NODE, Introducer, Trust};
 use crate::net::server;
+use crate::net::server::Paced;
 use crate::net::server::{Connection, Frontend, Limits, ListenError, Routes, Server};
 use crate::node::config::Config;
 use crate::node::error::NodeError;
@@ -98,6 +99,7 @@ struct PeerService {
 impl PeerService {
     /// Serves one connection, starting with the TLS handshake if TLS is enabled.
     async fn serve(self, stream: TcpStream, connection: Connection) {
+        let stream = Paced::new(stream);
         let Some(tls) = &self.tls else {
             return peer::serve_connection(stream, Wire::Plain, self.router, connection.stop).await;
         };

@@ -1,8 +1,7 @@
 //! The memory that all blob transfers of this node share.
 //!
-//! A few downloads get large buffers and read ahead. With more, the budget is *tight*: each holds one
-//! small chunk at a time, and takes turns with the others for it. A download thus slows down instead of
-//! waiting for others to end, which would exceed its client's timeouts.
+//! Every transfer may use small buffers without waiting for any other. Large buffers save CPU time,
+//! and go to the transfers whose clients keep up ([`Pace`]).
 //!
 //! The budget is divided into *lanes*, so that one kind of transfer never waits for another.
 
@@ -15,26 +14,31 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::util::per_client::PerKey;
 use crate::util::push_pacing;
 
-/// The chunk size while the budget is tight, which is one checksum block. A response of at most
-/// this size is not metered.
+/// The chunk size of a transfer without large buffers, which is one checksum block. A response of
+/// at most this size is not metered.
 pub(crate) const SMALL_BYTES: u64 = 64 << 10;
-/// The number of downloads that get large buffers, about 1 MiB each.
-const MAX_UNMETERED_DOWNLOADS: usize = 48;
+/// The chunk size of a transfer with large buffers.
+pub(crate) const LARGE_BYTES: u64 = 256 << 10;
+/// The downloads that send data concurrently: three layers for each of 2,048 Kubernetes nodes.
+const MAX_DOWNLOADS: usize = 6144;
+/// How long a further download waits for one of them to end.
+const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(300);
 /// The bytes that each account may use when a lane is full, so that other accounts cannot starve
 /// it.
 const ACCOUNT_BYTES: usize = 2 << 20;
-/// After this wait, a chunk is sent without a reservation, because a peer's read times out after
-/// twice as long.
-const MAX_CHUNK_WAIT: Duration = Duration::from_secs(5);
-/// A download that waits longer for its source gives up its turn, so that a slow link delays no local blob.
-const MAX_SOURCE_WAIT: Duration = Duration::from_secs(1);
 /// The time that a client has to take one small chunk.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// A client keeps up if it takes this many bytes within [`PACE_WINDOW`]. A slow client's socket
+/// buffers absorb less.
+const PACE_BYTES: u64 = 2 << 20;
+const PACE_WINDOW: Duration = Duration::from_millis(250);
+/// The most that the large buffers of one [`Pace`] hold.
+const LARGE_BUFFER_BYTES: u64 = 1 << 20;
 
 pub(crate) static TRANSFERS: LazyLock<TransferBudget> = LazyLock::new(TransferBudget::new);
 
@@ -45,24 +49,33 @@ type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
 pub(crate) struct TransferBudget {
     downloads: Arc<AtomicUsize>,
-    /// Chunks that wait for their clients.
-    chunks: Arc<Lane>,
+    /// One small chunk for each download of a client, for as long as it runs.
+    admitted: Arc<Lane>,
+    /// The buffers of the downloads that keep up.
+    large: Lane,
+    /// Uploaded data that is collected into large writes.
+    pub batches: Lane,
     /// Data that is arriving from other regions, upstreams and buckets.
     pub remote: Lane,
     /// Like `remote`, for small blobs and for the first bytes of a response.
     pub small: Lane,
     /// The HTTP/2 receive windows of distant clients.
     pub windows: Lane,
+    /// The HTTP/2 receive windows of the other clients.
+    pub near_windows: Lane,
 }
 
 impl TransferBudget {
     fn new() -> TransferBudget {
         TransferBudget {
             downloads: Arc::default(),
-            chunks: Arc::new(Lane::new(96 << 20)),
+            admitted: Arc::new(Lane::new(MAX_DOWNLOADS * SMALL_BYTES as usize)),
+            large: Lane::new(128 << 20),
+            batches: Lane::new(96 << 20),
             remote: Lane::new(192 << 20),
             small: Lane::new(32 << 20),
             windows: Lane::new(192 << 20),
+            near_windows: Lane::new(64 << 20),
         }
     }
 
@@ -71,32 +84,81 @@ impl TransferBudget {
         self.downloads.load(Ordering::Relaxed)
     }
 
-    pub fn is_tight(&self) -> bool {
-        self.downloads() > MAX_UNMETERED_DOWNLOADS
-    }
-
-    /// Returns how much a download that prefers `wanted` bytes may read at once.
-    pub fn chunk_bytes(&self, wanted: u64) -> u64 {
-        if self.is_tight() { SMALL_BYTES } else { wanted }
-    }
-
-    /// Meters a response body of `len` bytes. Its consumer must drop each chunk without waiting for the next.
-    pub fn meter(&self, account: &str, len: u64, source: Chunks) -> Chunks {
+    /// Meters a response body of `len` bytes, so that it reads nothing while a small chunk is unsent. Its
+    /// consumer must drop each chunk without waiting for the next.
+    ///
+    /// A peer has no `account`, and never waits for other downloads, because its reads time out early.
+    pub fn meter(&self, account: Option<&str>, len: u64, source: Chunks) -> Chunks {
         if len <= SMALL_BYTES {
             return source;
         }
         self.downloads.fetch_add(1, Ordering::Relaxed);
         let download = Download {
             source,
-            account: account.into(),
-            lane: self.chunks.clone(),
+            unadmitted: account.map(|account| (self.admitted.clone(), account.into())),
+            _admission: None,
             downloads: self.downloads.clone(),
             delivered: None,
-            chunk_len: SMALL_BYTES,
+            unsent_bytes: 0,
         };
         Box::pin(stream::try_unfold(download, |mut download| async move {
             Ok(download.next().await?.map(|chunk| (chunk, download)))
         }))
+    }
+}
+
+/// Grants large buffers to one stage of a download while its client keeps up, and the budget has any.
+/// Only the time spent waiting for the client counts, so a slow source does not make it slow.
+#[derive(Default)]
+pub(crate) struct Pace {
+    /// The bytes that were sent, and the time that the client took, since the last decision.
+    sent: u64,
+    waited: Duration,
+    sent_at: Option<Instant>,
+    keeps_up: bool,
+    buffers: Option<Reservation>,
+}
+
+impl Pace {
+    /// Records that `bytes` were handed to the client, and starts waiting for it.
+    pub fn sent(&mut self, bytes: usize) {
+        self.sent += bytes as u64;
+        self.sent_at = Some(Instant::now());
+    }
+
+    /// Records that the client is ready for more. Returns whether large buffers may be used for it.
+    pub fn resume(&mut self) -> bool {
+        self.resume_within(&TRANSFERS.large)
+    }
+
+    fn resume_within(&mut self, lane: &Lane) -> bool {
+        if let Some(sent_at) = self.sent_at.take() {
+            self.waited += sent_at.elapsed();
+        }
+        if self.waited > PACE_WINDOW || self.sent >= PACE_BYTES {
+            self.keeps_up = self.waited <= PACE_WINDOW;
+            (self.sent, self.waited) = (0, Duration::ZERO);
+        }
+        if !self.keeps_up {
+            self.buffers = None;
+        } else if self.buffers.is_none() {
+            self.buffers = lane.try_reserve(LARGE_BUFFER_BYTES);
+        }
+        self.buffers.is_some()
+    }
+
+    /// Like [`Self::resume`], but returns the size of the next chunk.
+    pub fn chunk_bytes(&mut self) -> u64 {
+        if self.resume() {
+            LARGE_BYTES
+        } else {
+            SMALL_BYTES
+        }
+    }
+
+    /// Gives the large buffers back until the next [`Self::resume`], because they are empty.
+    pub fn release(&mut self) {
+        self.buffers = None;
     }
 }
 
@@ -166,51 +228,42 @@ impl Lane {
 /// A metered response body. It counts toward `downloads` until it is dropped.
 struct Download {
     source: Chunks,
-    account: Arc<str>,
-    lane: Arc<Lane>,
+    /// The lane and the account of a download that has yet to be admitted.
+    unadmitted: Option<(Arc<Lane>, Arc<str>)>,
+    _admission: Option<Reservation>,
     downloads: Arc<AtomicUsize>,
-    /// Closes when the previous chunk has been dropped.
+    /// Closes when the previous chunk has been dropped. Set once a small chunk's worth is unsent.
     delivered: Option<oneshot::Receiver<()>>,
-    /// The size of the previous chunk, which predicts the next.
-    chunk_len: u64,
+    /// The bytes that were returned since the last wait for `delivered`.
+    unsent_bytes: u64,
 }
 
 impl Download {
     async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        push_pacing::record_pull();
+        if let Some((lane, account)) = self.unadmitted.take() {
+            let admission = Box::pin(lane.reserve(&account, SMALL_BYTES, MAX_ADMISSION_WAIT));
+            let overloaded = || io::Error::other("this node is sending too many blobs");
+            self._admission = Some(admission.await.ok_or_else(overloaded)?);
+        }
         if let Some(delivered) = self.delivered.take() {
             // The server cannot tell this wait from a slow source, so it does not enforce its
             // minimum rate. This timeout ends the download of a stalled client instead.
-            let _ = timeout(
-                DELIVERY_TIMEOUT * (self.chunk_len / SMALL_BYTES) as u32,
-                delivered,
-            )
-            .await?;
+            let chunks = std::mem::take(&mut self.unsent_bytes) / SMALL_BYTES;
+            let _ = timeout(DELIVERY_TIMEOUT * chunks as u32, delivered).await?;
         }
-        if self.downloads.load(Ordering::Relaxed) <= MAX_UNMETERED_DOWNLOADS {
-            return self.source.try_next().await;
-        }
-        let mut reservation = self
-            .lane
-            .reserve(&self.account, self.chunk_len, MAX_CHUNK_WAIT)
-            .await;
-        let next = match timeout(MAX_SOURCE_WAIT, self.source.try_next()).await {
-            Ok(next) => next,
-            Err(_) => {
-                drop(reservation);
-                let next = self.source.try_next().await;
-                reservation = self.lane.try_reserve(self.chunk_len);
-                next
+        push_pacing::record_pull();
+        Ok(self.source.try_next().await?.map(|bytes| {
+            if bytes.len() as u64 >= LARGE_BYTES {
+                // Its source has a reservation for the few chunks that the HTTP server buffers.
+                return bytes;
             }
-        };
-        Ok(next?.map(|bytes| {
-            let (sender, delivered) = oneshot::channel();
+            self.unsent_bytes += bytes.len() as u64;
+            if self.unsent_bytes < SMALL_BYTES {
+                return bytes;
+            }
+            let (_delivered, delivered) = oneshot::channel();
             self.delivered = Some(delivered);
-            self.chunk_len = SMALL_BYTES.max(bytes.len() as u64);
-            Bytes::from_owner(Chunk {
-                bytes,
-                _held: (reservation, sender),
-            })
+            Bytes::from_owner(Chunk { bytes, _delivered })
         }))
     }
 }
@@ -221,10 +274,10 @@ impl Drop for Download {
     }
 }
 
-/// A chunk of a download. Dropping it releases its reservation and lets the download continue.
+/// A chunk of a download. Dropping it lets the download continue.
 struct Chunk {
     bytes: Bytes,
-    _held: (Option<Reservation>, oneshot::Sender<()>),
+    _delivered: oneshot::Sender<()>,
 }
 
 impl AsRef<[u8]> for Chunk {
@@ -236,16 +289,14 @@ impl AsRef<[u8]> for Chunk {
 #[cfg(test)]
 mod tests {
     use futures_util::{FutureExt, StreamExt};
-    use tokio::time::Instant;
 
     use super::*;
 
-    fn download(budget: &TransferBudget, account: &str, len: u64) -> Chunks {
-        budget.meter(
-            account,
-            len,
-            stream::repeat_with(|| Ok(Bytes::from_static(b"data"))).boxed(),
-        )
+    static BLOCK: [u8; SMALL_BYTES as usize] = [7; SMALL_BYTES as usize];
+
+    fn download(budget: &TransferBudget, account: Option<&str>, chunk: &'static [u8]) -> Chunks {
+        let chunks = stream::repeat_with(move || Ok(Bytes::from_static(chunk)));
+        budget.meter(account, 1 << 30, chunks.boxed())
     }
 
     fn ready(download: &mut Chunks) -> Option<Bytes> {
@@ -257,54 +308,73 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn downloads_from_a_silent_source_give_up_their_turns() {
+    async fn download_reads_nothing_while_a_chunk_is_unsent() {
         let budget = TransferBudget::new();
-        let mut silent = stream::select_all(
-            (0..100).map(|_| budget.meter("a", 1 << 30, stream::pending().boxed())),
-        );
-        assert!(timeout(MAX_SOURCE_WAIT * 2, silent.next()).await.is_err());
-        assert_eq!(budget.chunks.free_bytes(), budget.chunks.capacity);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_download_reads_ahead_only_while_there_are_few() {
-        let budget = TransferBudget::new();
-        let mut first = download(&budget, "a", 1 << 30);
-        let _ahead = [(); 3].map(|()| ready(&mut first).unwrap());
-        let others = [(); MAX_UNMETERED_DOWNLOADS].map(|()| download(&budget, "a", 1 << 30));
-        assert_eq!(budget.chunk_bytes(1 << 20), SMALL_BYTES);
-        let held = ready(&mut first).unwrap();
-        assert_eq!(ready(&mut first), None);
+        let mut first = download(&budget, Some("a"), &BLOCK[..16 << 10]);
+        let held = Vec::from_iter(std::iter::from_fn(|| ready(&mut first)));
+        assert_eq!(held.concat().len() as u64, SMALL_BYTES);
         drop(held);
-        let _stalled = ready(&mut first).unwrap();
+        let _stalled = [(); 4].map(|()| ready(&mut first).unwrap());
+        let started = Instant::now();
         assert_eq!(
             first.try_next().await.unwrap_err().kind(),
             io::ErrorKind::TimedOut
         );
-        drop((first, others));
-        assert_eq!(
-            (budget.downloads(), budget.chunk_bytes(1 << 20)),
-            (0, 1 << 20)
-        );
+        assert_eq!(started.elapsed(), DELIVERY_TIMEOUT);
+        drop(first);
+        assert_eq!(budget.downloads(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_account_uses_the_whole_lane_but_delays_only_its_own_layers() {
+    async fn stalled_downloads_do_not_delay_another_of_their_account() {
         let budget = TransferBudget::new();
-        let mut downloads = Vec::from_iter((0..2000).map(|_| download(&budget, "a", 1 << 30)));
-        let held = Vec::from_iter(downloads.iter_mut().filter_map(ready));
-        assert_eq!(
-            held.len() * SMALL_BYTES as usize,
-            budget.chunks.capacity + ACCOUNT_BYTES
-        );
-        assert!(ready(&mut download(&budget, "a", SMALL_BYTES)).is_some());
-        let mut other = download(&budget, "b", 1 << 30);
-        assert!((0..1000).all(|_| ready(&mut other).is_some()));
+        let start = || download(&budget, Some("a"), &BLOCK);
+        let mut stalled = Vec::from_iter((1..MAX_DOWNLOADS).map(|_| start()));
+        let _held = Vec::from_iter(stalled.iter_mut().map(|it| ready(it).unwrap()));
+        let mut fast = start();
+        assert!((0..1000).all(|_| ready(&mut fast).is_some()));
+    }
 
-        let started = Instant::now();
-        assert!(downloads[1999].try_next().await.unwrap().is_some());
-        assert_eq!(started.elapsed(), MAX_CHUNK_WAIT);
-        drop((held, downloads));
-        assert_eq!(budget.chunks.free_bytes(), budget.chunks.capacity);
+    #[tokio::test(start_paused = true)]
+    async fn excess_downloads_wait_but_peers_and_other_accounts_do_not() {
+        let budget = TransferBudget::new();
+        let start = |account| download(&budget, account, &BLOCK);
+        let admitted = MAX_DOWNLOADS + ACCOUNT_BYTES / SMALL_BYTES as usize;
+        let mut running = Vec::from_iter((0..admitted).map(|_| start(Some("a"))));
+        assert!(running.iter_mut().all(|it| ready(it).is_some()));
+        let mut excess = [(); 2].map(|()| start(Some("a")));
+        assert!(excess.iter_mut().all(|it| ready(it).is_none()));
+        assert!(ready(&mut start(Some("b"))).is_some());
+        let mut peers = [(); 100].map(|()| start(None));
+        assert!(peers.iter_mut().all(|it| ready(it).is_some()));
+
+        drop(running.swap_remove(0));
+        assert!(ready(&mut excess[0]).is_some());
+        assert!(excess[1].try_next().await.is_err());
+    }
+
+    /// Sends 4 MiB in small chunks, and returns whether `pace` then has large buffers.
+    async fn send(pace: &mut Pace, lane: &Lane, source_ms: u64, client_ms: u64) -> bool {
+        for _ in 0..64 {
+            pace.resume_within(lane);
+            tokio::time::advance(Duration::from_millis(source_ms)).await;
+            pace.sent(BLOCK.len());
+            tokio::time::advance(Duration::from_millis(client_ms)).await;
+        }
+        pace.resume_within(lane)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_buffers_go_to_clients_that_keep_up_within_the_budget() {
+        let lane = Lane::new(LARGE_BUFFER_BYTES as usize);
+        let [mut first, mut second] = [(); 2].map(|()| Pace::default());
+        assert!(!first.resume_within(&lane));
+        assert!(!send(&mut first, &lane, 0, 10).await);
+        assert!(send(&mut first, &lane, 100, 1).await, "a slow source");
+        assert!(!send(&mut second, &lane, 0, 1).await, "the lane is full");
+        assert!(!send(&mut first, &lane, 0, 10).await);
+        assert!(second.resume_within(&lane));
+        second.release();
+        assert_eq!(lane.free_bytes(), lane.capacity);
     }
 }

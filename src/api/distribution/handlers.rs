@@ -406,7 +406,7 @@ pub(super) async fn get_blob(
         .open_blob(digest, requested, Budget::default())
         .await?;
     let length = blob.range.end - blob.range.start;
-    let body = TRANSFERS.meter(repository.actor(), length, blob.body);
+    let body = TRANSFERS.meter(Some(repository.actor()), length, blob.body);
     let mut response = with_blob_headers(Response::new(Body::from_stream(body)), length);
     if requested.is_some() && blob.size > 0 {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;

@@ -64,7 +64,7 @@ pub async fn byteranges_response(
             Err(error) => stream::once(async { Err(error) }).boxed(),
         });
     let terminator = stream::once(async { Ok(Bytes::from(terminator)) });
-    let body = TRANSFERS.meter(&account, length, parts.chain(terminator).boxed());
+    let body = TRANSFERS.meter(Some(&account), length, parts.chain(terminator).boxed());
     let mut response = Response::new(Body::from_stream(body));
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     let response_headers = response.headers_mut();

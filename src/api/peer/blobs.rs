@@ -108,7 +108,7 @@ async fn read(
     ];
     Ok((
         headers,
-        Body::from_stream(TRANSFERS.meter("", length, body)),
+        Body::from_stream(TRANSFERS.meter(None, length, body)),
     ))
 }
 

@@ -175,11 +175,7 @@ impl Blob {
 
     /// Returns whether `range` lies entirely in a hole of the file, so that none of it is cached.
     pub fn is_hole(&self, range: &Range<u64>) -> bool {
-        match rustix::fs::seek(&*self.file, SeekFrom::Data(range.start)) {
-            Ok(data) => data >= range.end,
-            // `ENXIO` means that the file has no data at or after the offset.
-            Err(error) => error == Errno::NXIO,
-        }
+        is_hole(&self.file, range)
     }
 
     /// Returns the bytes in `range`, after verifying every block that overlaps it.
@@ -211,14 +207,22 @@ impl Blob {
         })
     }
 
-    /// Caches verified blocks at offset `start`. A failed write is not an error, because the data
-    /// can still be served.
-    pub fn fill(&self, start: u64, bytes: &[u8]) {
-        if let Err(error) = self.file.write_all_at(bytes, start)
-            && !durability::is_full(&error)
-        {
-            tracing::warn!(%error, "failed to cache data read from the bucket");
-        }
+    /// Caches verified blocks at offset `start`.
+    pub fn fill(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(bytes, start).inspect_err(|error| {
+            if !durability::is_full(error) {
+                tracing::warn!(%error, "failed to cache data read from the bucket");
+            }
+        })
+    }
+}
+
+/// Returns whether `range` lies entirely in a hole of `file`.
+pub(in crate::blobs) fn is_hole(file: &File, range: &Range<u64>) -> bool {
+    match rustix::fs::seek(file, SeekFrom::Data(range.start)) {
+        Ok(data) => data >= range.end,
+        // `ENXIO` means that the file has no data at or after the offset.
+        Err(error) => error == Errno::NXIO,
     }
 }
 

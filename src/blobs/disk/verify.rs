@@ -23,8 +23,8 @@ use crate::blobs::disk::files::{has_inode, if_exists, open_noatime};
 use crate::blobs::disk::lookup;
 use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::disk::{checksums, files};
-use crate::blobs::disk_cache::cache;
 use crate::blobs::disk_cache::failure::Failure;
+use crate::blobs::disk_cache::fill;
 use crate::blobs::disk_cache::repair::ObjectState;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
@@ -114,7 +114,7 @@ impl Verification {
     pub async fn next(mut self) -> io::Result<(Verification, u64)> {
         if let Source::Bucket(bucket, size) = &self.source {
             let range =
-                self.bytes_read..(self.bytes_read + cache::MIN_FETCH_BYTES).min(size.unwrap_or(0));
+                self.bytes_read..(self.bytes_read + fill::MIN_FETCH_BYTES).min(size.unwrap_or(0));
             let bytes_read = match bucket.read(&self.digest, range).await {
                 Ok(bytes) => self.hash_chunk(&bytes),
                 // The digest will not match, so the object is examined again.

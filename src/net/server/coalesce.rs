@@ -9,9 +9,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::server::buffers::SendBuffer;
+use crate::net::server::paced::SendBuffer;
 use crate::net::server::socket::Socket;
-use crate::util::transfer_budget::TRANSFERS;
 
 /// A smaller write does not start a buffer, so small responses are not delayed.
 const MIN_FRAME_BYTES: usize = 16 << 10;
@@ -82,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Coalescing<S
         }
         if self.buffer.is_empty() {
             if !self.socket.is_http_2()
-                || TRANSFERS.is_tight()
+                || !self.socket.has_large_buffers()
                 || !(MIN_FRAME_BYTES..MAX_BUFFER_BYTES / 2).contains(&len)
             {
                 return Pin::new(&mut self.socket).poll_write_vectored(cx, bufs);

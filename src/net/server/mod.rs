@@ -5,7 +5,6 @@
 
 pub mod admin_socket;
 mod body;
-mod buffers;
 mod clients;
 mod coalesce;
 mod connection;
@@ -13,16 +12,19 @@ mod framing;
 mod frontend;
 mod listener;
 mod min_rate;
+mod paced;
 mod routes;
 mod serve;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub use clients::Limits;
 pub use connection::Connection;
 pub(crate) use frontend::Frontend;
 pub use listener::{ListenError, Server, bind};
+pub(crate) use paced::Paced;
 pub use routes::Routes;
 
 /// Internals exposed only to the fuzz targets.

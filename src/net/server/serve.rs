@@ -22,15 +22,18 @@ use tokio::net::TcpStream;
 use crate::model::topology::{Client, Secure};
 use crate::net::certs::ListenerTls;
 use crate::net::server::body::{RequestBody, ResponseBody, SharedBody, StreamExecutor};
-use crate::net::server::buffers::{SendBuffer, Window};
 use crate::net::server::coalesce::Coalescing;
 use crate::net::server::connection::Connection;
 use crate::net::server::frontend::CLIENT_IDLE_TIMEOUT;
+use crate::net::server::paced::SendBuffer;
 use crate::net::server::routes::Routes;
 use crate::net::server::socket::Socket;
+use crate::net::server::window::Window;
 
 /// Maximum size of the request line and headers. Must fit a token with many scopes.
 const MAX_HEAD_SIZE: usize = 32 << 10;
+/// Maximum size of one read from an HTTP/1.1 connection. A paused upload keeps this buffer.
+const MAX_READ_BUFFER: usize = 64 << 10;
 /// Maximum concurrent streams per HTTP/2 connection. Proxies multiplex many clients onto one.
 const MAX_STREAMS: u32 = 128;
 /// Maximum buffered response data per HTTP/2 stream.
@@ -91,6 +94,7 @@ where
     });
     builder
         .http1()
+        .max_buf_size(MAX_READ_BUFFER)
         // `Socket` and the idle check below enforce more precise timeouts.
         .header_read_timeout(None);
     builder

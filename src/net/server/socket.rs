@@ -14,11 +14,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use crate::net::server::buffers::SendBuffer;
 use crate::net::server::framing::Framing;
 use crate::net::server::min_rate;
 use crate::net::server::min_rate::MinRate;
-use crate::util::transfer_budget::TRANSFERS;
+use crate::net::server::paced::{Paced, SendBuffer};
 
 /// Time limit from the first byte of a request to the end of its head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +32,7 @@ const INVALID_HEAD: &[u8] = b"\0\r\n\r\n";
 
 /// A client connection with framing validation, a head timeout and a minimum response rate.
 pub(super) struct Socket<S> {
-    inner: S,
+    inner: Paced<S>,
     framing: Framing,
     /// Set once the client's input is rejected. Holds the injected bytes that are still to be read.
     injected: Option<&'static [u8]>,
@@ -44,13 +43,15 @@ pub(super) struct Socket<S> {
     written_at: Instant,
     /// Set once the write side has been shut down.
     linger: Option<Pin<Box<Sleep>>>,
-    is_tight: bool,
 }
 
 impl<S> Socket<S> {
-    pub fn new(inner: S) -> Socket<S> {
+    pub fn new(inner: S) -> Socket<S>
+    where
+        S: SendBuffer,
+    {
         Socket {
-            inner,
+            inner: Paced::new(inner),
             framing: Framing::default(),
             injected: None,
             head_timer: None,
@@ -59,12 +60,15 @@ impl<S> Socket<S> {
             written: 0,
             written_at: Instant::now(),
             linger: None,
-            is_tight: false,
         }
     }
 
     pub fn is_http_2(&self) -> bool {
         self.framing.is_http_2()
+    }
+
+    pub fn has_large_buffers(&self) -> bool {
+        self.inner.is_large()
     }
 
     /// Returns a flag that is `true` while a write is waiting for the client to read.
@@ -86,18 +90,6 @@ impl<S> Socket<S> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(())
-    }
-
-    /// Returns the stream to write to, with the buffers that the transfer budget allows now.
-    fn writer(&mut self) -> Pin<&mut S>
-    where
-        S: SendBuffer + Unpin,
-    {
-        if self.is_tight != TRANSFERS.is_tight() {
-            self.is_tight = !self.is_tight;
-            self.inner.set_tight(self.is_tight);
-        }
-        Pin::new(&mut self.inner)
     }
 
     /// Records the result of a write, and fails it if the client reads too slowly.
@@ -166,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Socket<S> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let socket = self.get_mut();
-        let written = socket.writer().poll_write(cx, buf);
+        let written = Pin::new(&mut socket.inner).poll_write(cx, buf);
         socket.track_write(cx, written)
     }
 
@@ -176,7 +168,7 @@ impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Socket<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let socket = self.get_mut();
-        let written = socket.writer().poll_write_vectored(cx, bufs);
+        let written = Pin::new(&mut socket.inner).poll_write_vectored(cx, bufs);
         socket.track_write(cx, written)
     }
 

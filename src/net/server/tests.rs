@@ -400,6 +400,6 @@ async fn closing_connection_accepts_input_until_its_data_can_have_arrived() {
     }
 }
 
-impl super::buffers::SendBuffer for tokio::io::DuplexStream {
-    fn set_tight(&mut self, _: bool) {}
+impl super::paced::SendBuffer for tokio::io::DuplexStream {
+    fn set_large(&mut self, _: bool) {}
 }

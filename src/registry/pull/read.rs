@@ -26,12 +26,11 @@ use crate::registry::types::Source;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::util::budget::Budget;
 use crate::util::durability;
-use crate::util::transfer_budget::TRANSFERS;
+use crate::util::transfer_budget::Pace;
 use crate::util::volume::Stalled;
 
 /// The largest range that is read from an upstream ahead of the fetch.
 const MAX_FORWARDED_BYTES: u64 = 4 << 20;
-const MAX_CHUNK_BYTES: u64 = 256 << 10;
 
 /// One response that is served from a fetch.
 struct Reader {
@@ -169,34 +168,39 @@ impl BlobFetcher {
     /// through.
     fn follow(self: &Arc<Self>, reader: Reader, digest: &Digest) -> ByteStream {
         let (fetcher, digest, reader) = (self.clone(), digest.clone(), Arc::new(reader));
-        let start = (reader.range.start, None::<ByteStream>);
-        Box::pin(stream::unfold(start, move |(offset, mut pass_through)| {
-            let (fetcher, digest, reader) = (fetcher.clone(), digest.clone(), reader.clone());
-            async move {
-                let (fetch, range) = (&reader.fetch, reader.range.start..reader.range.end);
-                if let Some(rest) = &mut pass_through {
-                    let chunk = rest.next().await?;
-                    return Some((chunk, (offset, pass_through)));
-                }
-                if offset >= range.end {
-                    return None;
-                }
-                match reader.next_chunk(offset).await {
-                    Ok(chunk) => {
-                        let next = offset + chunk.len() as u64;
-                        Some((Ok(chunk), (next, None)))
-                    }
-                    Err(error) if is_unwritable(&error) => {
-                        let rest =
-                            fetcher.pass_through_rest(fetch, &digest, offset, range, fetch.size);
-                        let mut rest = rest.await;
+        let start = (reader.range.start, Pace::default(), None::<ByteStream>);
+        Box::pin(stream::unfold(
+            start,
+            move |(offset, mut pace, mut pass_through)| {
+                let (fetcher, digest, reader) = (fetcher.clone(), digest.clone(), reader.clone());
+                async move {
+                    let (fetch, range) = (&reader.fetch, reader.range.start..reader.range.end);
+                    if let Some(rest) = &mut pass_through {
                         let chunk = rest.next().await?;
-                        Some((chunk, (offset, Some(rest))))
+                        return Some((chunk, (offset, pace, pass_through)));
                     }
-                    Err(error) => Some((Err(error), (range.end, None))),
+                    if offset >= range.end {
+                        return None;
+                    }
+                    match reader.next_chunk(offset, pace.chunk_bytes()).await {
+                        Ok(chunk) => {
+                            let next = offset + chunk.len() as u64;
+                            pace.sent(chunk.len());
+                            Some((Ok(chunk), (next, pace, None)))
+                        }
+                        Err(error) if is_unwritable(&error) => {
+                            pace.release();
+                            let rest = fetcher
+                                .pass_through_rest(fetch, &digest, offset, range, fetch.size);
+                            let mut rest = rest.await;
+                            let chunk = rest.next().await?;
+                            Some((chunk, (offset, pace, Some(rest))))
+                        }
+                        Err(error) => Some((Err(error), (range.end, pace, None))),
+                    }
                 }
-            }
-        }))
+            },
+        ))
     }
 
     /// Wraps a local read so that, if it fails, it resumes once from another region.
@@ -305,7 +309,7 @@ impl Reader {
             .remote
             .blob_range(&origin.remote_name, digest, &self.range);
         tokio::select! {
-            Ok(_) = self.next_chunk(self.range.end - 1) => None,
+            Ok(_) = self.next_chunk(self.range.end - 1, 1) => None,
             read = tokio::time::timeout_at(budget.deadline(), read) => read.ok()?,
         }
     }
@@ -321,8 +325,8 @@ impl Reader {
         }
     }
 
-    /// Waits until data at `offset` may be sent, and reads one chunk of it.
-    async fn next_chunk(&self, offset: u64) -> io::Result<bytes::Bytes> {
+    /// Waits until data at `offset` may be sent, and reads at most `max_len` bytes of it.
+    async fn next_chunk(&self, offset: u64, max_len: u64) -> io::Result<bytes::Bytes> {
         let fetch = &self.fetch;
         let (mut progress, mut written) = (fetch.growing.progress(), fetch.written.clone());
         let mut status = fetch.status.clone();
@@ -337,7 +341,7 @@ impl Reader {
             };
             let limit = readable.min(self.range.end);
             if offset < limit {
-                let len = (limit - offset).min(TRANSFERS.chunk_bytes(MAX_CHUNK_BYTES));
+                let len = (limit - offset).min(max_len);
                 let len = usize::try_from(len).map_err(io::Error::other)?;
                 return fetch.growing.read_at(offset, len).await;
             }
