@@ -267,6 +267,17 @@ async fn append_is_cancel_safe() {
 }
 
 #[tokio::test]
+async fn paused_upload_writes_its_batch() {
+    let (_dir, store) = new_store().await;
+    let mut upload = store.staging().create(Algorithm::Sha256).await.unwrap();
+    let mut progress = upload.follow().progress();
+    upload.append(Bytes::from_static(b"abc")).await.unwrap();
+    let written = progress.wait_for(|it| matches!(it, Progress::Growing { len: 3 }));
+    let written = tokio::time::timeout(std::time::Duration::from_secs(60), written);
+    assert!(upload.wait_for_client(written).await.unwrap().is_ok());
+}
+
+#[tokio::test]
 async fn upload_reader_sees_only_written_data() {
     let (_dir, store) = new_store().await;
     let mut upload = store.staging().create(Algorithm::Sha256).await.unwrap();

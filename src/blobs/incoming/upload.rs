@@ -8,12 +8,15 @@ use std::fs::File;
 use std::io;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::{SemaphorePermit, oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::blobs::disk::checksums;
 use crate::blobs::disk::checksums::Checksums;
@@ -24,11 +27,15 @@ use crate::model::fault::Fault;
 use crate::model::oci::{Algorithm, Digest, Digester};
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
+use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::util::volume::WritePermit;
 use crate::util::{durability, push_pacing};
 
-/// Appended data is buffered up to this size. One more batch may be in the middle of being written.
+/// Appended data is buffered up to this size, or to a small one if the transfer budget is used up.
+/// One more batch may be in the middle of being written.
 const BATCH_BYTES: usize = 1 << 20;
+/// An incomplete batch is written after this time, so that a slow or paused client holds no buffer.
+const MAX_BATCH_AGE: Duration = Duration::from_secs(1);
 /// A batch up to this size is hashed by the thread that writes it, which is faster than waking a
 /// second thread.
 const MAX_SINGLE_THREAD_BYTES: usize = 32 << 10;
@@ -50,6 +57,10 @@ pub struct Upload {
     /// Accepted data that has not been handed to a write task yet.
     pending: Vec<Bytes>,
     pending_len: usize,
+    /// When the first of `pending` arrived.
+    pending_since: Instant,
+    /// Permits `pending` to grow to a large batch.
+    reservation: Option<Reservation>,
     /// Bytes accepted since the last free space check, including small appends that were flushed.
     bytes_since_space_check: usize,
     /// `None` while the write task owns the state, and after a write has failed.
@@ -102,7 +113,7 @@ impl WriterState {
     /// time.
     fn write(
         self,
-        chunks: Vec<Bytes>,
+        (chunks, reservation): (Vec<Bytes>, Option<Reservation>),
         permit: WritePermit,
         turn: Option<SemaphorePermit<'static>>,
     ) -> JoinHandle<io::Result<WriterState>> {
@@ -137,6 +148,7 @@ impl WriterState {
                 hash();
             }
             let hashers = hash_receiver.blocking_recv().map_err(io::Error::other)?;
+            drop(reservation);
             Ok(WriterState {
                 file,
                 written,
@@ -203,6 +215,8 @@ impl Upload {
             file,
             pending: Vec::new(),
             pending_len: 0,
+            pending_since: Instant::now(),
+            reservation: None,
             bytes_since_space_check: 0,
             state: Some(state),
             writing: None,
@@ -255,6 +269,9 @@ impl Upload {
     /// written. After `StorageFull`, the bytes have been accepted and the upload can continue.
     pub async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         self.file.volume().check()?;
+        if self.pending_len == 0 {
+            self.pending_since = Instant::now();
+        }
         self.accepted += bytes.len() as u64;
         self.pending_len += bytes.len();
         self.bytes_since_space_check += bytes.len();
@@ -265,11 +282,38 @@ impl Upload {
             self.space.ensure(path, 0).await?;
             self.bytes_since_space_check = 0;
         }
-        if self.pending_len >= BATCH_BYTES {
+        if self.is_batch_full() {
             self.wait_for_write().await?;
             self.start_write().await?;
         }
         Ok(())
+    }
+
+    /// Returns whether the buffered data must be written now. A small batch may grow only with a
+    /// reservation.
+    fn is_batch_full(&mut self) -> bool {
+        if self.pending_len < SMALL_BYTES as usize {
+            return false;
+        }
+        if self.reservation.is_none() {
+            self.reservation = TRANSFERS.batches.try_reserve(BATCH_BYTES as u64);
+        }
+        self.reservation.is_none() || self.pending_len >= BATCH_BYTES
+    }
+
+    /// Waits for the client's `next` data, and meanwhile writes a batch that has become too old.
+    pub(crate) async fn wait_for_client<T>(
+        &mut self,
+        next: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        let mut next = pin!(next);
+        if self.pending_len > 0 {
+            match tokio::time::timeout_at(self.pending_since + MAX_BATCH_AGE, &mut next).await {
+                Ok(received) => return Ok(received),
+                Err(_) => drop(Box::pin(self.flush()).await?),
+            }
+        }
+        Ok(next.await)
     }
 
     /// Starts writing the buffered data. No other write may be in progress.
@@ -280,10 +324,10 @@ impl Upload {
         } else {
             None
         };
-        let chunks = std::mem::take(&mut self.pending);
+        let batch = (std::mem::take(&mut self.pending), self.reservation.take());
         self.pending_len = 0;
         if let Some(state) = self.state.take() {
-            self.writing = Some(state.write(chunks, permit, turn));
+            self.writing = Some(state.write(batch, permit, turn));
         }
         Ok(())
     }

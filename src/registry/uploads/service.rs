@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::blobs::{ByteStream, Upload};
@@ -117,8 +117,8 @@ impl Uploads {
             self.replicator.start_streaming(&mut open.transfers)?;
         }
         let usage = self.sessions.add_single(name, principal);
-        while let Some(bytes) = body.try_next().await.map_err(Error::ClientGone)? {
-            open.append(bytes).await?;
+        while let Some(bytes) = open.upload.wait_for_client(body.next()).await? {
+            open.append(bytes.map_err(Error::ClientGone)?).await?;
             self.grow(name, &usage, open.upload.len()).await?;
         }
         self.commit(open, digest).await
@@ -369,13 +369,15 @@ impl Uploads {
         open.interrupted_chunk = chunk.at;
         let mut is_streaming = false;
         loop {
-            let bytes = tokio::select! {
-                bytes = body.next() => bytes,
-                () = session.wait_for_preemption() => {
-                    Some(Err(io::Error::other("another request took over this upload")))
+            let next = async {
+                tokio::select! {
+                    bytes = body.next() => bytes,
+                    () = session.wait_for_preemption() => {
+                        Some(Err(io::Error::other("another request took over this upload")))
+                    }
                 }
             };
-            match bytes {
+            match open.upload.wait_for_client(next).await? {
                 Some(Ok(bytes)) => {
                     if !is_streaming && !open.remains_known(&bytes) {
                         self.replicator.start_streaming(&mut open.transfers)?;
