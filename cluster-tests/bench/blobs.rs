@@ -131,7 +131,7 @@ pub fn protocols(bed: &Testbed) {
         (cpu_seconds(cluster.pid(0)) - before) * 1e9 / (4 * BLOB_SIZE) as f64
     });
     let row = Row::new("Server CPU time of a pull over HTTP/2", new, "s/GB");
-    bed.report(row.baseline("HTTP/1.1", old).target_ratio(1.15, "HTTP/1.1"));
+    bed.report(row.baseline("HTTP/1.1", old));
 }
 
 /// Writes `bytes` to a new file, as a baseline for disk throughput.

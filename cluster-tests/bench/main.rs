@@ -13,6 +13,9 @@
 #[allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 #[path = "../harness/mod.rs"]
 mod harness;
+#[allow(dead_code, reason = "the external tests use the rest")]
+#[path = "../external/distance/wan.rs"]
+mod wan;
 
 mod baselines;
 mod blobs;
@@ -20,8 +23,10 @@ mod bucket;
 mod catalog;
 mod chart;
 mod connection;
+mod crowd;
 mod delta;
 mod distant;
+mod fleet;
 mod generate;
 mod history;
 mod identity;
@@ -30,6 +35,7 @@ mod layers;
 mod lineup;
 mod links;
 mod load;
+mod long_link;
 mod manifests;
 mod memory;
 mod mirror;
@@ -40,6 +46,7 @@ mod retention;
 mod rollout;
 mod scale;
 mod search;
+mod uploads;
 mod usage;
 
 use std::net::SocketAddr;
@@ -54,11 +61,16 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 48] = [
+const BENCHMARKS: [(&str, Bench); 53] = [
     ("rollout-memory", rollout::slow_downloads),
     ("rollout-nodes", rollout::nodes),
     ("rollout-logins", rollout::logins),
     ("rollout-pushes", rollout::pulls_under_pushes),
+    ("rollout-accounts", rollout::accounts),
+    ("rollout-bucket", crowd::cold_bucket),
+    ("rollout-crowd", crowd::fast_beside_slow),
+    ("rollout-uploads", uploads::crowds),
+    ("distant-transfers", long_link::transfers),
     ("distant-client", distant::client),
     ("distant-regions", distant::regions),
     ("distant-witness", distant::witness),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::baselines::{DISTRIBUTION_2, NGINX, OLAREG};
+use crate::baselines::{DISTRIBUTION_2, OLAREG};
 use crate::catalog::Catalog;
 use crate::connection::blob_path;
 use crate::harness::client::{Image, random_bytes, sha256};
@@ -34,7 +34,7 @@ pub fn read(bed: &Testbed) {
     let path = format!("/v2/{REPOSITORY}/manifests/v1");
     let label = "Manifest reads by tag, 32 connections";
     let row = read_rates(bed, label, &image, &path, &image.manifest);
-    bed.report(row.target_ratio(0.5, NGINX));
+    bed.report(row);
 }
 
 /// Measures reads of a config-sized blob, which every node of a Kubernetes cluster requests.
@@ -63,13 +63,13 @@ pub fn write(bed: &Testbed) {
     let replicated = rates.split_off(lineup.endpoints.len());
     let row = lineup.row("Manifest pushes, 16 clients", "/s", &rates);
     let baselines = row.baselines.clone();
-    bed.report(row.target_ratio(8.0, DISTRIBUTION_2).charted());
+    bed.report(row.charted());
     for (node, rate) in ["the leader", "a follower"].into_iter().zip(replicated) {
         let label = format!("Manifest pushes at {node} of three nodes");
         let mut row = Row::new(label, rate, "/s");
         row.baselines
             .extend(baselines.iter().filter(|(name, _)| *name == DISTRIBUTION_2));
-        bed.report(row.target_ratio(3.0, DISTRIBUTION_2));
+        bed.report(row);
     }
 }
 

@@ -81,6 +81,14 @@ impl Row {
         self
     }
 
+    /// Adds a lower limit as a target.
+    pub fn at_least(mut self, limit: f64) -> Row {
+        let Measurement(value, unit) = self.measured;
+        let description = format!("at least {limit} {unit}");
+        self.targets.push((description, value >= limit));
+        self
+    }
+
     /// Adds the target of `ratio` times the result of the baseline `name`, or better.
     pub fn target_ratio(mut self, ratio: f64, name: &str) -> Row {
         let Some(baseline) = self.baselines.iter().find(|baseline| baseline.0 == name) else {

@@ -1,103 +1,23 @@
 //! Benchmarks one node under a fleet of clients, with TLS and accounts.
 
 use std::process::Command;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::baselines::{Baseline, NGINX};
 use crate::connection::{Endpoint, blob_path};
-use crate::harness::admin::{fetch_bearer_token, put_policy, put_user};
+use crate::fleet::{
+    NODES, Node, count_failures, manifest_path, raise_file_limit, roll_out, rollout_image,
+};
+use crate::harness::admin::{fetch_bearer_token, put_policy, put_user, token};
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::images::run_checked;
 use crate::lineup::{REPOSITORY, secure_cluster_of, secure_endpoint};
 use crate::load::{Until, run_clients};
-use crate::usage::{MemoryLimit, cpu_seconds, family_mib, proc_status_mib};
+use crate::usage::{cpu_seconds, family_mib, proc_status_mib};
 use crate::{Testbed, median, pause, seconds};
-
-const NODES: u32 = 2000;
-/// The nodes start within this time, and read their layers only after it, so that all downloads overlap.
-const RAMP: Duration = Duration::from_secs(10);
-
-/// A client with its own connections, and containerd's timeouts.
-struct Node {
-    http: reqwest::Client,
-    endpoint: Endpoint,
-}
-
-impl Node {
-    fn new(bed: &Testbed, endpoint: &Endpoint, protocol: &str) -> Node {
-        let mut tls = (*bed.identity.client).clone();
-        tls.alpn_protocols = vec![protocol.into()];
-        tls.resumption = rustls::client::Resumption::disabled();
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .tls_backend_preconfigured(tls)
-            .http2_initial_stream_window_size(128 << 10)
-            .connect_timeout(Duration::from_secs(10))
-            .read_timeout(Duration::from_secs(30));
-        Node {
-            http: http.build().expect("build a client"),
-            endpoint: endpoint.clone(),
-        }
-    }
-
-    async fn get(&self, path: &str) -> reqwest::Result<reqwest::Response> {
-        let request = self
-            .http
-            .get(format!("https://{}{path}", self.endpoint.address));
-        request
-            .bearer_auth(self.endpoint.token.as_deref().unwrap_or("none"))
-            .send()
-            .await?
-            .error_for_status()
-    }
-
-    async fn verify(
-        &self,
-        path: String,
-        mut expected: &[u8],
-        read_at: Instant,
-    ) -> anyhow::Result<()> {
-        let mut response = self.get(&path).await?;
-        tokio::time::sleep_until(read_at.into()).await;
-        while let Some(chunk) = response.chunk().await? {
-            expected = expected
-                .strip_prefix(&chunk[..])
-                .expect("the pushed content");
-        }
-        ensure!(expected.is_empty(), "a response is truncated");
-        Ok(())
-    }
-
-    async fn pull(&self, image: &Image, read_at: Instant) -> anyhow::Result<()> {
-        self.verify(manifest_path(), &image.manifest, Instant::now())
-            .await?;
-        let (digest, config) = &image.blobs[0];
-        self.verify(blob_path(REPOSITORY, digest), config, Instant::now())
-            .await?;
-        let layers = image.blobs[1..]
-            .iter()
-            .map(|(digest, bytes)| self.verify(blob_path(REPOSITORY, digest), bytes, read_at));
-        try_join_all(layers).await.map(drop)
-    }
-}
-
-fn manifest_path() -> String {
-    format!("/v2/{REPOSITORY}/manifests/v1")
-}
-
-/// Lets this process and the servers that it starts open as many connections as the system allows.
-fn raise_file_limit() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).expect("raise the open file limit");
-}
 
 /// Measures the memory of downloads whose clients have stopped reading.
 pub fn slow_downloads(bed: &Testbed) {
@@ -130,29 +50,10 @@ pub fn slow_downloads(bed: &Testbed) {
     );
 }
 
-/// Pulls `image` on `nodes`, and returns the errors.
-async fn roll_out(nodes: Vec<Node>, image: &Arc<Image>) -> Vec<anyhow::Error> {
-    let (started, mut pulls) = (Instant::now(), JoinSet::new());
-    for (node, number) in nodes.into_iter().zip(0..) {
-        tokio::time::sleep_until((started + RAMP * number / NODES).into()).await;
-        let image = image.clone();
-        pulls.spawn(async move { node.pull(&image, started + RAMP).await });
-    }
-    pulls
-        .join_all()
-        .await
-        .into_iter()
-        .filter_map(Result::err)
-        .collect()
-}
-
 /// Counts the failed pulls of a rollout from a node with 1 GiB of memory. Half of the clients use HTTP/2.
 pub fn nodes(bed: &Testbed) {
     raise_file_limit();
-    let image = Arc::new(Image::new(
-        "rollout",
-        (0..3).map(|seed| random_bytes(seed, 1 << 20)).collect(),
-    ));
+    let image = rollout_image();
     let cases = [
         ("has the image", json!({"ack": 2})),
         ("lacks the image", json!({"ack": 1})),
@@ -166,33 +67,13 @@ pub fn nodes(bed: &Testbed) {
             &format!("{NODES} nodes, in a region that {case}"),
             "failed",
             |binary| {
-                let mut cluster = secure_cluster_of(bed, binary, 2);
+                let cluster = secure_cluster_of(bed, binary, 2);
                 bed.run(put_policy(&cluster.client(0), "bench", policy.clone()));
                 secure_endpoint(bed, &cluster, 0)
                     .connect()
                     .push(REPOSITORY, "v1", &image);
-                let (endpoint, limit) = (
-                    secure_endpoint(bed, &cluster, 1),
-                    MemoryLimit::of(cluster.pid(1), 1 << 30),
-                );
-                let nodes = (0..NODES as usize)
-                    .map(|n| Node::new(bed, &endpoint, ["h2", "http/1.1"][n % 2]))
-                    .collect();
-                let started = Instant::now();
-                let errors = bed.run(roll_out(nodes, &image));
-                if let Some(error) = errors.first() {
-                    eprintln!("  first error: {error:#}");
-                }
-                let note = match cluster.try_wait(1) {
-                    Some(status) => format!("the node ended with {status}"),
-                    None => format!(
-                        "peak {:.0} MiB in {:.0?}",
-                        proc_status_mib(cluster.pid(1), "VmHWM"),
-                        started.elapsed()
-                    ),
-                };
-                drop((cluster, limit));
-                (errors.len() as f64, note)
+                let endpoint = secure_endpoint(bed, &cluster, 1);
+                count_failures(cluster, 1, || roll_out(bed, &endpoint, &image))
             },
         );
         bed.report(row.at_most(0.0));
@@ -227,6 +108,31 @@ pub fn logins(bed: &Testbed) {
         (many / one, format!("{many:.0} and {one:.0} ms"))
     });
     bed.report(row.at_most(10.0));
+}
+
+/// Compares the CPU time of creating the last 200 of 2,000 robot accounts with that of the first 200.
+pub fn accounts(bed: &Testbed) {
+    let row = bed.beside_previous(
+        "Creating the last 200 of 2,000 accounts",
+        "x the first",
+        |binary| {
+            let cluster = secure_cluster_of(bed, binary, 1);
+            let admin = cluster.client(0);
+            let cpu_ms = Vec::from_iter((0..10).map(|batch| {
+                let before = cpu_seconds(cluster.pid(0));
+                for n in 0..200 {
+                    bed.run(token(&admin, &format!("robot-{batch}-{n}"), &["app:pull"]));
+                }
+                (cpu_seconds(cluster.pid(0)) - before) * 1e3
+            }));
+            let (first, last) = (cpu_ms[0], cpu_ms[9]);
+            (
+                last / first,
+                format!("{last:.0} and {first:.0} ms of CPU time"),
+            )
+        },
+    );
+    bed.report(row.at_most(1.3));
 }
 
 /// Moves all threads of a process to the listed cores.

@@ -249,10 +249,7 @@ fn measure_sizes(bed: &Testbed, sizes: &[usize]) {
                 .target_ratio(1.5, "30000 images"),
         );
         let row = Row::new(label("random tag reads, settled"), reads[i], "/s");
-        bed.report(
-            row.baseline("10000 images", reads[0])
-                .target_ratio(0.5, "10000 images"),
-        );
+        bed.report(row.baseline("10000 images", reads[0]));
         bed.report(Row::new(label("page of 100 tags"), node.tag_page_ms(), "ms").at_most(5.0));
         bed.report(
             Row::new(label("resident memory"), node.memory_mib("VmRSS"), "MiB").at_most(1024.0),

@@ -2,6 +2,11 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use crate::harness::images::run_checked;
 
 /// The unit of the CPU times in `/proc`, which is the same on all common architectures.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -68,6 +73,41 @@ pub fn family_mib(pid: u32) -> f64 {
     family
         .map(|process| proc_status_mib(process.pid, "RssAnon"))
         .sum()
+}
+
+/// Returns the bytes that a process has read from files, in MiB.
+pub fn read_mib(pid: u32) -> f64 {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/io")).expect("a running process");
+    let bytes = text
+        .lines()
+        .find_map(|line| line.strip_prefix("rchar: ")?.parse::<f64>().ok());
+    bytes.expect("the field exists") / f64::from(1 << 20)
+}
+
+/// Returns the data in the kernel's buffers for the connections that a listener has accepted, in MiB.
+fn socket_mib(address: &str) -> f64 {
+    let sockets = run_checked(Command::new("ss").args(["-Htmn", "src", address]));
+    // `r` is the receive queue, and `w` the send queue.
+    let queued = sockets
+        .split(['(', ','])
+        .filter_map(|field| field.strip_prefix(['r', 'w'])?.parse::<f64>().ok());
+    queued.sum::<f64>() / f64::from(1 << 20)
+}
+
+/// Runs `work`, and also returns the peak of [`socket_mib`], which is sampled every second.
+pub fn peak_socket_mib<T>(address: &str, work: impl FnOnce() -> T) -> (T, f64) {
+    let (running, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let peak = scope.spawn(move || {
+            let is_running = || {
+                ended.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Timeout)
+            };
+            std::iter::from_fn(|| is_running().then(|| socket_mib(address))).fold(0.0, f64::max)
+        });
+        let result = work();
+        drop(running);
+        (result, peak.join().expect("sample the sockets"))
+    })
 }
 
 /// A control group with a memory limit. Needs root. Drop it after its process has ended.
