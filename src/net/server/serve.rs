@@ -32,8 +32,9 @@ use crate::net::server::window::Window;
 
 /// Maximum size of the request line and headers. Must fit a token with many scopes.
 const MAX_HEAD_SIZE: usize = 32 << 10;
-/// Maximum size of one read from an HTTP/1.1 connection. A paused upload keeps this buffer.
-const MAX_READ_BUFFER: usize = 64 << 10;
+/// Maximum size of one read from an HTTP/1.1 connection. A paused upload keeps this buffer. It exceeds
+/// the longest line that `Framing` accepts, so that `Framing` rejects a longer one first.
+const MAX_READ_BUFFER: usize = 72 << 10;
 /// Maximum concurrent streams per HTTP/2 connection. Proxies multiplex many clients onto one.
 const MAX_STREAMS: u32 = 128;
 /// Maximum buffered response data per HTTP/2 stream.
