@@ -164,6 +164,19 @@ async fn a_new_cache_registers_blobs_from_the_listing_despite_unreadable_objects
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pull_succeeds_after_cache_files_were_deleted() {
+    let (_objects, _flaky, cluster) = single_region().await;
+    let (client, image) = (cluster.client(0), Image::small("cleared"));
+    push(&client, "v1", &image).await;
+    for (digest, _) in &image.blobs {
+        let path = blob_file(&cluster, 0, digest.hex());
+        std::fs::remove_file(path.with_extension("crc")).unwrap();
+        std::fs::remove_file(path).unwrap();
+    }
+    client.pull(APP, "v1", &image).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn uploads_evict_a_full_cache() {
     let objects = TestObjectStore::s3().await;
     let mut cluster = Cluster::start_each(&[objects.settings("r1")], &[]).await;

@@ -83,9 +83,9 @@ impl LocalNode {
         Ok(holders.any(|holder| holder.node == self.id() && holder.counted))
     }
 
-    /// Has the inventory check a blob whose file was not found, if it is a replica on disk.
+    /// Has the inventory check a blob whose file was not found, if it is a replica.
     pub fn suspect_missing(&self, digest: &Digest) {
-        if !self.blobs.location().is_in_bucket() && self.holds_replica(digest).unwrap_or(false) {
+        if self.holds_replica(digest).unwrap_or(false) {
             self.missing_files.add(digest);
         }
     }

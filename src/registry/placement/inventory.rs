@@ -184,7 +184,9 @@ impl Inventory {
         loop {
             let mut lost = Vec::new();
             for digest in self.node.missing_files.take().await {
-                if self.has_lost_file(&digest).await.unwrap_or(false) {
+                if self.node.blobs.location().is_in_bucket() {
+                    self.restore_cache_file(&digest).await;
+                } else if self.has_lost_file(&digest).await.unwrap_or(false) {
                     lost.push(digest);
                 }
             }
@@ -193,6 +195,25 @@ impl Inventory {
                 tracing::info!(%error, "failed to report a lost replica; will retry");
             }
             tokio::time::sleep(MISSING_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Creates the cache file of a replica again if its object is still in the bucket. Without the
+    /// file, the node would not serve the blob until its next inventory.
+    async fn restore_cache_file(&self, digest: &Digest) {
+        let (node, blobs) = (&self.node, &self.node.blobs);
+        let restore = async {
+            let is_needed = node.is_inventory_current()
+                && node.holds_replica(digest)?
+                && node.is_referenced(digest)?
+                && blobs.check_mounted().await.is_ok();
+            io::Result::Ok(is_needed && blobs.recover(digest).await?)
+        };
+        match restore.await {
+            // Other files have probably been deleted too.
+            Ok(true) => blobs.request_inventory(),
+            Ok(false) => {}
+            Err(error) => tracing::debug!(%digest, %error, "failed to restore a cache file"),
         }
     }
 
