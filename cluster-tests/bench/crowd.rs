@@ -12,6 +12,7 @@ use crate::fleet::{NODES, Node, count_failures, raise_file_limit, roll_out, roll
 use crate::harness::client::{random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::disks::Host;
+use crate::harness::faults::Links;
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::replicas::blob_file;
 use crate::lineup::{REPOSITORY, secure_cluster_of, secure_endpoint, secure_settings};
@@ -19,12 +20,12 @@ use crate::usage::{cpu_seconds, read_mib};
 use crate::{Testbed, mb_per_second, pause, seconds};
 
 const SLOW_BYTES_PER_SECOND: f64 = 2000.0;
+const BUCKET_ROUND_TRIP: Duration = Duration::from_millis(100);
 const FAST_BLOB_BYTES: usize = 128 << 20;
 /// A starved pull is measured for this long.
 const MAX_PULL_TIME: Duration = Duration::from_secs(10);
 
-fn bucket_cluster(bed: &Testbed, binary: PathBuf, objects: &TestObjectStore) -> Cluster {
-    let bucket = objects.settings("r1");
+fn bucket_cluster(bed: &Testbed, binary: PathBuf, bucket: &[(String, String)]) -> Cluster {
     let mut settings = secure_settings(bed).to_vec();
     settings.extend(bucket.iter().map(|(key, value)| (&**key, &**value)));
     bed.run(Cluster::start_with_accounts_and_binary(
@@ -55,11 +56,17 @@ pub fn cold_bucket(bed: &Testbed) {
     let label = "Bytes read for 300 clients of an uncached layer, before their headers";
     let row = bed.beside_previous(label, "x cached", |binary| {
         let objects = bed.run(TestObjectStore::s3());
-        let cluster = bucket_cluster(bed, binary, &objects);
+        // Without latency, the layer would be cached before most requests arrive.
+        let links = Links::new();
+        links.set_round_trip(BUCKET_ROUND_TRIP);
+        let address = bed.run(links.proxy_to(objects.address));
+        let cluster = bucket_cluster(bed, binary, &objects.settings_through("r1", address));
         let (endpoint, bytes) = (secure_endpoint(bed, &cluster, 0), random_bytes(1, 24 << 20));
         let path = push(&endpoint, &bytes);
         let mib_each = || {
             let nodes = Vec::from_iter((0..300).map(|_| Node::new(bed, &endpoint, "http/1.1")));
+            let connected = bed.run(try_join_all(nodes.iter().map(|node| node.get("/v2/"))));
+            drop(connected.expect("every client connects"));
             let before = read_mib(cluster.pid(0));
             let started = bed.run(try_join_all(nodes.iter().map(|node| node.get(&path))));
             let _responses = started.expect("every response starts");
@@ -82,7 +89,7 @@ pub fn cold_bucket(bed: &Testbed) {
     );
     let row = bed.beside_previous(&label, "failed", |binary| {
         let objects = bed.run(TestObjectStore::s3());
-        let cluster = bucket_cluster(bed, binary, &objects);
+        let cluster = bucket_cluster(bed, binary, &objects.settings("r1"));
         let endpoint = secure_endpoint(bed, &cluster, 0);
         endpoint.connect().push(REPOSITORY, "v1", &image);
         for (_, bytes) in &image.blobs {
@@ -152,7 +159,7 @@ pub fn fast_beside_slow(bed: &Testbed) {
     let label = format!("{label}, from a bucket with a full cache");
     let row = bed.beside_previous(&label, "x alone", |binary| {
         let objects = bed.run(TestObjectStore::s3());
-        let mut cluster = bucket_cluster(bed, binary, &objects);
+        let mut cluster = bucket_cluster(bed, binary, &objects.settings("r1"));
         let path = push(&secure_endpoint(bed, &cluster, 0), &bytes);
         cluster.stop(0);
         uncache(&cluster, &bytes);
