@@ -44,7 +44,7 @@ fn push(endpoint: &Endpoint, bytes: &[u8]) -> String {
 
 /// Leaves only the size of a blob in the cache, as on a node that has never served it.
 fn uncache(cluster: &Cluster, bytes: &[u8]) {
-    let path = blob_file(cluster, 0, &sha256(bytes).hex());
+    let path = blob_file(cluster, 0, sha256(bytes).hex());
     let file = File::create(&path).expect("truncate the cache file");
     file.set_len(bytes.len() as u64).expect("restore its size");
     std::fs::remove_file(path.with_extension("crc")).expect("delete its checksums");

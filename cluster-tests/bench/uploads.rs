@@ -85,7 +85,7 @@ pub fn crowds(bed: &Testbed) {
         ("active", 800, 8, 4 << 20, Duration::ZERO),
     ];
     for (case, count, head_len, len, pause) in cases {
-        let bytes = Bytes::from(random_bytes(1, len));
+        let bytes = random_bytes(1, len);
         let digests = Vec::from_iter((0..count).map(|n| LargeBlob::new(n as u64, &bytes).digest));
         let row = bed.beside_previous(&format!("{count} {case} uploads"), "failed", |binary| {
             let cluster = secure_cluster_of(bed, binary, 1);
