@@ -2,7 +2,8 @@
 //! creates them, and only if they are missing.
 //!
 //! A generated password is synced to an owner-only file before the account is created. A cluster
-//! that already has an account never gets another admin this way.
+//! that already has an account never gets another admin this way, so the admin API holds
+//! account changes until the first account exists.
 
 use std::io;
 use std::io::Write;

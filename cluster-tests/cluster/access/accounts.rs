@@ -178,3 +178,24 @@ async fn remove_and_rotate_change_only_their_own_kind_of_account() {
     assert!(run("token", "revoke", "robot").status.success());
     assert!(output_text(&run("token", "revoke", "robot")).contains("does not exist"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_earliest_account_does_not_displace_admin() {
+    let mut cluster = Cluster::allocate(&["voter"], &[]).await;
+    cluster.run(0);
+    let socket = cluster.socket_client(0);
+    let robot = json!({"kind": "token", "grants": [{"grant": "team/*:pull"}]});
+    // The requests follow each other without a pause, so that one arrives as soon as there is a leader.
+    let created = async {
+        loop {
+            let request = socket.request(Method::PUT, "/api/v1/accounts/early");
+            let response = request.json(&robot).send().await;
+            if response.is_ok_and(|it| it.status().is_success()) {
+                break;
+            }
+        }
+    };
+    let timeout = std::time::Duration::from_secs(60);
+    tokio::time::timeout(timeout, created).await.unwrap();
+    assert!(socket.json("/api/v1/accounts/admin").await.unwrap()["name"] == "admin");
+}

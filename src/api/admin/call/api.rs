@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use tokio::time::timeout_at;
 
 use crate::api::admin::call::error::ApiError;
 use crate::auth::Login;
@@ -14,6 +15,7 @@ use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::View;
+use crate::util::budget::Budget;
 use crate::util::tasks::Tasks;
 
 /// Handles to the node components that the admin API uses. Cheap to clone.
@@ -74,6 +76,20 @@ impl Api {
         };
         let result = self.tasks.spawn_blocking(walk).await;
         Ok(result.map_err(io::Error::other)??)
+    }
+
+    /// Waits until a new cluster has created `admin`, which it does only while no other account exists.
+    pub(crate) async fn await_first_account(&self) -> Result<(), ApiError> {
+        let (mut applied, deadline) = (self.metadata.applied(), Budget::default().deadline());
+        while self.login.has_accounts() && !self.metadata.view().has_accounts()? {
+            if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
+                return Err(ApiError::service_unavailable(
+                    "nothing was changed, because the cluster has not created its first account, admin",
+                    "try again once `roadstead status` shows a leader; if it has one, check the leader's log",
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the local registry if `node` is this node and has one. Other nodes need a peer call.

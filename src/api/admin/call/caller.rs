@@ -436,6 +436,9 @@ impl Caller {
         detail: impl ToString,
         command: Command,
     ) -> Result<u64, ApiError> {
+        if changes_access(&command) || sets_networks(&command) {
+            self.api.await_first_account().boxed().await?;
+        }
         let event = |outcome| self.event(action, target.to_string(), outcome);
         let write = self.audit_if_canceled(action, target.to_string(), self.write(command).boxed());
         match write.await {

@@ -86,6 +86,8 @@ async fn plan_request(
     let (parts, body) = request.into_parts();
     let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
     let Body(request) = Body::<ApplyRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
+    // The plan must see `admin`, which the file may declare too.
+    api.await_first_account().await?;
     if !catch_up(api).await? {
         return Err(ApiError::conflict(
             "applying a configuration requires cluster version 13",
