@@ -9,7 +9,9 @@ use crate::cli::output;
 use crate::cli::output::{Failure, Format, error_chain};
 use crate::net::certs::chain::Chain;
 use crate::net::certs::{Material, certified, join_secret_material};
-use crate::node::config::{Config, Draft, Problem, Setting, sample, startup_problems};
+use crate::node::config::{
+    Config, Draft, Problem, Setting, likely_mistakes, sample, startup_problems,
+};
 use crate::util::clock::wall_ms;
 use crate::util::input_file;
 use crate::util::keyring::Keyring;
@@ -19,7 +21,7 @@ pub enum Command {
     /// Validate a configuration file
     ///
     /// Reports each error with its line number, suggests the closest match for an unknown key, and
-    /// reports unusable certificates.
+    /// reports unusable certificates. Warns about likely mistakes, such as another region's address.
     #[command(after_help = "Examples:\n  roadstead config check /etc/roadstead/roadstead.toml")]
     Check {
         /// Configuration file (TOML)
@@ -53,8 +55,11 @@ fn check(file: &Path, format: Format) -> Result<(), Failure> {
     let (draft, mut notes) = draft(Some(file))?.with_placeholders();
     let extended = draft.extended.clone();
     let config = validate(draft, file)?;
+    let mut warnings = Vec::from_iter(certificate_warning(&config));
+    // Placeholders would look like mistakes.
     if notes.is_empty() {
         notes = startup_problems(&config);
+        warnings.extend(likely_mistakes(&config, &extended));
     }
     notes.extend(certificate_problems(&config));
     if let (Some(file), Some(region)) = (&extended.join_secret, &config.region) {
@@ -66,14 +71,16 @@ fn check(file: &Path, format: Format) -> Result<(), Failure> {
     if let Err(error) = Keyring::open(extended.secrets_key_file.as_deref()) {
         notes.push(format!("secrets.key_file: {error}"));
     }
-    let warnings = Vec::from_iter(certificate_warning(&config));
     for warning in &warnings {
         output::eprint(&format!("warning: {warning}\n"));
     }
     let result = serde_json::json!({"valid": true, "notes": notes, "warnings": warnings});
     format.show(&result, |_| {
         if notes.is_empty() {
-            return format!("{}: valid\n", file.display());
+            return match warnings.len() {
+                0 => format!("{}: valid\n", file.display()),
+                count => format!("{}: valid, with {count} warning(s)\n", file.display()),
+            };
         }
         let mut text = format!(
             "{}: valid, but `roadstead serve` cannot start until the following is resolved:\n",

@@ -17,7 +17,7 @@ use crate::cli::restart::restart;
 use crate::model::topology::{RegionName, Role};
 use crate::node;
 use crate::node::config::{
-    Config, Draft, Extended, JoinTokenSource, Problem, Profile, startup_problems,
+    Config, Draft, Extended, JoinTokenSource, Problem, Profile, likely_mistakes, startup_problems,
 };
 use crate::util::traces::Traces;
 use crate::util::{input_file, log_writer, telemetry};
@@ -101,6 +101,9 @@ pub fn run(args: Args) -> Result<(), Failure> {
     })?;
     telemetry::log_to_stderr(&config.log.level, config.log.json, traces.as_ref())
         .map_err(|error| Failure::failed("start the logging thread", &error))?;
+    for mistake in likely_mistakes(&config, &extended) {
+        tracing::warn!("{mistake}");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
