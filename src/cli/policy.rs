@@ -261,7 +261,7 @@ fn render_effective(response: &PolicyAt) -> String {
 }
 
 /// Returns the lines that summarize a change's deletions. `verb` is `will` or `would`.
-fn deletion_counts(deletions: &DeletionPreview, prefix: &str, verb: &str) -> Vec<String> {
+fn deletion_counts(deletions: &DeletionPreview, verb: &str) -> Vec<String> {
     let total = deletions.total_tags;
     let tags = deletions
         .tags
@@ -269,12 +269,19 @@ fn deletion_counts(deletions: &DeletionPreview, prefix: &str, verb: &str) -> Vec
     let untagged = deletions
         .untagged
         .map(|n| format!("untagged images that {verb} expire: {n}"));
-    let manual = deletions.needs_confirmation.then(|| {
+    [tags, untagged].into_iter().flatten().collect()
+}
+
+/// Returns the line that says that automatic runs skip the deletions, if they do.
+fn skip_notice(change: &PolicyChange) -> Option<String> {
+    let is_skipped = change.deletions.as_ref()?.needs_confirmation;
+    is_skipped.then(|| {
         format!(
-            "automatic runs skip a deletion this large; to apply it, run `roadstead retention run {prefix}`"
+            "automatic runs skip this deletion, because it is too large or the rule looks like a mistake\n\
+             once the right rule is set, confirm it with `roadstead retention run {}`",
+            output::quoted(&change.prefix)
         )
-    });
-    [tags, manual, untagged].into_iter().flatten().collect()
+    })
 }
 
 /// Returns one line for each warning about the change.
@@ -293,10 +300,9 @@ fn render_preview(change: &PolicyChange) -> String {
         if !deletions.items.is_empty() {
             lines.push(output::table(&["WOULD DELETE", "DUE"], rows.collect()));
         }
-        let prefix = output::quoted(&change.prefix);
-        lines.extend(deletion_counts(deletions, &prefix, "would"));
+        lines.extend(deletion_counts(deletions, "would"));
     }
-    lines.extend(warnings(change));
+    lines.extend(warnings(change).chain(skip_notice(change)));
     lines.push("dry run: the policy was not changed\n".to_owned());
     lines.join("\n")
 }
@@ -336,8 +342,16 @@ fn render_change(change: &PolicyChange) -> String {
         lines.push(format!("{}: nothing changed", change.prefix));
     }
     if let Some(deletions) = &change.deletions {
-        lines.extend(deletion_counts(deletions, &prefix, "will"));
-        if let Some(time) = deletions.first_run_at_ms.map(output::time) {
+        let is_automatic = !deletions.needs_confirmation;
+        lines.extend(deletion_counts(
+            deletions,
+            if is_automatic { "will" } else { "would" },
+        ));
+        if let Some(time) = deletions
+            .first_run_at_ms
+            .filter(|_| is_automatic)
+            .map(output::time)
+        {
             lines.push(format!("first automatic run: not before {time} UTC"));
         }
         if deletions.tags > Some(0) {
@@ -346,7 +360,7 @@ fn render_change(change: &PolicyChange) -> String {
             ));
         }
     }
-    lines.extend(warnings(change));
+    lines.extend(warnings(change).chain(skip_notice(change)));
     if !set_args.is_empty() {
         undo.push(format!("roadstead policy set {prefix}{set_args}"));
     }

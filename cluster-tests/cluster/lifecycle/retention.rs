@@ -108,7 +108,8 @@ async fn a_rule_can_be_previewed_and_announces_its_first_run() {
     run("gc resume");
     run("image delete team/app:v1 --yes");
     for (setting, warning) in [
-        ("keep=none", "matches no existing tag"),
+        ("keep=none", "keeps only a tag named none"),
+        ("keep=relase-*", "matches no existing tag"),
         ("bin=1d", "recycle bin: 0 manifest(s)"),
         ("bin=none", "recycle bin: 1 manifest(s)"),
     ] {

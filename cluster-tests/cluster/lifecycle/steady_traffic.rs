@@ -116,3 +116,34 @@ async fn untagged_images_are_shown_and_kept_until_they_are_due() {
     let plan = run_json(&cluster, 0, &["retention", "plan", "cache"]);
     assert_eq!(plan["untagged"].as_array().unwrap().len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rule_that_keeps_nothing_runs_only_after_a_confirmation() {
+    let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__DAY", "1000")]).await;
+    let client = cluster.client(0);
+    let push = async |tag: &str| {
+        assert_eq!(
+            client
+                .push("team/app", tag, &Image::small(tag))
+                .await
+                .unwrap(),
+            201
+        );
+    };
+    let tags = || run_json(&cluster, 0, &["retention", "plan", "team"])["tags"].clone();
+    assert!(!set(&cluster, 0, &["set", "team", "keep=*:newest=10"]).contains("warning"));
+    assert!(set(&cluster, 0, &["set", "team", "keep=10"]).contains("'*:newest=10'"));
+    push("v1").await;
+    eventually("the job reports the rule", TIMEOUT, || async {
+        let jobs = client.json("/api/v1/jobs").await?.to_string();
+        jobs.contains("the rule matches no tag").then_some(())
+    })
+    .await;
+    assert_eq!(tags(), 1);
+    run_json(&cluster, 0, &["retention", "run", "team", "--yes"]);
+    push("v2").await;
+    eventually("the confirmed rule runs", TIMEOUT, || async {
+        (tags() == 0).then_some(())
+    })
+    .await;
+}

@@ -386,6 +386,7 @@ async fn unsetting_immutable_restarts_the_retention_delay() {
     let client = cluster.client(0);
     push(&client, "team/app", "v1").await;
     push(&client, "team/app", "old").await;
+    push(&client, "team/app", "main").await;
     put_policy(&client, "team", json!({"keep": "main", "immutable": "v*"})).await;
     let is_deleted = async |tag: &str| {
         (client.manifest("team/app", tag).await.ok()?.status() == 404).then_some(())
@@ -412,6 +413,7 @@ async fn releasing_a_hold_restarts_the_retention_delay() {
     let (client, hold) = (cluster.client(0), "/api/v1/holds/team/app:held");
     push(&client, "team/app", "held").await;
     push(&client, "team/app", "old").await;
+    push(&client, "team/app", "main").await;
     let until = json!({"until_ms": 4_000_000_000_000_u64});
     expect_ok(call(&client, Method::PUT, hold, &until).await);
     put_policy(&client, "team", json!({"keep": "main"})).await;

@@ -311,9 +311,9 @@ async fn run(
         && let Some((prefix, run)) = api
             .walk(move |view| traffic::completed_run(view, &target, now_ms))
             .await?
-        && let Err(error) = traffic::record(&api.metadata, prefix, Some(run)).await
+        && let Err(error) = traffic::approve(&api.metadata, prefix, request.keep, run).await
     {
-        tracing::warn!(%error, "failed to record the retention run; the next automatic run records one");
+        tracing::warn!(%error, "failed to record the retention run; automatic runs may need another confirmation");
     }
     Ok(Json(Expired {
         repository: repository.to_string(),

@@ -75,7 +75,7 @@ pub struct DeletionPreview {
     pub total_tags: usize,
     /// The number of untagged images that will expire; null unless the change concerns `untagged`.
     pub untagged: Option<usize>,
-    /// Whether the deletion affects too many tags to run automatically.
+    /// Whether automatic runs skip the deletion, because it is too large or the rule matches no tag.
     pub needs_confirmation: bool,
     /// Time of the earliest automatic run, in milliseconds since the Unix epoch; null if the rules are unchanged.
     pub first_run_at_ms: Option<u64>,

@@ -113,7 +113,7 @@ pub struct RetentionPlan {
     pub tags: usize,
     /// Number of tags to delete.
     pub going: usize,
-    /// Whether the plan deletes too many tags to run automatically and requires confirmation.
+    /// Whether the plan requires confirmation, because it deletes too many tags or a rule matches no tag.
     pub is_much: bool,
 }
 

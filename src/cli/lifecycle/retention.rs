@@ -2,8 +2,8 @@
 //! other registries.
 //!
 //! The rules are the value of a prefix's `keep` policy, and a tag that no rule keeps is due for
-//! deletion. In a plan, `going` counts those tags, and `is_much` means that they are too many for
-//! an automatic run.
+//! deletion. In a plan, `going` counts those tags, and `is_much` means that automatic runs skip
+//! them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -73,6 +73,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Run { prefix, yes } => {
             let mut response = plan(&client, &prefix).await?;
             retain_expiring(&mut response);
+            // This run is the confirmation that the plan would ask for.
+            response.plan.is_much = false;
             if format == Format::Table {
                 output::print(&render(&response))?;
             }
@@ -226,7 +228,8 @@ fn render(RetentionPreview { plan, untagged }: &RetentionPreview) -> String {
     );
     if plan.is_much {
         text += &format!(
-            "too many tags to delete automatically; to delete them: roadstead retention run '{}'\n",
+            "automatic runs skip this deletion, because it is too large or the rule looks like a mistake\n\
+             to confirm it: roadstead retention run '{}'\n",
             plan.prefix
         );
     }

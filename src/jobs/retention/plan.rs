@@ -90,6 +90,8 @@ pub(crate) struct Totals {
     /// The tags that were pushed since the last completed run, each of which excuses a deletion.
     pub pushed: usize,
     counted: usize,
+    /// Whether a pattern of the rule matches some tag.
+    has_match: bool,
 }
 
 impl Totals {
@@ -100,9 +102,27 @@ impl Totals {
             .iter()
             .filter(|tag| tag.is_expired() || signed_image(&tag.tag, &tag.digest).is_none())
             .count();
+        // A build number can match `keep=10` by chance.
+        self.has_match |= !plan.keep.is_lone_number()
+            && plan
+                .tags
+                .iter()
+                .any(|it| plan.keep.has_pattern_for(&it.tag));
     }
 
-    pub fn needs_confirmation(&self) -> bool {
+    /// Returns why an automatic run must skip the rule that is set on `prefix`, if it must.
+    pub fn reason_to_skip(&self, view: &View, prefix: &str) -> io::Result<Option<&'static str>> {
+        Ok(
+            if self.deleted > 0 && !self.has_match && view.is_rule_unconfirmed(prefix)? {
+                Some("the rule matches no tag, or is a lone number")
+            } else {
+                self.needs_confirmation()
+                    .then_some("too many tags to delete automatically")
+            },
+        )
+    }
+
+    fn needs_confirmation(&self) -> bool {
         exceeds_automatic_limit(self.deleted.saturating_sub(self.pushed), self.counted)
     }
 }

@@ -345,3 +345,37 @@ fn only_pushes_under_unchanged_conditions_excuse_deletions() {
     (30..60).for_each(|n| state.import(n, &format!("old{n}"), 1, 50));
     assert!(is_stopped(&state, now_ms), "an import");
 }
+
+#[test]
+fn a_rule_that_matches_no_tag_waits_for_a_confirmation() {
+    let is_stopped = |state: &State| {
+        traffic::needs_confirmation(&state.view(), &[state.plan()], 100 * DAY_MS).unwrap()
+    };
+    let confirm = |state: &mut State, keep: &str| {
+        let (prefix, keep) = (state.plan().from.unwrap(), keep.to_owned());
+        state.write(Extension::ConfirmRetentionRule { prefix, keep }.into());
+    };
+    let mut state = State::of_version(16);
+    state.set_keep("10");
+    state.write(put(1, "pr-1", &[], 10));
+    state.write(put(2, "pr-2", &[], 20));
+    state.write(Body::RaiseVersion(pb::RaiseVersion { to: 17 }));
+    state.set_keep("10");
+    assert!(!is_stopped(&state), "a rule from before the upgrade");
+    for (keep, expected) in [
+        ("*:newest=1", false),
+        ("!pr-*", false),
+        ("v*", true),
+        ("30d", true),
+    ] {
+        state.set_keep(keep);
+        assert_eq!(is_stopped(&state), expected, "{keep}");
+    }
+    confirm(&mut state, "v*");
+    assert!(is_stopped(&state), "another rule was confirmed");
+    confirm(&mut state, "30d");
+    assert!(!is_stopped(&state));
+    state.write(put(3, "10", &[], 30));
+    state.set_keep("10");
+    assert!(is_stopped(&state), "a new rule, which matches by chance");
+}

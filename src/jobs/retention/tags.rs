@@ -1,5 +1,6 @@
 //! Executes retention plans: lists of the tags that a repository's `keep` policy does not retain.
-//! The leader does so hourly, except for plans that delete so much that they need confirmation.
+//! The leader does so hourly, except for plans that need confirmation, because they delete
+//! too much or their rule matches no tag.
 //!
 //! The state machine deletes a tag only if it has not changed since the plan was made.
 
@@ -373,12 +374,13 @@ impl Retention {
                 io::Result::Ok((plan, has_work))
             })
         };
-        let check = |totals: &Totals| match totals.needs_confirmation() {
-            true => Err(
-                "skipped: too many tags to delete automatically; see `roadstead retention plan`"
-                    .to_owned(),
-            ),
-            false => Ok(()),
+        let check = |totals: &Totals| -> Result<(), JobError> {
+            match totals.reason_to_skip(&view, prefix)? {
+                Some(reason) => {
+                    Err(format!("skipped: {reason}; see `roadstead retention plan`").into())
+                }
+                None => Ok(()),
+            }
         };
         let (mut totals, mut pending) = (Totals::default(), Vec::new());
         for repository in view.repositories_under(&prefix.parse()?)? {

@@ -127,7 +127,12 @@ pub(crate) fn needs_confirmation(view: &View, plans: &[Plan], now_ms: u64) -> io
             totals.pushed += pushed_since(view, plan, conditions.approved_since(view, prefix)?)?;
         }
     }
-    Ok(by_rule.values().any(Totals::needs_confirmation))
+    for (prefix, totals) in by_rule {
+        if totals.reason_to_skip(view, prefix)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the prefix and the record of the rule of `repository`, if that rule has nothing left to delete.
@@ -157,7 +162,7 @@ pub(crate) fn completed_run(
 
 /// Stores the last completed run of the rule of `prefix`, or deletes it if `run` is `None`. Does
 /// nothing at a cluster version that lacks the command.
-pub(crate) async fn record(
+pub(super) async fn record(
     metadata: &Metadata,
     prefix: String,
     run: Option<RetentionRun>,
@@ -171,6 +176,23 @@ pub(crate) async fn record(
         .map_err(io::Error::other)?;
     }
     Ok(())
+}
+
+/// Records a completed manual run of the rule `keep`, which also confirms that rule.
+pub(crate) async fn approve(
+    metadata: &Metadata,
+    prefix: String,
+    keep: String,
+    run: RetentionRun,
+) -> io::Result<()> {
+    if metadata.view().is_rule_unconfirmed(&prefix)? {
+        let prefix = prefix.clone();
+        let confirm = Extension::ConfirmRetentionRule { prefix, keep };
+        submit(metadata, confirm.into())
+            .await
+            .map_err(io::Error::other)?;
+    }
+    record(metadata, prefix, Some(run)).await
 }
 
 /// Forgets the runs of removed rules, so that setting a rule again counts as a change.

@@ -197,6 +197,17 @@ impl Keep {
         unmatched.map(|rule| rule.text.as_str()).collect()
     }
 
+    /// Returns whether the policy is a lone number or duration, which only looks like a limit.
+    pub(crate) fn is_lone_number(&self) -> bool {
+        self.text.starts_with(|first: char| first.is_ascii_digit())
+            && self.text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    }
+
+    /// Returns whether a pattern of some rule matches `tag`, even if the rule then excludes it.
+    pub(crate) fn has_pattern_for(&self, tag: &Tag) -> bool {
+        self.rules.iter().any(|rule| rule.includes(tag))
+    }
+
     /// Returns whether a `highest=` rule selects some of `tags`, but finds no version among them.
     pub(crate) fn ranks_nothing(&self, tags: &[&Tag]) -> bool {
         let mut rules = self
@@ -328,11 +339,18 @@ impl Keep {
     }
 }
 
+fn matches_any(globs: &[String], tag: &Tag) -> bool {
+    let is_match = |glob: &String| matches(glob.as_bytes(), tag.as_str().as_bytes());
+    globs.iter().any(is_match)
+}
+
 impl Rule {
+    fn includes(&self, tag: &Tag) -> bool {
+        self.include.is_empty() || matches_any(&self.include, tag)
+    }
+
     fn selects(&self, tag: &Tag) -> bool {
-        let is_match = |glob: &String| matches(glob.as_bytes(), tag.as_str().as_bytes());
-        let is_included = self.include.is_empty() || self.include.iter().any(is_match);
-        is_included && !self.exclude.iter().any(is_match)
+        self.includes(tag) && !matches_any(&self.exclude, tag)
     }
 
     /// Returns the literal text before the first wildcard of each glob.

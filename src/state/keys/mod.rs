@@ -86,6 +86,7 @@
 //! & ACCOUNT                    the networks from which the account may be used, as text
 //! ~ PREFIX                     the policy `anonymous-from`, as text. `s PREFIX` exists too
 //! : PREFIX                     RetentionRun, as JSON: the last completed run of the prefix's rule
+//! ` PREFIX                     empty: nobody has confirmed the prefix's rule since it was set
 //! . UPSTREAM                   the hosts of the approved token servers, as JSON
 //! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded

@@ -161,6 +161,10 @@ pub(crate) fn retention_run(prefix: &str) -> Vec<u8> {
     [RETENTION_RUNS, prefix.as_bytes()].concat()
 }
 
+pub(crate) fn unconfirmed_rule(prefix: &str) -> Vec<u8> {
+    [b"`", prefix.as_bytes()].concat()
+}
+
 /// Starts the name under which a provider's network rule is stored among those of the accounts.
 const PROVIDER_RULE: &str = "provider:";
 

@@ -109,6 +109,9 @@ impl Apply<'_> {
             Extension::SetFrozen { prefix, is_frozen } => self.set_frozen(&prefix, is_frozen),
             Extension::SetBlock { digest, block } => self.set_block(&digest, block),
             Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
+            Extension::ConfirmRetentionRule { prefix, keep } => {
+                self.confirm_retention_rule(&prefix, &keep)
+            }
             Extension::RecordRetentionRun { prefix, run } => {
                 self.record_retention_run(&prefix, run)
             }

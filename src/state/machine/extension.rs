@@ -118,6 +118,8 @@ pub(crate) enum Extension {
         prefix: String,
         run: Option<RetentionRun>,
     },
+    /// Records that an operator has run the retention rule of `prefix`, if that rule is still `keep`.
+    ConfirmRetentionRule { prefix: String, keep: String },
     /// Lets the logins of the CI identity `name` last `seconds`, however soon their tokens expire.
     SetCiSession { name: String, seconds: u64 },
     /// Postpones the expiry of the robot account `name`. 0 removes it.

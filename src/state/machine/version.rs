@@ -205,6 +205,8 @@ pub(crate) const VERSION_WITH_NODE_SURVEYS: u32 = 17;
 pub(crate) const VERSION_WITH_ACCOUNT_COUNT: u32 = 17;
 /// Each node stores the lifetime of each account, grant and exception under a key of its own.
 pub(crate) const VERSION_WITH_SEPARATE_LIFETIMES: u32 = 17;
+/// Records the retention rules that nobody has confirmed since they were set.
+pub(crate) const VERSION_WITH_RULE_CONFIRMATIONS: u32 = 17;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
@@ -324,6 +326,7 @@ fn of_extension(extension: &Extension) -> u32 {
         Extension::SetBlock { .. } => VERSION_WITH_BLOCKS,
         Extension::SetSigner { .. } => VERSION_WITH_KEYLESS_SIGNERS,
         Extension::RecordRetentionRun { .. } => VERSION_WITH_RETENTION_RUNS,
+        Extension::ConfirmRetentionRule { .. } => VERSION_WITH_RULE_CONFIRMATIONS,
         Extension::SetCiSession { .. } => VERSION_WITH_CI_SESSIONS,
         Extension::AwaitRegion { .. } => VERSION_WITH_AWAITED_REGIONS,
         Extension::ExtendRobot { .. } => VERSION_WITH_ROBOT_EXTENSION,

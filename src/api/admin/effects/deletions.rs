@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use crate::api::admin::call::{Api, ApiError};
+use crate::api::admin::effects::idle_rules::IdleRules;
 use crate::api::admin::effects::transition::{Transition, examples};
 use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
-use crate::jobs::retention::plan::{Plan, Planner, Totals};
+use crate::jobs::retention::plan::{Planner, Totals};
 use crate::jobs::retention::untagged::remaining_ms_with;
 use crate::model::policy::{Keep, Key, Prefix, is_under};
 use crate::model::upstream::Upstream;
@@ -111,11 +112,11 @@ pub(super) async fn preview(
                     }));
             }
             // The limit applies to all tags under the prefix that sets the rule.
-            preview.needs_confirmation =
-                view.policy_set(&prefix)?.keep.is_some() && totals.needs_confirmation();
+            preview.needs_confirmation = view.policy_set(&prefix)?.keep.is_some()
+                && totals.reason_to_skip(view, prefix.as_str())?.is_some();
             preview.tags = Some(preview.items.len());
             if sets_keep {
-                warnings = idle.warnings();
+                warnings = idle.warnings(totals.deleted > 0);
             }
         }
         if expires_untagged {
@@ -128,51 +129,6 @@ pub(super) async fn preview(
     let (preview, more) = walk.await?;
     warnings.extend(more);
     Ok(preview)
-}
-
-/// Finds the rules of `keep` that select or rank nothing.
-struct IdleRules<'a> {
-    keep: &'a Keep,
-    unmatched: Vec<&'a str>,
-    unranked: Vec<String>,
-}
-
-impl<'a> IdleRules<'a> {
-    fn new(keep: &'a Keep) -> Self {
-        IdleRules {
-            keep,
-            unmatched: keep.unmatched_rules(&[]),
-            unranked: Vec::new(),
-        }
-    }
-
-    fn add(&mut self, plan: &Plan) {
-        let tags: Vec<_> = plan.tags.iter().map(|tag| &tag.tag).collect();
-        let unmatched = self.keep.unmatched_rules(&tags);
-        self.unmatched.retain(|rule| unmatched.contains(rule));
-        self.unranked.extend(
-            self.keep
-                .ranks_nothing(&tags)
-                .then(|| plan.repository.to_string()),
-        );
-    }
-
-    fn warnings(self) -> Vec<String> {
-        let unranked = self.unranked;
-        let unmatched = self.unmatched.into_iter().map(|rule| {
-            format!(
-                "the rule {rule:?} matches no existing tag; rules are tag globs, and keep=all \
-                 turns retention off"
-            )
-        });
-        let unranked = (!unranked.is_empty()).then(|| {
-        format!(
-            "a highest= rule finds no version in {}, so it keeps all tags that it matches there",
-            examples(&unranked)
-        )
-    });
-        unmatched.chain(unranked).collect()
-    }
 }
 
 /// Counts the manifests in the recycle bin that the first run with a shorter `bin` period deletes.

@@ -4,6 +4,7 @@
 pub(crate) mod blocks;
 mod deletions;
 mod exposure;
+mod idle_rules;
 mod networks;
 mod policy_values;
 mod report;

@@ -46,7 +46,7 @@ function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
   return html`<p><strong>${summary}</strong></p>
     ${from && from !== prefix && html`<p>${prefix} would inherit <code>${key}=${value}</code> from ${from}.</p>`}
     ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}
-    ${deletions?.needs_confirmation && html`<p class="warning">This is too many tags for an automatic run. After saving, approve the
+    ${deletions?.needs_confirmation && html`<p class="warning">Automatic runs skip this deletion, because it is too large or the rule looks like a mistake. After saving, approve the
       deletion with <code>roadstead retention run ${shellWord(prefix)}</code>.</p>`}
     ${items.length > 0 && Table({ of: 'Planned deletions', columns, rows: items.slice(0, MAX_LISTED_DELETIONS) })}
     ${items.length > MAX_LISTED_DELETIONS && html`<p class="quiet">Showing the first ${MAX_LISTED_DELETIONS}. To list all, add

@@ -44,6 +44,14 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
+    pub(crate) fn confirm_retention_rule(&mut self, prefix: &str, keep: &str) -> Decision {
+        let current = self.settings_of(prefix)?.and_then(|settings| settings.keep);
+        if current.is_some_and(|current| current.as_str() == keep) {
+            self.tx.delete(keys::unconfirmed_rule(prefix));
+        }
+        Ok(DONE)
+    }
+
     pub fn expire_tags(&mut self, expire: &pb::ExpireTags) -> Decision {
         let Ok(repository) = expire.repository.parse::<RepositoryName>() else {
             return Err(refusal::not_a("repository name").into());

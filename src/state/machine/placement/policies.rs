@@ -17,7 +17,7 @@ use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::placement::placements;
 use crate::state::machine::refusal::{self, Refusal, invalid};
-use crate::state::machine::version::VERSION_WITH_DRAINS;
+use crate::state::machine::version::{VERSION_WITH_DRAINS, VERSION_WITH_RULE_CONFIRMATIONS};
 
 /// The maximum number of prefixes with a policy. Keeps the list readable for an operator.
 const MAX_POLICIES: usize = 1000;
@@ -216,6 +216,13 @@ impl Apply<'_> {
             let start = pb::CopiesWalkRecord::default();
             self.tx
                 .put_message(keys::copies_walk(name.as_str()), &start);
+        }
+        if before.keep != settings.keep && self.supports(VERSION_WITH_RULE_CONFIRMATIONS)? {
+            let marker = keys::unconfirmed_rule(prefix.as_str());
+            match settings.keep {
+                Some(_) => self.tx.put(marker, Vec::new()),
+                None => self.tx.delete(marker),
+            }
         }
         let key = keys::policy(prefix.as_str());
         if settings.is_empty() && !self.tx.has(&keys::anonymous_networks(prefix.as_str()))? {

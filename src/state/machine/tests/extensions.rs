@@ -92,6 +92,28 @@ fn retention_runs_are_recorded_from_version_16() {
 }
 
 #[test]
+fn a_changed_retention_rule_is_unconfirmed_until_its_run() {
+    let mut replica = Replica::new();
+    let set = Some(pb::PolicyRecord {
+        keep: Some("10".to_owned()),
+        ..Default::default()
+    });
+    let prefix = "a".to_owned();
+    replica.propose_ok(Body::SetPolicy(pb::SetPolicy { prefix, set }));
+    for (keep, is_unconfirmed) in [("9", true), ("10", false)] {
+        let json = json!({"ConfirmRetentionRule": {"prefix": "a", "keep": keep}});
+        let body = serde_json::from_value::<Extension>(json).unwrap().into();
+        assert_eq!(of_command(&body), 17);
+        replica.propose_ok(body);
+        assert_eq!(
+            replica.view().is_rule_unconfirmed("a").unwrap(),
+            is_unconfirmed
+        );
+    }
+    replica.record_on_request();
+}
+
+#[test]
 fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
     use crate::state::machine::tests::accounts::{put, record, remove, root_authority};
     let mut replica = Replica::new();

@@ -33,6 +33,12 @@ impl View {
         self.json(&keys::retention_run(prefix))
     }
 
+    /// Returns whether the retention rule of `prefix` was set at cluster version 17 or later, and
+    /// has had no manual run since.
+    pub(crate) fn is_rule_unconfirmed(&self, prefix: &str) -> io::Result<bool> {
+        Ok(self.tree.get(&keys::unconfirmed_rule(prefix))?.is_some())
+    }
+
     pub(crate) fn prefixes_with_retention_runs(&self) -> io::Result<Vec<String>> {
         self.names(keys::RETENTION_RUNS, None, usize::MAX)
     }
