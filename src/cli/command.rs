@@ -15,9 +15,9 @@ use crate::cli::kubernetes::{credential_provider, in_use, rollout_hook};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
-    apply, audit, backup, certs, config, dev, drill, gc, harbor, help, jobs, login, maintenance,
-    manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve, signer,
-    status, transfer, upgrade, upstream, verify, webhook,
+    apply, audit, backup, certs, completions, config, dev, drill, gc, harbor, help, jobs, login,
+    maintenance, manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve,
+    signer, status, transfer, upgrade, upstream, verbs, verify, webhook,
 };
 
 /// A geo-replicated container registry.
@@ -355,7 +355,7 @@ enum Command {
 
 /// Returns the command tree that parses the command line.
 pub(super) fn command_tree() -> clap::Command {
-    paths::refuse_urls(help::grouped(Cli::command()))
+    verbs::with_aliases(paths::refuse_urls(help::grouped(Cli::command())))
 }
 
 /// Parses the command line, runs the command, and returns the process exit code.
@@ -427,7 +427,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Logout => return login::logout(&connection),
         Command::Config(command) => return config::run(command, format),
         Command::Version => return version(format),
-        Command::Completions { shell } => return print_completions(shell),
+        Command::Completions { shell } => {
+            return output::print(&completions::script(shell, Cli::command()));
+        }
         Command::Manual(args) => return manual::run(&args, Cli::command()),
         Command::Dev(mut args) => {
             args.data_dir = connection.data_dir.unwrap_or(args.data_dir);
@@ -508,12 +510,6 @@ fn block_on_current_thread(
     runtime.block_on(future)
 }
 
-fn print_completions(shell: clap_complete::Shell) -> Result<(), Failure> {
-    let mut text = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "roadstead", &mut text);
-    output::print(&String::from_utf8_lossy(&text))
-}
-
 fn version(format: Format) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     // Only release builds set this variable. Other builds may not have a Git checkout.
@@ -531,7 +527,7 @@ mod tests {
 
     #[test]
     fn command_tree_is_consistent() {
-        Cli::command().debug_assert();
+        command_tree().debug_assert();
     }
 
     /// Clap would confuse a subcommand's argument with a global option that has the same ID.

@@ -15,6 +15,7 @@ mod audit;
 mod backup;
 mod certs;
 mod command;
+mod completions;
 mod config;
 mod connection;
 mod connection_check;
@@ -51,6 +52,7 @@ mod test_policy;
 mod transfer;
 mod upgrade;
 mod upstream;
+mod verbs;
 mod verify;
 mod webhook;
 

@@ -23,6 +23,12 @@ pub fn refuse_urls(command: Command) -> Command {
         .mut_subcommands(refuse_urls)
 }
 
+/// Returns whether the value of `argument` is a local path.
+pub fn takes_path(argument: &Arg) -> bool {
+    has_path_value_name(argument)
+        || argument.get_value_parser().type_id() == TypeId::of::<PathBuf>()
+}
+
 fn has_path_value_name(argument: &Arg) -> bool {
     let mut names = argument.get_value_names().unwrap_or_default().iter();
     names.any(|name| PATH_VALUE_NAMES.contains(&name.as_str()))
@@ -48,12 +54,8 @@ mod tests {
 
     /// Asserts that every path argument rejects URLs, and returns the number of arguments checked.
     fn check_path_arguments(command: &Command) -> usize {
-        let is_path = |argument: &&Arg| {
-            has_path_value_name(argument)
-                || argument.get_value_parser().type_id() == TypeId::of::<PathBuf>()
-        };
         let mut checked = 0;
-        for argument in command.get_arguments().filter(is_path) {
+        for argument in command.get_arguments().filter(|it| takes_path(it)) {
             let accepts = |value: &str| {
                 let probe_argument =
                     Arg::new("value").value_parser(argument.get_value_parser().clone());

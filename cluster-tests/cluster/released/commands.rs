@@ -90,7 +90,17 @@ fn add_command(path: &[String], commands: &mut Commands) {
             let others = aliases
                 .captures(help_line)
                 .map_or("", |found| found.extract::<1>().1[0]);
-            for name in others.split_terminator(',').chain([&captures[1]]) {
+            // The help no longer lists these aliases.
+            let hidden = match &captures[1] {
+                "create" => Some("add"),
+                "remove" => Some("delete"),
+                _ => None,
+            };
+            for name in others
+                .split_terminator(',')
+                .chain([&captures[1]])
+                .chain(hidden)
+            {
                 add_command(&[path, &[name.trim().to_owned()]].concat(), commands);
             }
         }

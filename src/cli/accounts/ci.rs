@@ -50,7 +50,6 @@ pub enum Command {
     /// List CI identities
     List,
     /// Delete a CI identity
-    #[command(visible_alias = "delete")]
     Remove {
         /// CI identity name
         name: String,

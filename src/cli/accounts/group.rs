@@ -30,7 +30,6 @@ pub enum Command {
     /// Delete a group
     ///
     /// Its members lose the group's grants.
-    #[command(visible_alias = "delete")]
     Remove {
         /// Group name
         name: String,

@@ -17,7 +17,6 @@ pub enum Command {
     #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  \
         roadstead access-key create\n  \
         roadstead access-key create ann-cluster --grant 'acme/*:pull' --docker-config > pull.json"))]
-    #[command(visible_alias = "add")]
     Create {
         /// Access key name [default: a random name]
         name: Option<String>,
@@ -44,7 +43,7 @@ pub enum Command {
     /// Delete an access key
     ///
     /// The key stops working immediately in all connected regions. The user that owns it is not affected.
-    #[command(visible_aliases = ["delete", "revoke"])]
+    #[command(visible_alias = "revoke")]
     Remove {
         /// Access key name
         name: String,

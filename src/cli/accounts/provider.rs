@@ -62,7 +62,6 @@ pub enum Command {
     ///
     /// The provider's users lose access immediately, including through their access keys, unless they have a
     /// local password. Accounts that have already expired stay expired.
-    #[command(visible_alias = "delete")]
     Remove {
         /// Provider name
         name: String,

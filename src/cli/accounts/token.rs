@@ -20,7 +20,6 @@ pub enum Command {
     #[command(after_help = format!("{GRANTS_HELP}\n\nExamples:\n  \
         roadstead robot create ci --grant 'acme/*:pull,push' --expires 90d\n  \
         roadstead robot create cluster-7 --grant 'acme/*:pull' --docker-config > pull.json"))]
-    #[command(visible_alias = "add")]
     Create {
         /// Robot account name (a-z, A-Z, 0-9 and . _ @ + -)
         name: String,
@@ -57,7 +56,7 @@ pub enum Command {
     ///
     /// The account's secret stops working immediately in all connected regions. To remove only a grant, use `roadstead
     /// robot ungrant`.
-    #[command(visible_aliases = ["delete", "revoke"])]
+    #[command(visible_alias = "revoke")]
     #[command(after_help = "Examples:\n  roadstead robot remove ci")]
     Remove {
         /// Name of the robot account to delete

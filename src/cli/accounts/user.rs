@@ -57,7 +57,6 @@ pub enum Command {
     /// Delete a user
     ///
     /// Also deletes the user's access keys. Takes effect immediately in all connected regions.
-    #[command(visible_alias = "delete")]
     Remove {
         /// Name of the user to delete
         name: String,
