@@ -178,14 +178,14 @@ enum Command {
     Replication(transfer::rules::Command),
     /// Log in to a registry
     ///
-    /// Stores credentials for each `--server` address in the Docker configuration, so Docker and Podman are
-    /// logged in too.
+    /// Stores credentials for each address in the Docker configuration, so Docker and Podman are logged in
+    /// too. The cluster can also become the default for later commands.
     Login(login::Args),
     /// Log out of a registry
     ///
-    /// Removes the stored credentials for each `--server` address.
-    Logout,
-    /// Show the current account and its permissions
+    /// Removes the stored credentials for each address. Logging out of the default cluster also forgets it.
+    Logout(login::HostArg),
+    /// Show the current cluster, account and permissions
     Whoami,
     /// Manage garbage collection of unreferenced blobs
     #[command(subcommand)]
@@ -424,7 +424,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
             args.data_dir = connection.data_dir;
             return serve::run(*args);
         }
-        Command::Logout => return login::logout(&connection),
+        Command::Logout(host) => return login::logout(host, connection),
         Command::Config(command) => return config::run(command, format),
         Command::Version => return version(format),
         Command::Completions { shell } => {

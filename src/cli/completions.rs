@@ -19,11 +19,7 @@ const BASH_WRAPPER: &str = r#"_roadstead_with_keys() {
 
 /// Returns the script for the command tree `root`.
 pub fn script(shell: Shell, root: Command) -> String {
-    let keys = Vec::from_iter(
-        PolicySpec::documented_keys()
-            .into_iter()
-            .map(|(key, _)| key.to_string()),
-    );
+    let keys = Vec::from_iter(PolicySpec::documented_keys().map(|(key, _)| key.to_owned()));
     let settings = Vec::from_iter(keys.iter().map(|key| format!("{key}=")));
     let offer = |command: Command, id: &str, values: &[String]| {
         // The parser needs static strings, and the process exits after it has printed the script.

@@ -35,7 +35,7 @@ pub enum Command {
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     if matches!(command, Command::Encrypt { yes: false }) && output::is_interactive() {
         let question = "Every node and every new backup will need the first key of the key file. Encrypt the secrets?";
-        if !output::confirm(question, false)? {
+        if !output::confirm(client.cluster(), question, false)? {
             return Ok(());
         }
     }

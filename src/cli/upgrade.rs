@@ -40,7 +40,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     "Raise the cluster version from {} to {version}? No node can be downgraded afterward.",
                     plan.cluster_version
                 );
-                if !output::confirm(&question, false)? {
+                if !output::confirm(client.cluster(), &question, false)? {
                     return Ok(());
                 }
             }

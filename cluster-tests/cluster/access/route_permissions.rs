@@ -227,6 +227,7 @@ enum AdminRequirement {
 const CALLS: &str = "\
 login  GET    /status
 login  GET    /whoami
+login  GET    /addresses
 open   GET    /session
 login  POST   /session
 login  DELETE /session

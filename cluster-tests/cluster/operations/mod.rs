@@ -3,6 +3,7 @@
 mod apply;
 mod backup;
 mod conditions;
+mod default_cluster;
 mod dev_command;
 mod docs;
 mod health;

@@ -86,6 +86,7 @@ fn all_routes() -> Vec<Route> {
         in_use::running::routes(),
         jobs::routes(),
         policies::routes(),
+        regions::addresses::routes(),
         regions::changes::routes(),
         regions::remote::routes(),
         regions::replacement::routes(),

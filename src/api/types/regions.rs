@@ -252,3 +252,12 @@ pub(crate) struct Replacement {
     /// False if the nodes join with the join secret, or with certificates from the operator's CA.
     pub needs_token: bool,
 }
+
+/// Response of `GET /api/v1/addresses`.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RegistryAddresses {
+    /// The shared and regional URLs at which the responding regions serve clients.
+    pub urls: std::collections::BTreeSet<String>,
+    /// The regions that did not respond, and whose URLs may be missing.
+    pub unreachable: Vec<String>,
+}

@@ -122,7 +122,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     if format != Format::Json || !args.yes {
         print(&render_plan(&plan))?;
     }
-    if !confirm("Apply these changes?", args.yes)? {
+    if !confirm(client.cluster(), "Apply these changes?", args.yes)? {
         return Ok(());
     }
     request.plan = Some(plan.id.clone());

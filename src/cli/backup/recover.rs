@@ -243,10 +243,10 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
             || output::print(&(describe_plan(plan) + &render_images(images))).is_ok();
         warn(warnings);
         let (answer, answered) = oneshot::channel();
-        let is_confirmed = args.yes;
+        let (node, is_confirmed) = (format!("the node in {}", data_dir.display()), args.yes);
         // Ctrl-C must be handled during the prompt, and the exit does not wait for this thread.
         std::thread::spawn(move || {
-            let ask = || output::confirm("Continue with these losses?", is_confirmed);
+            let ask = || output::confirm(&node, "Continue with these losses?", is_confirmed);
             let _ = answer.send(is_shown && ask().unwrap_or(false));
         });
         answered.map(|answer| answer.unwrap_or(false)).boxed()

@@ -80,6 +80,8 @@ pub struct Client {
     is_quiet: bool,
     /// The server that last gave a final response. Clones share it.
     responder: Arc<Mutex<String>>,
+    /// How messages name the cluster.
+    cluster: String,
 }
 
 impl Client {
@@ -89,6 +91,7 @@ impl Client {
         credentials: Vec<Credential>,
     ) -> Client {
         Client {
+            cluster: servers.first().cloned().unwrap_or_default(),
             http,
             servers,
             credentials,
@@ -96,6 +99,15 @@ impl Client {
             is_quiet: false,
             responder: Arc::default(),
         }
+    }
+
+    pub(super) fn named(self, cluster: String) -> Client {
+        Client { cluster, ..self }
+    }
+
+    /// Returns the name of the cluster for messages: its first address, or the node's data directory.
+    pub fn cluster(&self) -> &str {
+        &self.cluster
     }
 
     pub fn servers(&self) -> &[String] {
@@ -359,7 +371,7 @@ fn next_step(errors: &str) -> &'static str {
     ];
     let step = steps.iter().find(|(pattern, _)| errors.contains(pattern));
     step.map_or(
-        "start a server, or specify a running one with `--server URL[,URL…]`",
+        "start a server, or specify a running one with `--server URL[,URL…]` or `roadstead login HOST`",
         |(_, step)| step,
     )
 }

@@ -1,6 +1,7 @@
 //! The global options that select the servers and credentials, and the client built from them.
 //!
 //! With `--data-dir`, commands use the Unix socket in that directory, which needs no credentials.
+//! Without that option or a server, they use the default cluster, if `login` has remembered one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -11,6 +12,7 @@ use secrecy::SecretString;
 
 use crate::cli::connection::client::Client;
 use crate::cli::connection::credential::{Credential, password_from_stdin, prompt_password};
+use crate::cli::connection::default_cluster::DefaultCluster;
 use crate::cli::connection::docker_config;
 use crate::cli::output::Failure;
 use crate::model::policy::admission::CLI_PRODUCT;
@@ -19,13 +21,16 @@ use crate::util::unix_socket::socket_address;
 use crate::util::{http_client, input_file, proxy};
 
 const DEFAULT_SERVER: &str = "http://127.0.0.1:5000";
+/// The data directory of `roadstead dev`.
+pub(crate) const DEV_DIR: &str = "./.roadstead-dev";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Global options that select the server and the credentials.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection options")]
 pub struct Connection {
-    /// Connect to these registry addresses (comma-separated, tried in order) [default: http://127.0.0.1:5000]
+    /// Connect to these registry addresses (comma-separated, tried in order) [default: the cluster that `login`
+    /// remembered, or else http://127.0.0.1:5000]
     #[arg(
         long,
         global = true,
@@ -42,7 +47,9 @@ pub struct Connection {
     ca: Arc<OnceLock<String>>,
     /// Authenticate as this account; prompts for the password if it is omitted
     #[arg(
+        short,
         long,
+        alias = "username",
         global = true,
         value_name = "NAME[:PASSWORD]",
         conflicts_with = "token"
@@ -74,14 +81,33 @@ impl Connection {
     pub fn open_as(&self, credential: Credential) -> Result<Client, Failure> {
         let servers = self.servers()?;
         let credentials = match credential {
-            Credential::None => servers
-                .iter()
-                .map(|server| docker_config::load(server))
-                .collect(),
+            Credential::None => self.stored_credentials(&servers),
             explicit => vec![explicit; servers.len()],
         };
         let http = build_http_client(self.http_builder()?)?;
         Ok(Client::new(http, servers, credentials))
+    }
+
+    /// Returns the stored credential of each server. The login of the default cluster covers all of
+    /// that cluster's addresses, except one that `--server` names and that has a login of its own.
+    fn stored_credentials(&self, servers: &[String]) -> Vec<Credential> {
+        let default = self.default_cluster();
+        let shared = default.map(|it| docker_config::load(&it.servers[0]));
+        let of = |server: &String| match &shared {
+            Some(shared) if self.server.is_empty() => shared.clone(),
+            shared => match (docker_config::load(server), shared) {
+                (Credential::None, Some(shared)) => shared.clone(),
+                (own, _) => own,
+            },
+        };
+        servers.iter().map(of).collect()
+    }
+
+    /// Returns the default cluster, if all servers of this connection belong to it.
+    pub fn default_cluster(&self) -> Option<DefaultCluster> {
+        let (cluster, servers) = (DefaultCluster::load().ok()??, self.servers().ok()?);
+        (self.data_dir.is_none() && servers.iter().all(|server| cluster.has(server)))
+            .then_some(cluster)
     }
 
     /// Builds an HTTP client that opens a new connection for each request.
@@ -101,10 +127,10 @@ impl Connection {
             .or_else(|_| self.unpooled_http())
     }
 
-    /// Returns the contents of `--cacert`, or an empty string.
-    fn ca(&self) -> Result<String, Failure> {
+    /// Returns the contents of `--cacert`, or else the CA of the default cluster, or an empty string.
+    pub fn ca(&self) -> Result<String, Failure> {
         let Some(path) = &self.cacert else {
-            return Ok(String::new());
+            return Ok(self.default_cluster().map(|it| it.ca).unwrap_or_default());
         };
         if let Some(pem) = self.ca.get() {
             return Ok(pem.clone());
@@ -138,13 +164,37 @@ impl Connection {
         })
     }
 
-    /// Returns the normalized `--server` URLs, or the default server if there are none.
+    /// Returns the normalized `--server` URLs, or else those of the default cluster or the default server.
     pub fn servers(&self) -> Result<Vec<String>, Failure> {
-        if self.server.is_empty() {
-            return Ok(vec![DEFAULT_SERVER.to_owned()]);
+        if !self.server.is_empty() {
+            return self
+                .server
+                .iter()
+                .map(|url| normalize_server_url(url))
+                .collect();
         }
-        let urls = self.server.iter();
-        urls.map(|url| normalize_server_url(url)).collect()
+        let default = match self.data_dir {
+            None => DefaultCluster::load()?,
+            Some(_) => None,
+        };
+        match default {
+            None => Ok(vec![DEFAULT_SERVER.to_owned()]),
+            // The commands of the tutorial, and the hints that they print, have no `--server`.
+            Some(cluster)
+                if Path::new(DEV_DIR).exists() && !cluster.has(&DEFAULT_SERVER.to_owned()) =>
+            {
+                let name = &cluster.servers[0];
+                Err(Failure::refused(
+                    format!(
+                        "this directory has a development cluster, but the default cluster is {name}"
+                    ),
+                    format!(
+                        "choose one with `--server {DEFAULT_SERVER}` or `--server {name}`, or set ROADSTEAD_SERVER"
+                    ),
+                ))
+            }
+            Some(cluster) => Ok(cluster.addresses()),
+        }
     }
 
     /// Returns the addresses that registry clients use. With `--data-dir`, requires `--server`,
@@ -230,7 +280,7 @@ fn open_socket(data_dir: &Path) -> Result<Client, Failure> {
     // The host name is a placeholder: every request goes to the socket.
     let servers = vec!["http://localhost".to_owned()];
     let http = build_http_client(http)?;
-    Ok(Client::new(http, servers, vec![Credential::None]))
+    Ok(Client::new(http, servers, vec![Credential::None]).named(format!("the node in {dir}")))
 }
 
 fn build_http_client(http: reqwest::ClientBuilder) -> Result<reqwest::Client, Failure> {

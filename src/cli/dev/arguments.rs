@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::cli::connection::DEV_DIR;
 use crate::cli::output;
 
-const DEFAULT_DIR: &str = "./.roadstead-dev";
 pub const MAX_REGIONS: u16 = 12;
 
 #[derive(Debug, clap::Args)]
@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_490), value_name = "PORT")]
     pub base_port: Option<u16>,
     /// The data directory of the cluster, set from the global `--data-dir` option.
-    #[arg(skip = PathBuf::from(DEFAULT_DIR))]
+    #[arg(skip = PathBuf::from(DEV_DIR))]
     pub data_dir: PathBuf,
     /// Delete the data from previous runs before starting
     #[arg(long)]

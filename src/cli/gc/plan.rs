@@ -54,6 +54,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 /// Shows what `gc run --now` would delete, and asks for confirmation.
 pub async fn confirm_now(client: Client, yes: bool, format: Format) -> Result<bool, Failure> {
     let plan: GarbagePlan = client
+        .clone()
         .with_timeout(FILE_SCAN_TIMEOUT)
         .get(GC_NOW_PATH)
         .await?;
@@ -70,7 +71,7 @@ pub async fn confirm_now(client: Client, yes: bool, format: Format) -> Result<bo
             "with `-o json`, confirm with `--yes`",
         ));
     }
-    output::confirm("Delete these blobs now?", yes)
+    output::confirm(client.cluster(), "Delete these blobs now?", yes)
 }
 
 fn render_volumes(report: &GarbageReport) -> String {

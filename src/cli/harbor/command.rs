@@ -88,7 +88,13 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     if args.dry_run || format == Format::Table {
         format.show(&steps, |steps| render(steps))?;
     }
-    if args.dry_run || !output::confirm("Apply the changes marked \"new\"?", args.yes)? {
+    if args.dry_run
+        || !output::confirm(
+            client.cluster(),
+            "Apply the changes marked \"new\"?",
+            args.yes,
+        )?
+    {
         return Ok(());
     }
     let mut failed: Vec<Change> = Vec::new();

@@ -83,7 +83,7 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
                     .iter()
                     .for_each(|note| output::eprint(&format!("warning: {note}\n"))),
             }
-            if !output::confirm("Block this image?", yes)? {
+            if !output::confirm(client.cluster(), "Block this image?", yes)? {
                 return Ok(());
             }
             let change = place(client, &path(&preview.digest), &NewBlock { reason }).await?;

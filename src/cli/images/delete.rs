@@ -42,7 +42,7 @@ pub async fn run(
     if args.dry_run {
         return format.show(&preview, |_| "dry run: nothing was deleted\n".to_owned());
     }
-    if !output::confirm("Delete these items?", args.yes)? {
+    if !output::confirm(client.cluster(), "Delete these items?", args.yes)? {
         return Ok(());
     }
     let client = client.clone().with_timeout(DELETION_TIMEOUT);
@@ -97,7 +97,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
     if args.dry_run {
         return show(false, "dry run: nothing was deleted");
     }
-    if !output::confirm("Delete these images?", args.yes)? {
+    if !output::confirm(client.cluster(), "Delete these images?", args.yes)? {
         return Ok(());
     }
     // Each round lists the images again, because one may have been repaired meanwhile. Several

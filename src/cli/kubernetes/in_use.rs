@@ -121,6 +121,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 output::print(&render_table(&found.reports))?;
             }
             if !output::confirm(
+                client.cluster(),
                 "Remove this report, so that retention can delete its images?",
                 yes,
             )? {

@@ -69,7 +69,9 @@ async fn empty(
     }
     warn_if_in_use(&contents, "a purge cannot be undone");
     let listed = contents.response.manifests;
-    if !listed.is_empty() && !output::confirm("Delete these images permanently?", yes)? {
+    if !listed.is_empty()
+        && !output::confirm(client.cluster(), "Delete these images permanently?", yes)?
+    {
         return Ok(());
     }
     let mut bins: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

@@ -87,7 +87,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 }
             }
             if response.plan.going == 0 && response.untagged.is_empty()
-                || !output::confirm("Delete these tags and images?", yes)?
+                || !output::confirm(client.cluster(), "Delete these tags and images?", yes)?
             {
                 return Ok(());
             }

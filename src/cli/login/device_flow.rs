@@ -10,7 +10,7 @@ use secrecy::SecretString;
 use tokio::time::Instant;
 
 use crate::api::types::{DeviceAnswer, DeviceCode, DeviceRequest, DeviceState};
-use crate::cli::connection::{Connection, Credential};
+use crate::cli::connection::{Client, Connection, Credential};
 use crate::cli::login::credentials::{store_credentials, who_am_i};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -21,12 +21,13 @@ const POLL_INTERVAL_INCREMENT: Duration = Duration::from_secs(5);
 const MAX_WAIT_SECONDS: u64 = 3600;
 
 /// Signs in through `provider`, and stores the resulting identity token for each of `servers`.
+/// Returns a client that uses it.
 pub async fn sign_in(
     provider: &str,
     connection: Connection,
     servers: &[String],
     format: Format,
-) -> Result<(), Failure> {
+) -> Result<Client, Failure> {
     let client = connection.open()?.with_credential(Credential::None).quiet();
     let endpoint = |step: &str| {
         let name: String = form_urlencoded::byte_serialize(provider.as_bytes()).collect();
@@ -64,8 +65,9 @@ pub async fn sign_in(
                     name: name.clone(),
                     password: password.clone(),
                 });
-                let identity = who_am_i(client).await?;
-                return store_credentials(servers, &name, &password, &identity, format);
+                let identity = who_am_i(client.clone()).await?;
+                store_credentials(servers, &name, &password, &identity, format)?;
+                return Ok(client);
             }
             (DeviceState::SlowDown, _) => poll_interval += POLL_INTERVAL_INCREMENT,
             _ => {}

@@ -4,5 +4,6 @@
 mod command;
 mod credentials;
 mod device_flow;
+mod remember;
 
-pub use command::{Args, grants, login, logout, whoami};
+pub use command::{Args, HostArg, grants, login, logout, whoami};

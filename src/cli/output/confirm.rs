@@ -6,11 +6,11 @@ use crate::cli::input;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::print::print;
 
-/// Asks `question` and returns whether the user agreed.
+/// Asks `question` about `cluster`, and returns whether the user agreed.
 ///
 /// Returns `true` without prompting if `confirmed` is set, as it is by `--yes`. Otherwise fails if
 /// stdin is not a terminal.
-pub fn confirm(question: &str, confirmed: bool) -> Result<bool, Failure> {
+pub fn confirm(cluster: &str, question: &str, confirmed: bool) -> Result<bool, Failure> {
     if confirmed {
         return Ok(true);
     }
@@ -20,13 +20,18 @@ pub fn confirm(question: &str, confirmed: bool) -> Result<bool, Failure> {
             "review the changes, then run the command again with `--yes`",
         ));
     }
-    print(&format!("\n{question} [y/N] "))?;
-    let answer = input::read_line("the confirmation")?;
-    let confirmed = matches!(answer.trim(), "y" | "Y" | "yes");
+    let confirmed = offer(&format!("\ncluster: {cluster}\n{question}"))?;
     if !confirmed {
         print("nothing was changed\n")?;
     }
     Ok(confirmed)
+}
+
+/// Asks `question` on the terminal. The default answer is no.
+pub fn offer(question: &str) -> Result<bool, Failure> {
+    print(&format!("{question} [y/N] "))?;
+    let answer = input::read_line("the confirmation")?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 /// Returns whether a person is running the command. Commands that earlier releases ran without a prompt

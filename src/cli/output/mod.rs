@@ -9,7 +9,7 @@ mod print;
 mod progress;
 
 pub use columns::Columns;
-pub use confirm::{confirm, is_interactive};
+pub use confirm::{confirm, is_interactive, offer};
 pub use failure::{Failure, error_chain};
 pub use format::{or_dash, staleness_warning, time};
 pub use print::{Format, eprint, json, print, report, table};

@@ -210,7 +210,7 @@ pub async fn cancel(
         }
         // Released scripts give up on a replacement without `--yes`.
         let asks = output::is_interactive() || list.survivors.contains(region.as_str());
-        if asks && !output::confirm("Give up waiting?", yes)? {
+        if asks && !output::confirm(client.cluster(), "Give up waiting?", yes)? {
             return Ok(());
         }
     }

@@ -164,7 +164,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::AddNode(args) => add::run(args.into(), &client, format).await,
         Command::RemoveNode { region, node, yes } => {
             let question = format!("Remove standby {node} from {region}? It can never return.");
-            if output::is_interactive() && !output::confirm(&question, yes)? {
+            if output::is_interactive() && !output::confirm(client.cluster(), &question, yes)? {
                 return Ok(());
             }
 
@@ -215,7 +215,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let question = format!(
                 "{region} will delete the blobs in its store that this cluster does not need, even if another cluster does. Continue?"
             );
-            if output::is_interactive() && !output::confirm(&question, yes)? {
+            if output::is_interactive() && !output::confirm(client.cluster(), &question, yes)? {
                 return Ok(());
             }
 

@@ -132,7 +132,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         return show_result(region, &before, lost_tags, false, format);
     }
     let question = format!("Remove {region}? Its nodes can never return.");
-    if output::is_interactive() && !output::confirm(&question, args.yes)? {
+    if output::is_interactive() && !output::confirm(client.cluster(), &question, args.yes)? {
         return Ok(());
     }
     let is_requested = Cell::new(before.member.removing);

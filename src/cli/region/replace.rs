@@ -61,6 +61,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         }
         if !args.dry_run {
             if !output::confirm(
+                client.cluster(),
                 &format!("Replace {region}? Its old nodes can never return."),
                 args.yes,
             )? {

@@ -4,6 +4,7 @@ use std::io;
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::error::ApiError;
+use crate::api::types::RegistryAddresses;
 pub use crate::health::NodeStatuses;
 use crate::health::{self, PeerReports, StatusInputs};
 use crate::model::topology::{NodeId, RegionName, Role};
@@ -36,6 +37,19 @@ pub fn active_node(api: &Api, region: &str) -> io::Result<Option<NodeInfo>> {
     let nodes = api.metadata.view().nodes()?.into_iter();
     let in_region = nodes.filter(|node| node.region.as_str() == region);
     Ok(in_region.min_by_key(|node| node.target_role() == Role::Standby))
+}
+
+/// Asks the regions that serve clients for their URLs.
+pub(crate) async fn registry_addresses(api: &Api) -> Result<RegistryAddresses, ApiError> {
+    let (nodes, mut found) = (data_nodes(api, None)?, RegistryAddresses::default());
+    let statuses = node_statuses(api, &Vec::from_iter(nodes.iter().map(|node| node.id))).await?;
+    for node in nodes {
+        match statuses.get(&node.id) {
+            Some(status) => found.urls.extend(status.registry_urls.iter().cloned()),
+            None => found.unreachable.push(node.region.to_string()),
+        }
+    }
+    Ok(found)
 }
 
 /// Collects the inputs of the status, which are redacted unless they are for a caller with `*:admin`.

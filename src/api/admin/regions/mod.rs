@@ -1,6 +1,7 @@
 //! Routes that manage regions: joining, draining, removal, roles, map locations, blob storage and
 //! the preferred leader.
 
+pub mod addresses;
 pub mod changes;
 pub mod join_tokens;
 pub mod location;

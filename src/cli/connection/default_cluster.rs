@@ -1,0 +1,91 @@
+//! The cluster that `roadstead login` has remembered, which commands use if nothing else selects one.
+//!
+//! The file holds no credential. Docker's configuration has that, under the addresses of the login.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cli::output::Failure;
+use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
+use crate::util::input_file;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DefaultCluster {
+    /// The addresses of the login.
+    pub servers: Vec<String>,
+    /// The other addresses that the cluster published. They get the credential of the login.
+    #[serde(default)]
+    pub published: Vec<String>,
+    /// The contents of `--cacert`.
+    #[serde(default)]
+    pub ca: String,
+}
+
+fn path() -> Option<PathBuf> {
+    let dir = |name: &str| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|dir| dir.is_absolute())
+    };
+    let dir = dir("XDG_CONFIG_HOME").or_else(|| Some(dir("HOME")?.join(".config")))?;
+    Some(dir.join("roadstead/default-cluster.json"))
+}
+
+impl DefaultCluster {
+    /// Fails if the file is damaged, because the command would otherwise reach another cluster.
+    pub fn load() -> Result<Option<DefaultCluster>, Failure> {
+        // A service account may have a home directory that it cannot enter.
+        let Some(path) = path().filter(|path| path.exists()) else {
+            return Ok(None);
+        };
+        let read = || -> std::io::Result<DefaultCluster> {
+            let cluster: DefaultCluster = serde_json::from_slice(&input_file::read(&path)?)?;
+            match cluster.servers.is_empty() {
+                true => Err(std::io::Error::other("it lists no server")),
+                false => Ok(cluster),
+            }
+        };
+        read().map(Some).map_err(|error| {
+            Failure::file("read the default cluster from", &path, &error)
+                .with_next_step("run `roadstead login HOST --remember`, or delete the file")
+        })
+    }
+
+    pub fn store(&self) -> Result<(), Failure> {
+        let path = path().ok_or_else(|| {
+            let message = "cannot remember the cluster: no home directory is set";
+            Failure::refused(message, "set HOME or XDG_CONFIG_HOME")
+        })?;
+        let write = || {
+            std::fs::create_dir_all(path.with_file_name(""))?;
+            let temp_path = path.with_extension(std::process::id().to_string());
+            let (text, on_failure) = (
+                serde_json::to_vec_pretty(self)?,
+                OnSyncFailure::FailForContent,
+            );
+            atomic_file::replace(&path, &temp_path, &text, Some(PRIVATE_MODE), on_failure)
+        };
+        write().map_err(|error| Failure::file("write", &path, &error))
+    }
+
+    pub fn forget() -> Result<(), Failure> {
+        let Some(path) = path() else { return Ok(()) };
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(Failure::file("delete", &path, &error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns all addresses, in the order in which to try them.
+    pub fn addresses(&self) -> Vec<String> {
+        [&self.servers[..], &self.published].concat()
+    }
+
+    pub fn has(&self, server: &String) -> bool {
+        self.servers.contains(server) || self.published.contains(server)
+    }
+}
