@@ -13,6 +13,7 @@ use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
 use crate::cli::kubernetes::{credential_provider, in_use, rollout_hook};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
+use crate::cli::names::{self, CommandLine};
 use crate::cli::output::{Failure, Format, report};
 use crate::cli::{
     apply, audit, backup, certs, completions, config, dev, drill, gc, harbor, help, jobs, login,
@@ -364,8 +365,14 @@ pub fn main() -> ExitCode {
         return report(&failure, Format::Table);
     }
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let matches = command_tree().try_get_matches_from(&arguments);
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
+    if let Some(line) = CommandLine::parse(command_tree, arguments.clone())
+        && !line.names().is_empty()
+        && let Ok(connection) = Connection::from_arg_matches(&line.matches)
+        && let Some(&format) = line.matches.get_one::<Format>("output")
+    {
+        return exit_code(run_with_names(line, connection, format), format);
+    }
+    let cli = match parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return report_usage_error(&error, &arguments),
     };
@@ -381,10 +388,45 @@ pub fn main() -> ExitCode {
             Err(_) => run(cli),
         },
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure, format),
-    }
+    exit_code(result, format)
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    Cli::from_arg_matches(&command_tree().try_get_matches_from(arguments)?)
+}
+
+fn exit_code(result: Result<(), Failure>, format: Format) -> ExitCode {
+    result.map_or_else(|failure| report(&failure, format), |()| ExitCode::SUCCESS)
+}
+
+/// Checks the names of a command with the cluster, and runs it.
+fn run_with_names(
+    line: CommandLine,
+    connection: Connection,
+    format: Format,
+) -> Result<(), Failure> {
+    let client = connection.clone().open();
+    // The command reports an invalid name before it reports that it cannot connect.
+    let Ok(client) = client else {
+        return parse(&line.arguments)
+            .map_err(|error| invalid_name(&error))
+            .and(client.map(drop));
+    };
+    let checked = block_on_current_thread(Box::pin(async move {
+        names::check(line, &client, format).await
+    }))?;
+    let cli = parse(&checked.line.arguments).map_err(|error| invalid_name(&error));
+    // This connection has the password that the user has typed.
+    checked.finish(cli.and_then(|cli| run(Cli { connection, ..cli })))
+}
+
+fn invalid_name(error: &clap::Error) -> Failure {
+    let message = error.to_string();
+    let message = message.lines().next().unwrap_or_default();
+    Failure::refused(
+        message.trim_start_matches("error: "),
+        "run the command with `--help` for examples",
+    )
 }
 
 /// Prints clap's help or usage error and returns the exit code. Errors honor `-o json`.
@@ -500,9 +542,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
 ///
 /// `roadstead dev` relies on this, because its child processes are killed when the thread that
 /// spawned them exits.
-fn block_on_current_thread(
-    future: LocalBoxFuture<'static, Result<(), Failure>>,
-) -> Result<(), Failure> {
+fn block_on_current_thread<T>(
+    future: LocalBoxFuture<'static, Result<T, Failure>>,
+) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

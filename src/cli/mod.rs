@@ -34,6 +34,7 @@ mod lifecycle;
 mod login;
 mod maintenance;
 mod manual;
+mod names;
 mod output;
 mod passes;
 mod paths;

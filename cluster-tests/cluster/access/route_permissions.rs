@@ -236,6 +236,7 @@ login  GET    /groups
 login  GET    /images
 login  GET    /repositories
 login  GET    /search
+login  GET    /names
 login  GET    /openapi.json
 pull   GET    /images/{*image}                       /images/acme/app:v1
 pull   GET    /contents/{*image}                     /contents/acme/app:v1

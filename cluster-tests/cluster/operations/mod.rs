@@ -10,6 +10,7 @@ mod health;
 mod jobs;
 mod loops;
 mod metrics;
+mod mistaken_names;
 mod operator;
 pub mod queries;
 mod request_log;

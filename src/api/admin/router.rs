@@ -75,6 +75,7 @@ fn all_routes() -> Vec<Route> {
         images::scan_results::routes(),
         images::history::routes(),
         images::holds::routes(),
+        images::names::routes(),
         images::pins::routes(),
         images::pulls::routes(),
         images::repositories::routes(),

@@ -63,3 +63,18 @@ pub enum VulnerabilityStatus {
     /// No scanner covers the repository, or one that does has no result for the image.
     NotScanned,
 }
+
+/// Response of `GET /api/v1/names`. Considers only the repositories that the caller may pull from.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct NameLookup {
+    /// The number of repositories that the name covers as it is written, up to 1,000.
+    pub repositories: usize,
+    /// Whether the name covers more repositories than that.
+    pub is_capped: bool,
+    /// Whether the name covers a repository, or names one that is in the recycle bin.
+    pub exists: bool,
+    /// Whether the name does not exist, and starts with one of this registry's hosts.
+    pub has_own_host: bool,
+    /// A similar name or `PREFIX/*` that exists, if this name does not.
+    pub suggestion: Option<String>,
+}

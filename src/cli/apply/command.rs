@@ -10,12 +10,13 @@ use crate::api::types::{
     ApplyRequest, ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
 };
 use crate::api::types::{FileContent, MAX_CONFIGURATION_BYTES};
+use crate::cli::apply::coverage;
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
 use crate::cli::connection::Client;
 use crate::cli::images::blocks::confirm_regions;
 use crate::cli::input;
-use crate::cli::output::{Failure, Format, confirm, print, time};
+use crate::cli::output::{Failure, Format, confirm, eprint, print, time};
 use crate::model::policy::Findings;
 use crate::util::input_file;
 use crate::util::terminal::escape_line;
@@ -113,6 +114,10 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         } else {
             Ok(())
         };
+    }
+    let notes = coverage::describe(&client, &request.configuration, &mut plan).await;
+    if format == Format::Table {
+        eprint(&notes);
     }
     if args.dry_run {
         return format.show(&plan, |plan| {

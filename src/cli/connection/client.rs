@@ -101,6 +101,10 @@ impl Client {
         }
     }
 
+    pub(super) fn sharing(self, responder: Arc<Mutex<String>>) -> Client {
+        Client { responder, ..self }
+    }
+
     pub(super) fn named(self, cluster: String) -> Client {
         Client { cluster, ..self }
     }

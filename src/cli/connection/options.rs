@@ -4,7 +4,7 @@
 //! Without that option or a server, they use the default cluster, if `login` has remembered one.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use reqwest::redirect;
@@ -45,6 +45,12 @@ pub struct Connection {
     /// The contents of `cacert`. A command can build several clients, but a pipe can be read only once.
     #[arg(skip)]
     ca: Arc<OnceLock<String>>,
+    /// The password of `user`, which is read only once for the same reason.
+    #[arg(skip)]
+    credential: Arc<OnceLock<Credential>>,
+    /// The server that last responded to any client of this command.
+    #[arg(skip)]
+    responder: Arc<Mutex<String>>,
     /// Authenticate as this account; prompts for the password if it is omitted
     #[arg(
         short,
@@ -85,7 +91,7 @@ impl Connection {
             explicit => vec![explicit; servers.len()],
         };
         let http = build_http_client(self.http_builder()?)?;
-        Ok(Client::new(http, servers, credentials))
+        Ok(Client::new(http, servers, credentials).sharing(self.responder.clone()))
     }
 
     /// Returns the stored credential of each server. The login of the default cluster covers all of
@@ -225,6 +231,9 @@ impl Connection {
             }
             return Ok(Credential::None);
         };
+        if let Some(credential) = self.credential.get() {
+            return Ok(credential.clone());
+        }
         let (name, password) = match user.split_once(':') {
             _ if self.password_stdin => (user.as_str(), password_from_stdin("the password")?),
             Some((name, password)) => (name, SecretString::from(password.to_owned())),
@@ -234,7 +243,10 @@ impl Connection {
             ),
         };
         let name = name.to_owned();
-        Ok(Credential::User { name, password })
+        Ok(self
+            .credential
+            .get_or_init(|| Credential::User { name, password })
+            .clone())
     }
 }
 
@@ -325,6 +337,8 @@ mod tests {
             server: vec!["127.0.0.1:5000/".to_owned()],
             cacert: None,
             ca: Arc::default(),
+            credential: Arc::default(),
+            responder: Arc::default(),
             user: user.map(str::to_owned),
             password_stdin: false,
             token: token.map(|token| token.to_owned().into()),

@@ -7,7 +7,8 @@ use reqwest::Method;
 use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
 use crate::cli::connection::Client;
 use crate::cli::output::{self, Columns, Failure, Format};
-use crate::transfer::reference::{ImagePath, split_host};
+use crate::model::access::Pattern;
+use crate::transfer::reference::TypedName;
 
 const BLOCKS_PATH: &str = "/api/v1/blocks";
 
@@ -48,11 +49,15 @@ pub enum Command {
 
 /// Checks the syntax of an image as a Pod or `docker images` shows it. The registry resolves it.
 pub(super) fn parse_image(text: &str) -> Result<String, String> {
-    let text = text.rsplit("://").next().unwrap_or_default();
-    let (host, path) = split_host(text);
-    host.map(str::parse::<crate::agent::host::Host>)
+    let name: TypedName = text.parse()?;
+    name.host
+        .as_deref()
+        .map(str::parse::<crate::agent::host::Host>)
         .transpose()?;
-    path.parse::<ImagePath>().map(|_| text.to_owned())
+    match name.pattern {
+        Pattern::Only(_) => Ok(text.rsplit("://").next().unwrap_or_default().to_owned()),
+        _ => Err("name one image or repository, not a prefix".to_owned()),
+    }
 }
 
 pub async fn run(command: Command, client: &Client, format: Format) -> Result<(), Failure> {

@@ -58,7 +58,7 @@ impl FindArgs {
         if name.starts_with("cve-") || name.starts_with("ghsa-") {
             Some("to search for a vulnerability, use `--cve`")
         } else if host.contains(['.', ':']) {
-            Some("omit the registry's host name")
+            Some("omit the host name")
         } else if name.len() >= 7 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             Some("to search for a digest, start it with sha256:")
         } else if name.starts_with("sha256:") && self.layer.is_none() && self.cve.is_none() {

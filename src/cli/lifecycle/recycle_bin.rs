@@ -179,7 +179,9 @@ async fn explain_no_match(
                     return Err(Failure::refused(problem, hint));
                 }
                 true => format!("{problem}; {hint}"),
-                false if is_unknown => format!("repository {name} does not exist"),
+                false if is_unknown => format!(
+                    "repository {name} does not exist, or you do not have permission to pull it"
+                ),
                 false => return Ok(()),
             }
         }

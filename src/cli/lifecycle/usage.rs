@@ -4,6 +4,7 @@ use crate::api::types::{PrefixUsage, UsageReport};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::model::policy::Prefix;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  roadstead usage\n  roadstead usage team --all")]
@@ -29,12 +30,12 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
         untagged.extend(page.untagged);
         usage.last = page.usage.last;
     }
-    let prefix = args.prefix.as_deref().unwrap_or_default();
+    let prefix = &Prefix::normalize(args.prefix.unwrap_or_default());
     // Without `--all`, show only the prefix and its direct children. At the top level, also show
     // every nested prefix that has a quota.
     let is_shown = |row: &PrefixUsage| {
         let name = row.prefix.as_str();
-        match name.strip_prefix(prefix) {
+        match name.strip_prefix(prefix.as_str()) {
             None => false,
             Some("") => true,
             Some(rest) if prefix.is_empty() => args.all || !rest.contains('/') || row.has_quota(),

@@ -10,6 +10,7 @@ pub mod copy;
 pub mod deletions;
 pub mod history;
 pub mod holds;
+pub mod names;
 pub mod pins;
 pub mod pulls;
 pub mod recycle_bin;

@@ -96,6 +96,13 @@ async fn list(
     if pulls.pulls.is_empty() {
         let note = if manifests.first().map(is_stored).transpose()? == Some(false) {
             "no stored image has this digest or ID, and no pull of it is recorded; for a layer, use `roadstead image find --layer`"
+        } else if repository
+            .as_ref()
+            .map(|name| view.has_repository(name))
+            .transpose()?
+            == Some(false)
+        {
+            "the repository does not exist, and no pull from it is recorded; list the repositories with `roadstead repo list`"
         } else {
             "no successful pull is recorded in this period; `--since` reaches back 90 days"
         };
