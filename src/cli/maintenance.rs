@@ -40,7 +40,9 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 region: region.to_string(),
                 seconds: Some(lasts.as_secs()),
             };
-            client.send(Method::PUT, PATH, &request).await?
+            let started = client.send(Method::PUT, PATH, &request).await?;
+            format.note_expiry("the maintenance", Some(lasts));
+            started
         }
         Command::End => client.call(Method::DELETE, PATH).await?,
         Command::Show => client.get(PATH).await?,

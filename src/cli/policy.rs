@@ -320,7 +320,15 @@ fn render_change(change: &PolicyChange) -> String {
     let (mut set_args, mut unset_args) = (String::new(), String::new());
     for (key, value) in changed {
         let line = if after.contains_key(key) {
-            format!("{}: {key}={}", change.prefix, text(key, &value.value))
+            let replaced = before
+                .get(key)
+                .map(|old| format!(" (was {})", text(key, old)));
+            format!(
+                "{}: {key}={}{}",
+                change.prefix,
+                text(key, &value.value),
+                replaced.unwrap_or_default()
+            )
         } else {
             format!(
                 "{}: {key} is no longer set; the effective value is {key}={} (source: {})",
@@ -401,7 +409,7 @@ mod tests {
         assert_eq!(
             text,
             "*: ack is no longer set; the effective value is ack=2 (source: default)\n\
-             *: immutable=v*\n\
+             *: immutable=v* (was r?)\n\
              warning: look\n\
              undo: roadstead policy set '*' ack=1 'immutable=r?'\n"
         );

@@ -83,11 +83,13 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ca: input::read_optional_file(settings.scanner_cacert.as_deref())?,
             };
             let path = path(&name)?;
-            let undo = match client.find::<Scanner>(&path).await? {
+            let old = client.find::<Scanner>(&path).await?;
+            let undo = match old {
                 Some(_) => String::new(),
                 None => format!("undo: roadstead scanner remove {name}\n"),
             };
             let added: Scanner = client.send(Method::PUT, &path, &request).await?;
+            format.note_replaced(&old, &added, &["url", "prefix", "registry"]);
             // The scanner is added even if it is unreachable now.
             let test_result: Result<ScannerTest, _> =
                 client.call(Method::POST, &format!("{path}/test")).await;

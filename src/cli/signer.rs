@@ -69,12 +69,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 source_repository: args.source_repository,
                 provenance: args.provenance,
             };
-            format.show(
-                &client
-                    .send(Method::PUT, &path(&args.name)?, &change)
-                    .await?,
-                render,
-            )
+            let old: SignerList = client.get(SIGNERS_PATH).await?;
+            let new: SignerList = client
+                .send(Method::PUT, &path(&args.name)?, &change)
+                .await?;
+            let settings = ["prefix", "issuer", "identity", "source_repository"];
+            format.note_replaced(
+                &old.signers.get(&args.name),
+                &new.signers.get(&args.name),
+                &settings,
+            );
+            format.show(&new, render)
         }
         Command::List => format.show(&client.get(SIGNERS_PATH).await?, render),
         Command::Remove { name } => {

@@ -132,11 +132,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         } => {
             let request = settings.request(url)?;
             let path = path(&name)?;
-            let undo = match client.find::<Webhook>(&path).await? {
+            let old = client.find::<Webhook>(&path).await?;
+            let undo = match old {
                 Some(_) => String::new(),
                 None => format!("undo: roadstead webhook remove {name}\n"),
             };
             let added: Webhook = client.send(Method::PUT, &path, &request).await?;
+            format.note_replaced(
+                &old,
+                &added,
+                &["url", "prefix", "events", "format", "registry"],
+            );
             format.show(&added, |added| {
                 format!(
                     "{} will receive events starting at event {}; check deliveries: roadstead \

@@ -45,7 +45,7 @@ pub(crate) const ANONYMOUS_FROM: FurtherKey = FurtherKey {
     },
     // Removing `none` would open the prefix to the networks of a shorter one.
     is_kept_by_apply: |value| value == NO_NETWORKS,
-    warn_of_removal: |_, _| Ok(None),
+    warn_of_removal: |_, _, _| Ok(None),
 };
 
 const FROZEN: FurtherKey = FurtherKey {
@@ -75,12 +75,17 @@ const FROZEN: FurtherKey = FurtherKey {
     warn_of_removal: warn_of_lifted_freeze,
 };
 
-fn warn_of_lifted_freeze(after: &View, prefix: &Prefix) -> io::Result<Option<String>> {
+fn warn_of_lifted_freeze(
+    before: &View,
+    after: &View,
+    prefix: &Prefix,
+) -> io::Result<Option<String>> {
     if let Some(shorter) = after.frozen_by(prefix.as_str())? {
         return Ok(Some(format!("{prefix} stays frozen, because {shorter} is")));
     }
     let has_retention = after.policies()?.iter().any(|(_, it)| it.keep.is_some());
-    Ok(has_retention.then(|| {
+    let was_frozen = before.frozen_by(prefix.as_str())?.is_some();
+    Ok((has_retention && was_frozen).then(|| {
         format!(
             "retention resumes in an hour; see what it deletes with \
              `roadstead retention plan '{prefix}'`"
@@ -105,8 +110,8 @@ pub(crate) struct FurtherKey {
     pub effective: fn(&View, &str) -> io::Result<Option<Inherited>>,
     /// Returns whether a stored value stays when a file for `apply` omits the key.
     pub is_kept_by_apply: fn(&str) -> bool,
-    /// Returns a warning for someone who unsets the key, given the state afterward.
-    pub warn_of_removal: fn(&View, &Prefix) -> io::Result<Option<String>>,
+    /// Returns a warning for someone who unsets the key, given the states before and after.
+    pub warn_of_removal: fn(&View, &View, &Prefix) -> io::Result<Option<String>>,
 }
 
 /// Builds the command that sets a key on a prefix, or unsets it.

@@ -509,3 +509,80 @@ async fn rule_whose_remote_never_responds_gives_up_its_slot() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_says_what_it_replaces_and_when_it_ends() {
+    let cluster = Cluster::start_with_accounts(3, &[]).await;
+    let year = format!(
+        "at {}-",
+        time::OffsetDateTime::now_utc()
+            .saturating_add(time::Duration::days(400))
+            .year()
+    );
+    push(&cluster.client(0), "shop/app", "v1").await;
+    for (line, expected) in [
+        ("hold set shop/app:v1 --until 2099-12-31", "is on hold"),
+        (
+            "hold set shop/app:v1 --until 2098-12-31",
+            "shortens the hold, which lasted until 2100-01-01",
+        ),
+        (
+            "policy set shop scanners=trivvy",
+            "no account has that name",
+        ),
+        (
+            "policy set shop excepted=CVE-2020-1:2020-01-01",
+            "has already ended",
+        ),
+        ("group add ops", "created"),
+        ("group leave ops admin", "was not a member"),
+        ("group join ops admin", "Added"),
+        ("group leave ops admin", "Removed"),
+        (
+            "robot create ci --grant shop/*:pull,push --expires 400d",
+            year.as_str(),
+        ),
+        (
+            "robot grant ci shop/*:pull",
+            "removes the permission push on shop/*; to keep it, grant 'shop/*:pull,push'",
+        ),
+        (
+            "robot grant ci shop/*:pull,delete",
+            "It replaces shop/*:pull.\n",
+        ),
+        ("robot grant ci other:pull", "in all regions.\n"),
+        ("robot rotate ci --keep-old 400d", &year),
+        ("robot limit ci --from 10.0.0.0/8", "only from"),
+        (
+            "robot limit ci --from 192.0.2.0/24",
+            "replaces the limit to 10.0.0.0/8",
+        ),
+        ("group add devs --grant shop:admin", "created"),
+        ("group grant devs shop:pull", "removes the permission admin"),
+        ("webhook add w http://127.0.0.1:1 --prefix a", "undo"),
+        (
+            "webhook add w http://127.0.0.1:1 --prefix b",
+            "prefix was a",
+        ),
+        (
+            "upstream add hub http://127.0.0.1:1 --allow hub/library/*",
+            "did you mean 'library/*'",
+        ),
+        (
+            "upstream set hub --allow x/*",
+            r#"allow was ["hub/library/*"]"#,
+        ),
+        (
+            "policy set shop ack=3 copies=3",
+            "failure tolerance of pushes to shop from 1 to 0",
+        ),
+        ("policy set shop ack=2", "ack=2 (was 3)\nundo"),
+        (
+            "policy set eu regions=r1,r2",
+            "failure tolerance of pushes to eu from 1 to 0",
+        ),
+    ] {
+        let (is_success, text) = cli(&cluster, line);
+        assert!(is_success && text.contains(expected), "{line}: {text}");
+    }
+}

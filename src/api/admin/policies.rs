@@ -403,7 +403,8 @@ async fn describe_change(
     let own = effects.remove(&("policies", prefix.to_string()));
     let mut own = own.unwrap_or_default();
     for (key, _) in changes.further.iter().filter(|(_, value)| value.is_none()) {
-        own.warnings.extend((key.warn_of_removal)(&after, prefix)?);
+        own.warnings
+            .extend((key.warn_of_removal)(&before, &after, prefix)?);
     }
     Ok(PolicyChange {
         prefix: prefix.to_string(),

@@ -89,7 +89,9 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let message = format!(
                 "Jobs of {name} can now log in as user oidc with their token as the password."
             );
-            session.put::<Made>(&path, &body, &message).await
+            session.put::<Made>(&path, &body, &message).await?;
+            session.note_expiry(&name, &body);
+            Ok(())
         }
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("ci").await,

@@ -100,15 +100,40 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             session.change(Method::PUT, &path, &message).await
         }
         Command::Leave { group, member } => {
-            let message = format!("Removed {member} from group {group}.");
             let path = member_path(&group, &member)?;
-            session.change(Method::DELETE, &path, &message).await
+            let was_member = is_member(&session, &group, &member).await?;
+            let changed: Changed = session.send(Method::DELETE, &path, &()).await?;
+            // The removal has succeeded, even if its result cannot be read.
+            let message = match (was_member, is_member(&session, &group, &member).await) {
+                (Some(false), _) => {
+                    format!("{member} was not a member of group {group}, so nothing changed.")
+                }
+                (_, Ok(Some(true))) => format!(
+                    "{member} is still a member of group {group}, through an identity provider."
+                ),
+                _ => format!("Removed {member} from group {group}."),
+            };
+            session.show(&changed, &message)
         }
-        Command::Grant(grant) => session.grant(&group_path(&grant.name)?, &grant).await,
+        Command::Grant(grant) => {
+            let list: Groups = session.get("/api/v1/groups").await?;
+            let group = list.groups.iter().find(|group| group.name == grant.name);
+            let before = group.map_or(&[][..], |group| &group.grants);
+            session
+                .grant(&group_path(&grant.name)?, &grant, before)
+                .await
+        }
         Command::Ungrant { name, pattern } => {
             session.revoke(&group_path(&name)?, &name, &pattern).await
         }
     }
+}
+
+/// Returns whether `member` belongs to `group`, or `None` if the caller cannot see the group.
+async fn is_member(session: &Session, group: &str, member: &str) -> Result<Option<bool>, Failure> {
+    let list: Groups = session.get("/api/v1/groups").await?;
+    let group = list.groups.iter().find(|other| other.name == group);
+    Ok(group.map(|group| group.members.iter().any(|other| other == member)))
 }
 
 fn group_path(name: &str) -> Result<String, Failure> {

@@ -68,7 +68,9 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let body = new_account("key", new, rest);
             session
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
-                .await
+                .await?;
+            session.note_expiry(&name, &body);
+            Ok(())
         }
         Command::Rotate(rotate) => session.rotate("key", &rotate).await,
         Command::Limit(args) => session.limit(args).await,

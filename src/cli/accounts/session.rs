@@ -14,14 +14,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::types::{
-    Account, AccountNetworks, Changed, GrantOf, LimitedAccount, LimitedAccounts, Made, NewAccount,
-    NewLimitedAccount, Rotation,
+    self, Account, AccountNetworks, Changed, GrantOf, LimitedAccount, LimitedAccounts, Made,
+    NewAccount, NewLimitedAccount, Rotation,
 };
 use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::connection::{Client, Connection, docker_config};
 use crate::cli::login::grants;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::model::access::{Grant, Rights};
 use crate::util::clock::wall_ms;
 
 /// The output of a list command that has no rows.
@@ -114,6 +115,12 @@ impl Session {
         self.show(&response, &message)
     }
 
+    /// Says when the account that `body` has created expires.
+    pub fn note_expiry(&self, name: &str, body: &NewLimitedAccount) {
+        let lifetime = body.account.expires_in_seconds.map(Duration::from_secs);
+        self.format.note_expiry(name, lifetime);
+    }
+
     /// Replaces the secret of a robot account or access key, and prints the new one.
     pub async fn rotate(&self, kind: &str, args: &RotateArgs) -> Result<(), Failure> {
         self.check_kind(kind, &args.name, "rotate").await?;
@@ -124,7 +131,13 @@ impl Session {
         };
         let path = format!("{}/rotate", account_path(&args.name)?);
         self.issue_secret(Method::POST, &path, &body, args.docker_config)
-            .await
+            .await?;
+        match args.keep_old.filter(|it| !it.is_zero()) {
+            None => self.format.note("the old secret no longer works"),
+            lifetime => self.format.note_expiry("the old secret", lifetime),
+        }
+        self.format.note_expiry(&args.name, args.expires);
+        Ok(())
     }
 
     /// Replaces the networks from which an account may be used.
@@ -141,8 +154,20 @@ impl Session {
             networks => format!("{name} can now be used only from {networks}, in all regions."),
         };
         let path = format!("{}/networks?consent={consent}", account_path(&name)?);
+        let before = self
+            .client
+            .find::<LimitedAccount>(&account_path(&name)?)
+            .await?;
+        let before = before
+            .map(|it| it.from)
+            .filter(|it| !it.is_empty() && *it != from);
         self.put::<Changed>(&path, &AccountNetworks { from }, &message)
-            .await
+            .await?;
+        if let Some(before) = before {
+            self.format
+                .note(&format!("this replaces the limit to {}", before.join(", ")));
+        }
+        Ok(())
     }
 
     /// Refuses to run the subcommand `verb` on an account of another kind than `kind`. All kinds share
@@ -175,19 +200,45 @@ impl Session {
         self.show(&response, &format!("{name} {message}."))
     }
 
-    /// Adds a grant to the account or group at the API path `path`.
-    pub async fn grant(&self, path: &str, grant: &GrantArgs) -> Result<(), Failure> {
+    /// Adds a grant to the account or group at the API path `path`, which has the grants `before`.
+    pub async fn grant(
+        &self,
+        path: &str,
+        grant: &GrantArgs,
+        before: &[types::Grant],
+    ) -> Result<(), Failure> {
         let body = GrantOf {
             grant: grant.grant.clone(),
             expires_in_seconds: seconds(grant.expires),
         };
         let query = if grant.consent { "?consent=true" } else { "" };
         let path = format!("{path}/grants{query}");
-        let message = format!(
-            "Granted {} to {} in all regions. It replaces any earlier grant for that pattern.",
-            grant.grant, grant.name
+        let mut message = format!("Granted {} to {} in all regions", grant.grant, grant.name);
+        message.extend(
+            grant
+                .expires
+                .map(|it| format!(", until {}", output::date_after(it))),
         );
-        self.put::<Changed>(&path, &body, &message).await
+        let replaced = replacement(before, &grant.grant);
+        message.extend(
+            replaced
+                .iter()
+                .map(|(old, _)| format!(". It replaces {old}")),
+        );
+        self.put::<Changed>(&path, &body, &(message + ".")).await?;
+        if let Some((_, Some(loss))) = replaced {
+            output::eprint(&format!("warning: {loss}\n"));
+        }
+        Ok(())
+    }
+
+    /// Adds a grant to an account.
+    pub async fn grant_to_account(&self, grant: &GrantArgs) -> Result<(), Failure> {
+        let path = account_path(&grant.name)?;
+        // The change itself reports an unknown account.
+        let before = self.client.find::<LimitedAccount>(&path).await?;
+        let before = before.map(|it| it.account.grants).unwrap_or_default();
+        self.grant(&path, grant, &before).await
     }
 
     /// Removes the grant for `pattern` from the account or group at the API path `path`.
@@ -211,6 +262,27 @@ impl Session {
         list.accounts.retain(|row| row.account.kind == kind);
         self.format.show(&list, |list| render(list, kind))
     }
+}
+
+/// Returns the grant among `before` that the grant `text` replaces, and a warning if permissions are lost.
+fn replacement(before: &[types::Grant], text: &str) -> Option<(String, Option<String>)> {
+    let new: Grant = text.parse().ok()?;
+    let old = before
+        .iter()
+        .find(|it| it.pattern == new.pattern.to_string())?;
+    let rights: Rights = old.rights.join(",").parse().ok()?;
+    let is_lost = |name: &&String| name.parse().is_ok_and(|it| !new.rights.has(it));
+    let lost = Vec::from_iter(old.rights.iter().filter(is_lost).map(String::as_str)).join(",");
+    let was_valid = old.expires_at_ms.is_none_or(|at_ms| at_ms > wall_ms());
+    let loss = (was_valid && !lost.is_empty()).then(|| {
+        let both = format!("{}:{}", new.pattern, rights | new.rights);
+        format!(
+            "this removes the permission {lost} on {}; to keep it, grant {}",
+            new.pattern,
+            output::quoted(&both)
+        )
+    });
+    Some((grants(std::slice::from_ref(old)), loss))
 }
 
 /// Returns the term for a kind of account, and the command that manages it.

@@ -90,7 +90,9 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let body = new_account("token", new, Default::default());
             session
                 .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
-                .await
+                .await?;
+            session.note_expiry(&name, &body);
+            Ok(())
         }
         Command::Rotate(rotate) => session.rotate("token", &rotate).await,
         Command::Extend {
@@ -101,7 +103,10 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let path = format!("{}/expiry?consent={consent}", account_path(&name)?);
             let expires_in_seconds = expires.as_secs();
             let left = output::approximate_duration(expires_in_seconds);
-            let message = format!("{name} now expires in {left}.");
+            let message = format!(
+                "{name} now expires in {left}, at {}.",
+                output::date_after(expires)
+            );
             session
                 .put::<Changed>(&path, &NewExpiry { expires_in_seconds }, &message)
                 .await
@@ -117,7 +122,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             };
             session.remove("token", &name, message).await
         }
-        Command::Grant(grant) => session.grant(&account_path(&grant.name)?, &grant).await,
+        Command::Grant(grant) => session.grant_to_account(&grant).await,
         Command::Ungrant { name, pattern } => {
             session.revoke(&account_path(&name)?, &name, &pattern).await
         }

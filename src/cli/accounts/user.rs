@@ -129,10 +129,14 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let body = new_account("user", new, rest);
             let path = account_path(&name)?;
             let message = format!("User {name} was created and can log in to all regions.");
-            session.put::<Made>(&path, &body, &message).await
+            session.put::<Made>(&path, &body, &message).await?;
+            session.note_expiry(&name, &body);
+            Ok(())
         }
         Command::Import { file, new, dry_run } => {
-            htpasswd::import(&session, &file, &new, dry_run).await
+            htpasswd::import(&session, &file, &new, dry_run).await?;
+            format.note_expiry("each imported user", new.expires);
+            Ok(())
         }
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("user").await,
@@ -153,7 +157,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let message = format!("Password changed for {name}.");
             session.put::<Made>(&path, &body, &message).await
         }
-        Command::Grant(grant) => session.grant(&account_path(&grant.name)?, &grant).await,
+        Command::Grant(grant) => session.grant_to_account(&grant).await,
         Command::Ungrant { name, pattern } => {
             session.revoke(&account_path(&name)?, &name, &pattern).await
         }

@@ -13,6 +13,7 @@ use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 use crate::model::oci::ImageName;
 
+const HOLDS_PATH: &str = "/api/v1/holds";
 /// How long `hold set` waits for the server to fetch an incompletely cached image.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -56,9 +57,21 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Set { image, until } => {
             let body = NewHold { until_ms: until };
             let path = path(&image);
+            let before: Holds = client.get(HOLDS_PATH).await?;
             let held: Hold =
                 retry_while_fetching(FETCH_TIMEOUT, || client.send(Method::PUT, &path, &body))
                     .await?;
+            let is_same =
+                |old: &&Hold| (&old.repository, &old.digest) == (&held.repository, &held.digest);
+            if let Some(old) = before.holds.iter().find(is_same) {
+                let end = output::time(old.until_ms);
+                match old.until_ms > held.until_ms {
+                    true => output::eprint(&format!(
+                        "warning: this shortens the hold, which lasted until {end} UTC\n"
+                    )),
+                    false => format.note(&format!("this replaces the hold until {end} UTC")),
+                }
+            }
             format.show(&held, |held| {
                 format!(
                     "{}@{} is on hold and cannot be deleted before {} UTC\n",
@@ -75,14 +88,14 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::List => {
-            let holds: Holds = client.get("/api/v1/holds").await?;
+            let holds: Holds = client.get(HOLDS_PATH).await?;
             format.show(&holds, render)
         }
     }
 }
 
 fn path(image: &ImageName) -> String {
-    format!("/api/v1/holds/{image}")
+    format!("{HOLDS_PATH}/{image}")
 }
 
 fn render(holds: &Holds) -> String {

@@ -3,6 +3,7 @@
 
 mod columns;
 mod confirm;
+mod effects;
 pub(super) mod failure;
 mod format;
 mod print;
@@ -10,6 +11,7 @@ mod progress;
 
 pub use columns::Columns;
 pub use confirm::{confirm, is_interactive, offer};
+pub use effects::date_after;
 pub use failure::{Failure, error_chain};
 pub use format::{or_dash, staleness_warning, time};
 pub use print::{Format, eprint, json, print, report, table};

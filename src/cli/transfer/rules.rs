@@ -228,9 +228,21 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             settings,
         } => {
             let path = path(&name)?;
-            client.get::<ReplicationRule>(&path).await?;
+            let old: ReplicationRule = client.get(&path).await?;
             let request = settings.request(remote)?;
-            client.send(Method::PUT, &path, &request).await?
+            let new = client.send(Method::PUT, &path, &request).await?;
+            let settings = [
+                "remote",
+                "prefix",
+                "only",
+                "except",
+                "labels",
+                "platforms",
+                "cron",
+                "region",
+            ];
+            format.note_replaced(&old, &new, &settings);
+            new
         }
         Command::Show { name } => client.get(&path(&name)?).await?,
         Command::List => {

@@ -238,6 +238,19 @@ async fn find_upstream(client: &Client, image: &str) -> Result<(Upstream, String
     Ok((upstream, name))
 }
 
+/// Warns about `--allow` patterns that are written as local names or as image references.
+fn warn_about_allow(upstream: &Upstream) {
+    for pattern in &upstream.allow {
+        let starts = [&upstream.prefix, &upstream.registry].map(|it| format!("{it}/"));
+        if let Some(rest) = starts.iter().find_map(|start| pattern.strip_prefix(start)) {
+            output::eprint(&format!(
+                "warning: `--allow` matches the upstream's own repository names, without a host or the local prefix; for {pattern}, did you mean {}?\n",
+                output::quoted(rest)
+            ));
+        }
+    }
+}
+
 /// Replaces the pinned images of the upstream `name`.
 async fn put_pins(
     client: &Client,
@@ -268,6 +281,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             }
             let request = settings.request(Some(registry))?;
             let added: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
+            warn_about_allow(&added.upstream);
             // The upstream is added even if it is unreachable now.
             let test_result: Result<UpstreamTest, _> =
                 client.call(Method::POST, &format!("{path}/test")).await;
@@ -282,12 +296,25 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             settings,
         } => {
             let path = path(&name)?;
-            if registry.is_none() {
+            let old: Option<UpstreamDetails> = match registry {
                 // Fail for an unknown upstream, which the `PUT` below would otherwise create.
-                let _: Upstream = client.get(&path).await?;
-            }
+                None => Some(client.get(&path).await?),
+                Some(_) => client.find(&path).await?,
+            };
             let request = settings.request(registry)?;
             let changed: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
+            let settings = [
+                "registry",
+                "address",
+                "prefix",
+                "allow",
+                "mirrors",
+                "token_hosts",
+                "platforms",
+                "user",
+            ];
+            format.note_replaced(&old, &changed, &settings);
+            warn_about_allow(&changed.upstream);
             format.show(&changed, |changed| render(std::slice::from_ref(changed)))
         }
         Command::List => {

@@ -8,6 +8,7 @@ mod idle_rules;
 mod networks;
 mod policy_values;
 mod report;
+mod tolerance;
 mod transition;
 
 pub use transition::Transition;

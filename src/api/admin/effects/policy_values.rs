@@ -165,9 +165,30 @@ fn pull_policy_warnings(
             }
         }
     }
+    if keys.contains(&Key::Excepted) {
+        let expired = policy
+            .excepted
+            .value
+            .entries()
+            .filter(|(_, end_ms)| *end_ms <= now_ms);
+        warnings.extend(expired.map(|(id, _)| format!("the exception for {id} has already ended")));
+    }
     if keys.contains(&Key::Scanners) {
-        let mut ignored = Vec::new();
-        for account in view.accounts()? {
+        let (mut ignored, accounts) = (Vec::new(), view.accounts()?);
+        for name in policy
+            .scanners
+            .value
+            .as_str()
+            .split(',')
+            .filter(|name| *name != "none")
+        {
+            if !name.contains(['*', '?']) && !accounts.iter().any(|it| it.name.as_str() == name) {
+                warnings.push(format!(
+                    "scanners lists {name}, but no account has that name"
+                ));
+            }
+        }
+        for account in accounts {
             if ignored.len() < MAX_NAMES
                 && policy.scanners.value.has(account.name.as_str())
                 && !view.is_admin_issued(&account, now_ms)?

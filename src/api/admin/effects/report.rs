@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
 use crate::api::admin::effects::transition::Transition;
-use crate::api::admin::effects::{deletions, exposure, networks, policy_values};
+use crate::api::admin::effects::{deletions, exposure, networks, policy_values, tolerance};
 use crate::api::types::DeletionPreview;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -58,8 +58,8 @@ impl Transition {
             let (shared, edit) = (change.clone(), (prefix.clone(), keys.clone()));
             let walk = api.walk(move |_| {
                 let (prefix, keys) = &edit;
-                let warnings = policy_values::warnings(&shared.after, prefix, keys, now_ms)?;
-
+                let mut warnings = policy_values::warnings(&shared.after, prefix, keys, now_ms)?;
+                warnings.extend(tolerance::warning(&shared, prefix, keys)?);
                 Ok((warnings, shared.repositories(prefix, exposure::PULL_KEYS)?))
             });
             let (mut warnings, gated) = walk.await?;
