@@ -38,6 +38,7 @@ const go = async path => {
   await page.goto(`${cluster.url()}/#/${path}`);
   await page.locator('h1').waitFor();
 };
+const cliStatus = async () => (await promisify(execFile)(PROGRAM, ['status', '--server', cluster.url(), '--user', `admin:${cluster.password}`])).stdout;
 const button = (name, within = page) => within.getByRole('button', { name });
 /// Of the table `of`, the row that begins with `name`.
 const row = (of, name) => page.getByRole('region', { name: of, exact: true }).getByRole('row').filter({ has: page.getByRole('rowheader', { name, exact: true }) });
@@ -401,7 +402,7 @@ test('a drill is seen while it runs, and its report is kept', async () => {
   const running = promisify(execFile)(PROGRAM, drill);
   await page.getByRole('heading', { name: 'Drill in progress: region-drain of us-east' }).waitFor();
   await running;
-  await page.getByText('passed: region-drain of us-east').click();
+  await page.getByText(/passed( \(.* not tested\))?: region-drain of us-east/).click();
   await page.getByRole('region', { name: 'Client impact' }).waitFor();
 });
 
@@ -453,10 +454,67 @@ test('a region dies, and comes back, while the page is open', async () => {
   await row('Regions', 'ap-south').getByText('unreachable').waitFor();
   await page.locator('svg a.unreachable').getByText('ap-south').waitFor();
   await page.locator('.events').getByText('ap-south is unreachable').waitFor();
+  // The policies of earlier tests decide which requests need the lost region, so the CLI gives the expected result.
+  await until('the same availability as in the CLI', async () => {
+    const [, pushes, pulls] = (await cliStatus()).match(/pushes (\w+) {2}pulls (\w+)/);
+    return page.getByText(`${{ yes: 'Pushes work', degraded: 'Some pushes can fail' }[pushes]}. ${{ yes: 'Pulls work', degraded: 'Some pulls fail' }[pulls]}.`).isVisible();
+  });
   await accessible(page);
   cluster.serve('ap-south');
   await page.getByRole('heading', { name: 'Cluster healthy' }).waitFor({ timeout: 60_000 });
   await page.locator('.events').getByText('ap-south is up').waitFor();
+});
+
+test('without a quorum, the pages agree with the CLI and show no region as up to date', async t => {
+  const lost = REGIONS.slice(1);
+  for (const region of lost) await cluster.lose(region);
+  t.after(() => {
+    for (const region of lost) cluster.serve(region);
+    return cluster.healthy(REGIONS.length);
+  });
+  await row('Regions', 'eu-west').getByText('may be stale').waitFor();
+  await page.locator('svg a.stale').getByText('eu-west').waitFor();
+  await page.getByText(/^Pushes fail in .*\. Pulls work\.$/).waitFor();
+  assert.match(await cliStatus(), /^NOT HEALTHY {2}pushes no {2}pulls yes/);
+  for (const region of lost) await row('Regions', region).getByText('unreachable').waitFor();
+  assert.equal(await page.getByText('up to date', { exact: true }).count(), 0);
+  assert.equal(await row('Regions', 'us-east').locator('[data-label="Lag (entries)"]').textContent(), '–');
+  await accessible(page);
+  await go('image/shop/payments:v2.0.1');
+  await page.getByText('This page may be out of date.').waitFor();
+  await row('Replication status of shop/payments:v2.0.1', 'us-east').getByText('unreachable').waitFor();
+  await accessible(page);
+  await go('risk');
+  await page.getByText('Any replicas in ap-south and us-east are unreachable.').waitFor();
+  await page.getByRole('heading', { name: 'Tags at risk in eu-west' }).waitFor();
+  assert.equal(await page.getByText('copies=2').count(), 0, 'the suggested policy would lower the number of replicas');
+});
+
+test('the overview names its region, and the regions that still accept pushes', async () => {
+  const healthy = await cluster.api('GET', '/status');
+  const works = { pushes: 'yes', causes: [] };
+  let status;
+  await page.route('**/api/v1/status', route => route.fulfill({ json: status }));
+  for (const [cause, verdict, isStale] of [
+    ['full_disk', 'Pushes fail in eu-west, but work in us-east. Pulls work.', false],
+    ['stale', 'Pushes fail in eu-west. Pulls work.', true],
+  ]) {
+    status = { ...healthy, region: 'eu-west', healthy: false, writable: false, pushes: 'no',
+      regions: healthy.regions.map(region => region.name === 'ap-south' ? { ...region, out_of_service: 'maintenance' } : region),
+      serving: { 'eu-west': { pushes: 'no', causes: [cause] }, 'us-east': works, 'ap-south': works } };
+    await page.getByText(verdict).waitFor();
+    assert.equal(await row('Regions', 'eu-west').getByText('may be stale').isVisible(), isStale, cause);
+  }
+  await row('Regions', 'ap-south').getByText('up, maintenance').waitFor();
+  await page.getByRole('banner').getByText('Served by eu-west').waitFor();
+});
+
+test('the status becomes unknown when its requests hang', async () => {
+  await page.getByRole('heading', { name: 'Cluster healthy' }).waitFor();
+  await page.route('**/api/v1/status', () => {});
+  await page.getByRole('heading', { name: 'Cluster status unknown' }).waitFor();
+  for (const region of REGIONS) await row('Regions', region).getByText('unknown').waitFor();
+  await accessible(page);
 });
 
 test('the map and the table show a relayed link, a stalled disk and traffic', async () => {

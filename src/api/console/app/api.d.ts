@@ -16,5 +16,5 @@ export interface Live<T> {
 
 export function named(name: string): string;
 export function basicAuth(name: string, password: string): Record<string, string>;
-export function call<T = unknown>(method: string, path: string, body?: unknown, headers?: Record<string, string>): Promise<T>;
-export function useLive<T = unknown>(path: string | false | null | undefined, intervalMs?: number): Live<T>;
+export function call<T = unknown>(method: string, path: string, body?: unknown, headers?: Record<string, string>, timeoutMs?: number): Promise<T>;
+export function useLive<T = unknown>(path: string | false | null | undefined, intervalMs?: number, timeoutMs?: number): Live<T>;

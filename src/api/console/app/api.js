@@ -16,12 +16,13 @@ export const named = name => name.split('/').map(encodeURIComponent).join('/');
 export const basicAuth = (name, password) =>
   ({ authorization: `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`)))}` });
 
-export async function call(method, path, body, headers = {}) {
+export async function call(method, path, body, headers = {}, timeoutMs) {
   const json = body === undefined ? {} : { 'content-type': 'application/json' };
   let answer, told;
   try {
     answer = await fetch('/api/v1' + path, {
       method,
+      signal: timeoutMs && AbortSignal.timeout(timeoutMs),
       // A request that proves a password must not carry the session. Only a login needs cookies, to store the new session.
       credentials: headers.authorization && path !== '/session' ? 'omit' : 'same-origin',
       // Tells the server that a page of its own asks: only then the session counts.
@@ -46,7 +47,7 @@ export async function call(method, path, body, headers = {}) {
 
 /// What a GET answers, asked again every so many milliseconds, or when `again` is called. While it cannot be
 /// had, the last answer stays, with the `problem`.
-export function useLive(path, every = 0) {
+export function useLive(path, every = 0, timeoutMs) {
   const [found, setFound] = useState({});
   const [turn, again] = useReducer(turn => turn + 1, 0);
   useEffect(() => {
@@ -55,7 +56,7 @@ export function useLive(path, every = 0) {
     const ask = async () => {
       let next;
       try {
-        const data = await call('GET', path);
+        const data = await call('GET', path, undefined, {}, timeoutMs);
         next = () => ({ path, data, at: Date.now() });
       } catch (problem) {
         next = before => ({ ...(before.path === path ? before : { path }), problem });

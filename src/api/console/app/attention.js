@@ -1,9 +1,9 @@
-// Finds the failing jobs, webhooks and transfers that the overview lists.
+// Describes whether pushes and pulls work, and finds the stale regions and the failing jobs, webhooks and transfers.
 
 import { html } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { withCode } from './ui.js';
-import { counted } from './words.js';
+import { counted, list } from './words.js';
 
 /**
  * @import { Live } from './api.js'
@@ -12,10 +12,35 @@ import { counted } from './words.js';
  * @typedef {{ is_running: boolean, every_seconds: number | null, error: string | null }} Report
  * @typedef {{ name: string, at_ms: number, report: Report, rule?: string | null, next_run_ms?: number | null,
  *   is_overdue?: boolean, has_failed?: boolean }} Transfer
+ * @typedef {'yes' | 'degraded' | 'no'} Availability
+ * @typedef {{ region?: string, leader: ?string, writable: boolean, pushes?: Availability, pulls?: Availability,
+ *   serving?: Record<string, { pushes: Availability, causes: string[] }>, regions: { name: string, out_of_service?: string }[] }} Status
  */
 
 const POLL_INTERVAL_MS = 5000;
 const OVERDUE_AFTER_MS = 300_000;
+/** The causes under which a region may have missed changes. */
+const STALE_CAUSES = ['stale', 'quorum', 'log_entry', 'other_cluster'];
+
+/**
+ * Returns whether a region may have missed changes. Its lag cannot show this, because only the regions that respond are compared.
+ * @param {Status} status
+ * @param {string} name
+ */
+export const isStale = ({ serving, leader }, name) => serving?.[name]?.causes.some(cause => STALE_CAUSES.includes(cause)) ?? !leader;
+
+/**
+ * Describes whether pushes and pulls work, by the same rules as `roadstead status`.
+ * @param {Status} status
+ */
+export function availability({ region = 'this region', writable, pushes = writable ? 'yes' : 'no', pulls = 'yes', serving = {}, regions }) {
+  // A stale node cannot know whether the other regions accept pushes.
+  const listsOthers = !writable && !Object.values(serving).some(({ causes }) => causes.includes('stale'));
+  const accepting = regions.filter(it => listsOthers && serving[it.name]?.pushes === 'yes' && !it.out_of_service).map(it => it.name);
+  const elsewhere = accepting.length ? `, but work in ${list(accepting)}` : '';
+  return `${{ yes: 'Pushes work', degraded: 'Some pushes can fail', no: `Pushes fail in ${region}${elsewhere}` }[pushes]}. ${
+    { yes: 'Pulls work', degraded: 'Some pulls fail', no: 'Pulls fail' }[pulls]}.`;
+}
 
 /**
  * Returns whether a scheduled transfer has missed a run.

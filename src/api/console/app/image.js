@@ -36,11 +36,13 @@ function Pull({ name, me }) {
   </section>`;
 }
 
-function Where({ name, canReplicate }) {
+function Where({ name, canReplicate, status }) {
   const live = useLive(`/images/${named(name)}`, 2000);
+  const isUnreachable = row => status?.regions.some(region => region.name === row.name && region.state === 'unreachable');
   const columns = [
     ['Region', row => html`<a href="#/regions/${row.name}">${row.name}</a>`],
-    ['Status', row => html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>
+    ['Status', row => isUnreachable(row) ? html`<${State} is="unreachable" />`
+      : html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>
       ${row.excluded && html`<div class="quiet">excluded by the regions policy</div>`}`],
     ['Stored', row => html`<${Bar} part=${row.bytes_held} of=${row.bytes_total} what="Replication progress for ${row.name}" />
       ${' '}${bytes(row.bytes_held)} of ${bytes(row.bytes_total)}`],
@@ -126,7 +128,7 @@ function Actions({ image, tag, attachment, me, onDeleted, reload }) {
     ${!attachment && html`<${Hold} repository=${repository} digest=${digest} me=${me} done=${reload} />`}<//>`;
 }
 
-export default function ImagePage({ rest: name, me }) {
+export default function ImagePage({ rest: name, me, status }) {
   const contents = useLive(`/contents/${named(name)}`);
   // The deleted image is not requested again, because its 404 would be shown after an undo.
   const { notice, isDeleted, onDeleted } = useDeletion(() => isDeleted && contents.again());
@@ -146,7 +148,7 @@ export default function ImagePage({ rest: name, me }) {
       <p class="quiet"><code class="step">${told.digest}</code></p>
       ${attachment ? html`<p><${AttachedTo} repository=${repository} attachment=${attachment} /></p>`
         : html`<${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />`}
-      <${Where} name=${name} canReplicate=${told.allowed?.replicate} />
+      <${Where} name=${name} status=${status} canReplicate=${told.allowed?.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
       <${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} isAttachment=${Boolean(attachment)} />
       <${Attachments} key="attachments ${contents.at}" image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}

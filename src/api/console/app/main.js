@@ -2,6 +2,7 @@
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { basicAuth, call, useLive } from './api.js';
+import { availability, isStale } from './attention.js';
 import { Failure, Loading, withCode } from './ui.js';
 import { counted } from './words.js';
 
@@ -26,6 +27,8 @@ const GROUPS = {
   Administration: ['policies', 'access', 'webhooks', 'audit'],
 };
 const MOST_EVENTS = 200;
+/** The same limit as in `roadstead status`. Without one, a region that hangs would keep its last status on the page. */
+const STATUS_TIMEOUT_MS = 10_000;
 
 /** Decodes part of a URL, and leaves it unchanged if it is malformed. */
 function decode(text) {
@@ -164,9 +167,22 @@ function Warnings() {
     <ul>${warnings.map(warning => html`<li>${withCode(warning)}</li>`)}</ul></section>`}</div>`;
 }
 
+/** Warns that the status cannot be loaded, or that requests fail. The overview reports the latter itself. */
+function Outage({ live: { data: status, at, problem }, isOverview }) {
+  if (problem) {
+    const age = at ? `Last updated${status.region ? ` from ${status.region}` : ''} at ${new Date(at).toLocaleTimeString()}.` : '';
+    return html`<${Failure} problem=${{ message: problem.message, next: `${problem.next ?? ''} ${age}` }} />`;
+  }
+  if (isOverview || !status || status.healthy || status.pushes === 'yes' && status.pulls === 'yes') return null;
+  return html`<p class="warning" role="status"><strong>${availability(status)}</strong>
+    ${isStale(status, status.region) && ' This page may be out of date.'} <a href="#/regions">View the cluster status</a></p>`;
+}
+
 function Console({ me, reloadMe }) {
   const route = useRoute();
-  const live = useLive('/status', 2000);
+  const live = useLive('/status', 2000, STATUS_TIMEOUT_MS);
+  // The last status is kept, so that a failed poll does not close an open dialog.
+  const status = live.data && live.problem ? { ...live.data, isOutdated: true } : live.data;
   const events = useEvents(live.data);
   const isAdmin = me.administers.includes('*');
   const current = route.name === 'image' ? 'images' : route.name;
@@ -184,16 +200,16 @@ function Console({ me, reloadMe }) {
       <a class="brand" href="#/regions"><img src="/console/icon.svg" alt="" width="26" height="26" /> Roadstead</a>
       <nav aria-label="Main">${Object.entries(GROUPS).map(([title, names]) => html`
         <a href="#/${names[0]}" aria-current=${names === group ? 'true' : undefined}>${title}</a>`)}</nav>
-      <div class="me">${me.kind ? html`<span>${me.name}</span> <button onClick=${logout}>Log out</button>`
+      <div class="me">${status?.region && html`<span class="badge">Served by ${status.region}</span>`}
+        ${me.kind ? html`<span>${me.name}</span> <button onClick=${logout}>Log out</button>`
         : html`<span class="quiet">Authentication disabled</span>`}</div>
     </header>
     <nav class="tabs" aria-label="Section">${group.filter(name => mayOpen(PAGES[name], me)).map(name => html`
       <a href="#/${name}" aria-current=${name === current ? 'page' : undefined}>${PAGES[name][0]}</a>`)}</nav>
     <${Warnings} />
-    ${live.problem && html`<${Failure} problem=${{ message: live.problem.message,
-      next: `${live.problem.next ?? ''} Last updated at ${new Date(live.at ?? Date.now()).toLocaleTimeString()}.` }} />`}
+    <div class="outage"><${Outage} live=${live} isOverview=${route.name === 'regions' && !route.rest} /></div>
     <div class="hidden" role="status">${events[0]?.what}</div>
-    <${Page} route=${route} context=${{ status: live.data, again: live.again, events, me, reloadMe, isAdmin }} />`;
+    <${Page} route=${route} context=${{ status, again: live.again, events, me, reloadMe, isAdmin }} />`;
 }
 
 function App() {

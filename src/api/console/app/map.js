@@ -2,6 +2,7 @@
 // between them. All of it stands in the table below the map, too.
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
+import { isStale } from './attention.js';
 import { land, origin, scale, size } from './land.js';
 import { bytes, duration } from './words.js';
 
@@ -16,9 +17,9 @@ function project({ latitude, longitude }) {
 }
 
 /// What is said of a region under its name.
-export function said(region, leader) {
-  const { state, catching_up: behind, lag } = region;
-  if (state === 'unreachable') return 'unreachable';
+export function said(region, status) {
+  const { state, catching_up: behind, lag } = region, shown = displayState(region, status);
+  if (shown === 'unknown' || shown === 'unreachable') return shown;
   if (hasStalledDisk(region)) return 'disk stalled';
   if (behind) {
     const percent = behind.total_bytes ? `${Math.floor(100 * behind.done_bytes / behind.total_bytes)} %, ` : '';
@@ -26,18 +27,24 @@ export function said(region, leader) {
     return `${state === 'joining' ? 'joining: ' : ''}${percent}${left}`;
   }
   if (state !== 'up') return state;
+  if (shown === 'stale') return 'may be stale';
   if (hasFailingBucket(region)) return 'bucket failing';
-  if (region.name === leader) return 'leader';
+  if (region.out_of_service) return `up, ${region.out_of_service}`;
+  if (region.name === status.leader) return 'leader';
   return lag > 50 ? `${lag} entries behind` : region.role === 'voter' ? 'up to date' : region.role;
 }
 
-export const hasFailingBucket = ({ object_storage: storage }) => [storage?.read.state, storage?.write.state].includes('failing');
+const hasFailingBucket = ({ object_storage: storage }) => [storage?.read.state, storage?.write.state].includes('failing');
 
 /// Whether writes hang on a volume of the region's active node, which is listed first.
-export const hasStalledDisk = ({ nodes }) => nodes[0]?.stalled_volumes?.length > 0;
+const hasStalledDisk = ({ nodes }) => nodes[0]?.stalled_volumes?.length > 0;
 
 /// The state that selects a region's symbol and color.
-export const displayState = region => hasStalledDisk(region) ? 'stalled' : region.state;
+export function displayState(region, status) {
+  if (!status || status.isOutdated) return 'unknown';
+  if (hasStalledDisk(region)) return 'stalled';
+  return region.state === 'up' && isStale(status, region.name) ? 'stale' : region.state;
+}
 
 /// The regions that relay connections from one region to another; empty if the link is direct.
 export const relaysBetween = (status, from, to) => status.broken_links?.find(link => link.from === from && link.to === to)?.relays ?? [];
@@ -82,7 +89,7 @@ export function WorldMap({ status, rates }) {
   const [unit, view] = crop(Object.values(at), width), text = fitter(unit, view);
   for (const [x, y] of Object.values(at)) text.take([x - 8 * unit, y - 8 * unit, 16 * unit, 16 * unit]);
   const labels = placed.map(region => {
-    const [x, y] = at[region.name], second = said(region, status.leader);
+    const [x, y] = at[region.name], second = said(region, status);
     const w = text.width(region.name.length > second.length ? region.name : second), h = 30 * unit, gap = 11 * unit;
     const boxes = [[x + gap, y - h / 2], [x - gap - w, y - h / 2], [x - w / 2, y - h - gap], [x - w / 2, y + gap]];
     return { region, second, box: text.fit(boxes.map(corner => [...corner, w, h]), true) };
@@ -92,7 +99,7 @@ export function WorldMap({ status, rates }) {
     const [[x1, y1], [x2, y2]] = [at[a.name], at[b.name]];
     const bend = Math.hypot(x2 - x1, y2 - y1) / 6;
     const [mx, my] = [(x1 + x2) / 2, (y1 + y2) / 2 - bend];
-    const trip = a.round_trips_ms[b.name] ?? b.round_trips_ms[a.name];
+    const trip = status.isOutdated ? null : a.round_trips_ms[b.name] ?? b.round_trips_ms[a.name];
     const moving = [[a, b], [b, a]].map(([from, to]) => rates[`${from.name} ${to.name}`] ?? 0);
     const relays = [...new Set([...relaysBetween(status, a.name, b.name), ...relaysBetween(status, b.name, a.name)])];
     const told = [relays.length > 0 && `via ${relays.join(', ')}`, trip != null && `${trip < 10 ? trip.toFixed(1) : Math.round(trip)} ms`,
@@ -111,8 +118,8 @@ export function WorldMap({ status, rates }) {
         ${edge.box && html`<text class="trip" x=${edge.box[0]} y=${edge.box[1] + 12 * unit}
           font-size=${11 * unit}>${edge.told}</text>`}`)}
       ${labels.map(({ region, second, box }) => html`
-        <a key=${region.name} href="#/regions/${region.name}" class="region ${displayState(region)}">
-          <g transform="translate(${at[region.name]}) scale(${unit})"><${Mark} region=${region}
+        <a key=${region.name} href="#/regions/${region.name}" class="region ${displayState(region, status)}">
+          <g transform="translate(${at[region.name]}) scale(${unit})"><${Mark} state=${displayState(region, status)}
             leads=${region.name === status.leader} /></g>
           <text x=${box[0]} y=${box[1] + 13 * unit} font-size=${13 * unit} class="name">${region.name}</text>
           <text x=${box[0]} y=${box[1] + 27 * unit} font-size=${11 * unit}>${second}</text>
@@ -124,8 +131,9 @@ export function WorldMap({ status, rates }) {
   </figure>`;
 }
 
-function Mark({ region, leads }) {
-  switch (displayState(region)) {
+function Mark({ state, leads }) {
+  switch (state) {
+    case 'unknown': case 'stale': return html`<circle r="7" class="hollow" />`;
     case 'stalled': return html`<path d="M0,-10L10,8L-10,8Z" />`;
     case 'up': return html`${leads && html`<circle r="11" class="ring" />`}<circle r="7" />`;
     case 'draining': return html`<path d="M0,-9L9,0L0,9L-9,0Z" class="hollow" />`;

@@ -2,8 +2,8 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
-import { useAttention } from './attention.js';
-import { WorldMap, displayState, hasFailingBucket, hasStalledDisk, relaysBetween, said } from './map.js';
+import { availability, useAttention } from './attention.js';
+import { WorldMap, displayState, relaysBetween, said } from './map.js';
 import { Outlook } from './outlook.js';
 import { Action, Bar, Command, Failure, Loading, State, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number } from './words.js';
@@ -27,15 +27,17 @@ function useRates(status) {
 
 function Health({ status, isAdmin }) {
   const { problems, isLoading } = useAttention(status, isAdmin);
+  if (status.isOutdated) return html`<section class="health ill" aria-label="Health"><h1>Cluster status unknown</h1>
+    <p>The console cannot check whether pushes and pulls work.</p></section>`;
   const { regions, failure_tolerance: spare, repair, tolerance_caveats: caveats = [] } = status;
   const survives = spare ? `The cluster tolerates ${counted(spare, 'region failure')}${caveats.length ? `, but ${caveats.join(', and ')}` : ''}`
     : 'The cluster cannot currently tolerate a region failure';
-  const hasStorageFailure = regions.some(region => hasFailingBucket(region) || hasStalledDisk(region));
-  const title = status.pulls === 'no' ? 'Pulls are failing' : !status.healthy ? (status.writable || (status.leader && hasStorageFailure) ? 'Cluster degraded' : 'Cluster read-only')
+  const noLeader = status.conditions?.some(({ code }) => code === 'leader_unknown') ? 'leader unknown' : 'no leader';
+  const title = status.pulls === 'no' ? 'Pulls are failing' : !status.healthy ? (status.writable ? 'Cluster degraded' : 'This region is read-only')
     : status.pushes === 'no' ? 'Pushes are frozen' : problems.length ? 'Cluster needs attention' : isLoading ? 'Loading cluster health …' : 'Cluster healthy';
   return html`<section class="health ${status.healthy && status.pushes !== 'no' && !problems.length ? 'well' : 'ill'}" aria-label="Health">
     <h1>${title}</h1>
-    <p>${counted(regions.length, 'region')}${status.leader ? `, leader: ${status.leader}` : ', no leader'}. ${survives}.${status.pulls === 'degraded' && ' Some pulls are failing.'}${status.pushes === 'degraded' && ' Some pushes can fail.'}</p>
+    <p><strong>${availability(status)}</strong> ${counted(regions.length, 'region')}, ${status.leader ? `leader: ${status.leader}` : noLeader}. ${survives}.</p>
     ${status.reasons.length > 0 && html`<ul>${status.reasons.map(reason => html`<li>${withCode(reason)}</li>`)}</ul>`}
     ${problems.length > 0 && html`<ul class="response">${problems.map(problem => html`<li>${problem}</li>`)}</ul>`}
     ${status.warnings.map(warning => html`<p class="warning">${withCode(warning)}</p>`)}
@@ -43,6 +45,10 @@ function Health({ status, isAdmin }) {
       ${' '}${repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.</p>`}
   </section>`;
 }
+
+/** Returns whether the lag and the traffic of a region are current measurements. */
+const isObserved = (region, status) => !['unknown', 'unreachable'].includes(displayState(region, status));
+const lagOf = (region, status) => isObserved(region, status) && displayState(region, status) !== 'stale' ? number(region.lag) : '–';
 
 /// Shows the blob bytes sent and saved for each pair of regions, busiest first.
 function Traffic({ traffic }) {
@@ -68,13 +74,13 @@ function Regions({ status, events, isAdmin, again }) {
     .map(([pair, rate]) => `${bytes(rate)}/s to ${pair.split(' ')[1]}`);
   const columns = [
     ['Region', region => html`<a href="#/regions/${region.name}">${region.name}</a>`],
-    ['Status', region => html`<${State} is=${displayState(region)}>${said(region, status.leader)}<//>
+    ['Status', region => html`<${State} is=${displayState(region, status)}>${said(region, status)}<//>
       ${region.catching_up?.total_bytes && html`<${Bar} part=${region.catching_up.done_bytes}
         of=${region.catching_up.total_bytes} what="Catch-up progress for ${region.name}" />`}`],
     ['Role', region => region.role],
-    ['Lag (entries)', region => number(region.lag), 'number'],
+    ['Lag (entries)', region => lagOf(region, status), 'number'],
     ['Round-trip time', region => trips(region).map(trip => html`<div>${trip}</div>`)],
-    ['Outbound', region => moving(region).length ? moving(region).map(rate => html`<div>${rate}</div>`) : 'idle'],
+    ['Outbound', region => !isObserved(region, status) ? '–' : moving(region).length ? moving(region).map(rate => html`<div>${rate}</div>`) : 'idle'],
     ['Free space', region => region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–', 'number'],
     ['Blobs', region => `${number(region.blobs_held)} (${bytes(region.bytes_held)})`, 'number'],
     ['Missing', region => number(region.blobs_missing), 'number'],
@@ -135,7 +141,7 @@ function Region({ name, status, isAdmin }) {
     ${!live.problem && html`<${Loading} of=${name} />`}`;
   const facts = [
     ['Role', region.becomes ? `${region.role}, changing to ${region.becomes}` : region.role],
-    ['Lag (entries)', number(region.lag)],
+    ['Lag (entries)', lagOf(region, status)],
     ['Blobs', `${number(region.blobs_held)} (${bytes(region.bytes_held)})`],
     ['Missing blobs', number(region.blobs_missing)],
     ['Sole replicas', number(region.sole_copies)],
@@ -143,12 +149,12 @@ function Region({ name, status, isAdmin }) {
     ...region.nodes.flatMap(node => (node.stalled_volumes ?? []).map(({ kind, directory }) =>
       [`Stalled volume (${kind})`, `${directory ? `${directory} on ` : ''}node ${node.id}`])),
     ...bucketFacts(region.object_storage),
-    ['Last integrity check', region.scrub?.last_complete_ms ? html`<${Time} at=${region.scrub.last_complete_ms} />` : 'never'],
+    ['Last integrity check', region.scrub?.last_complete_ms ? html`<${Time} at=${region.scrub.last_complete_ms} />` : region.state === 'unreachable' ? 'unknown' : 'never'],
     ['Version', region.version],
     ['Peer address', region.nodes.map(node => node.peer).join(', ')],
   ];
   return html`<p><a href="#/regions">← All regions</a></p>
-    <h1>${name} <small><${State} is=${displayState(region)}>${said(region, status?.leader)}<//></small></h1>
+    <h1>${name} <small><${State} is=${displayState(region, status)}>${said(region, status)}<//></small></h1>
     <${Failure} problem=${live.problem} />
     ${region.drain && html`<section class="health ill"><h2>Drain in progress</h2>
       <p>${counted(region.drain.blobs_left, 'blob')} (${bytes(region.drain.bytes_left)}) left to replicate to other regions.

@@ -5,12 +5,13 @@ import { useLive } from './api.js';
 import { Impact } from './impact.js';
 import { FailoverPaths, InUseAtRisk } from './in-use.js';
 import { Answer, Command } from './ui.js';
-import { bytes, counted, duration } from './words.js';
+import { bytes, counted, duration, list } from './words.js';
 
 function Repair({ status }) {
-  if (!status) return null;
+  if (!status || status.isOutdated) return null;
   const { repair, under_replicated_blobs: short } = status;
-  if (!short) return html`<p>All blobs are fully replicated.</p>`;
+  const unreachable = status.regions.filter(region => region.state === 'unreachable').map(region => region.name);
+  if (!short) return unreachable.length ? html`<p>Any replicas in ${list(unreachable)} are unreachable.</p>` : html`<p>All blobs are fully replicated.</p>`;
   return html`<p>${counted(short, 'blob')} ${short === 1 ? 'is' : 'are'} under-replicated.
     ${repair ? ` Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)}, ${
       repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.`
@@ -29,7 +30,7 @@ function Loss({ of }) {
     ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>
-      <${Command} text="roadstead policy set ${tags[0].split(':')[0]} copies=2">Store two replicas of a repository:<//>
+      ${!unavailable.length && html`<${Command} text="roadstead policy set ${tags[0].split(':')[0]} copies=2">Store two replicas of a repository:<//>`}
       <p class="quiet">To protect a single image, open it and replicate it to another region.</p>`}
     <${Command} text="roadstead risk --lose ${lose}">CLI equivalent:<//>`;
 }

@@ -67,7 +67,7 @@ export default function UpstreamsPage() {
   const columns = [
     ['Name', row => row.name], ['Registry', row => row.registry], ['Prefix', row => `${row.prefix}/`],
     ['Allowed', row => row.allow.join(', ') || 'all'], ['Cache limits', limits], ['Pulls left', left],
-    ['Status', row => row.trouble ? html`<p class="warning response">${row.trouble}</p>` : 'ok'],
+    ['Status', row => row.trouble ? html`<p class="warning response">${row.trouble}</p>` : 'no recent error'],
     ['Pinned', row => html`<${Pinned} row=${row} />`],
     ['Actions', row => html`<${Pin} row=${row} done=${live.again} /> <${Test} name=${row.name} done=${live.again} /> <${Remove} row=${row} done=${live.again} />`],
   ];

@@ -57,7 +57,7 @@ const Remove = ({ row: { name }, done }) => html`<${Action} label="Remove …" t
   <p>Undelivered events are discarded.</p><//>`;
 
 const State = ({ row: { trouble, next_event }, told }) => trouble
-  ? html`<p class="warning response">${trouble.answer}</p>${counted(trouble.tries, 'attempt', 'attempts')}, last attempt <${Time} at=${trouble.at_ms} />;
+  ? html`<p class="warning response">Delivery failed: ${trouble.answer}</p>${counted(trouble.tries, 'attempt', 'attempts')}, last attempt <${Time} at=${trouble.at_ms} />;
     ${' '}up to ${counted(told.next_event - next_event, 'event')} pending`
   : 'ok';
 
