@@ -286,6 +286,27 @@ test('an image says what it is, where it is, and how to pull it', async () => {
   await page.getByText('ENV PORT=8080').waitFor();
 });
 
+test('copied commands use the shared name', async () => {
+  await page.route('**/api/v1/session', async route =>
+    route.fulfill({ json: { ...await (await route.fetch()).json(), external_url: 'https://registry.example.com' } }));
+  await page.reload();
+  for (const path of ['images/shop/web', 'image/shop/web:v1.4.0']) {
+    await go(path);
+    await page.locator(`main[data-page="${path}"]`).getByText('docker pull registry.example.com/shop/web:v1.4.0').waitFor();
+  }
+  const config = await cluster.blob('tools/chart', Buffer.from('{}'), 'application/vnd.cncf.helm.config.v1+json');
+  await cluster.manifest('tools/chart', '1.0.0', { mediaType: 'application/vnd.oci.image.manifest.v1+json', config, layers: [] });
+  await go('image/tools/chart:1.0.0');
+  await page.getByText('helm pull oci://registry.example.com/tools/chart --version 1.0.0', { exact: true }).waitFor();
+  await go('access');
+  const dialog = await act('New robot account …', { Name: 'shared', Permissions: 'tools/*:pull' });
+  await dialog.getByText('docker login registry.example.com --username shared').waitFor();
+  await cluster.api('DELETE', '/accounts/shared');
+  await page.route(/\/api\/v1\/repositories(\?|$)/, route => route.fulfill({ json: { repositories: [] } }));
+  await go('images');
+  await page.getByText('docker push registry.example.com/team/app:v1').waitFor();
+});
+
 test('an image page tolerates config fields of the wrong type', async () => {
   const json = { os: 7, history: 'x', config: { Env: 'A=b', Entrypoint: 1, Cmd: [null, {}], Labels: ['a'], User: {} } };
   const config = await cluster.blob('tools/ci', Buffer.from(JSON.stringify(json)), 'application/vnd.oci.image.config.v1+json');

@@ -1,7 +1,7 @@
 // Who may do what, where; and accounts.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { call, named, registryUrl, useLive } from './api.js';
 import { LimitNetworks, NetworksField, fromFlag, fromField, warnings } from './networks.js';
 import { ChangePassword } from './password.js';
 import { AddGrant, Grants, LockoutWarning, MemberActions, covers, findOwnAccess } from './permissions.js';
@@ -44,7 +44,7 @@ const Grant = () => html`<label>Permissions (for example, <code>team/*:pull,push
   <input name="grant" required placeholder="team/*:pull,push" /></label>`;
 
 const Secret = ({ name, secret, effects }) => html`${warnings({ effects })}<p>Copy the secret for <strong>${name}</strong> now. It will not be shown again.</p><${Command} text=${secret} />
-  <${Command} text="docker login ${location.host} --username ${name}" />`;
+  <${Command} text="docker login ${registryUrl.host} --username ${name}" />`;
 
 const AddToken = ({ done }) => html`<${Action} label="New robot account …" submitLabel="Create" title="Create robot account" done=${done}
   command=${it => `roadstead robot create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}

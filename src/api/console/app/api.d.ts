@@ -14,6 +14,7 @@ export interface Live<T> {
   again(): void;
 }
 
+export const registryUrl: URL;
 export function named(name: string): string;
 export function basicAuth(name: string, password: string): Record<string, string>;
 export function call<T = unknown>(method: string, path: string, body?: unknown, headers?: Record<string, string>, timeoutMs?: number): Promise<T>;

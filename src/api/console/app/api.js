@@ -9,6 +9,16 @@ class Problem extends Error {
   }
 }
 
+/** The URL for the commands that users copy: the cluster's shared name, or else the address of this page. */
+export let registryUrl = new URL(location.origin);
+
+/** Returns the account of the session, or null, and updates `registryUrl`. */
+export async function loadSession() {
+  const { account, external_url: url } = await call('GET', '/session');
+  registryUrl = new URL(url ?? location.origin);
+  return account;
+}
+
 /// Of a name in a path: its slashes stay.
 export const named = name => name.split('/').map(encodeURIComponent).join('/');
 

@@ -1,6 +1,7 @@
 // Shows the commands that pull and install a Helm chart.
 
 import { html } from './vendor/preact-htm.js';
+import { registryUrl } from './api.js';
 import { Command } from './ui.js';
 
 /** @param {{config?: {mediaType?: unknown}}} manifest */
@@ -11,7 +12,7 @@ export function HelmCommands({ repository, digest, tag }) {
   // Helm writes the `+` of a version as `_` in the tag, and accepts only versions as tags.
   const version = tag?.replaceAll('_', '+');
   const reference = version && /^v?\d+\.\d+\.\d+([-+]|$)/.test(version) ? ` --version ${version}` : `@${digest}`;
-  const chart = `oci://${location.host}/${repository}${reference}${location.protocol === 'http:' ? ' --plain-http' : ''}`;
+  const chart = `oci://${registryUrl.host}/${repository}${reference}${registryUrl.protocol === 'http:' ? ' --plain-http' : ''}`;
   return html`<section><h2>Helm commands</h2>
     <${Command} text="helm pull ${chart}" /><${Command} text="helm install my-release ${chart}" /></section>`;
 }

@@ -1,7 +1,7 @@
 // One image: how to pull it, which regions have it, and what it is made of.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { call, named, registryUrl, useLive } from './api.js';
 import { AttachedTo, Attachments, attachmentOf } from './attachments.js';
 import { ImageFacts } from './badges.js';
 import { BlockImage } from './blocks.js';
@@ -30,7 +30,7 @@ function Pull({ name, me }) {
   return html`<section><h2 class="hidden">Pull command</h2>
     <fieldset class="choice"><legend class="hidden">Client</legend>${Object.keys(PULLS).map(one => html`
       <label><input type="radio" name="tool" checked=${one === tool} onChange=${() => setTool(one)} /> ${one}</label>`)}</fieldset>
-    <${Command} text=${PULLS[tool](`${location.host}/${name}`)} />
+    <${Command} text=${PULLS[tool](`${registryUrl.host}/${name}`)} />
     ${tool === 'Kubernetes' && me.kind && html`<p class="quiet">If pulls require authentication, create a Secret and add it to the Pod's imagePullSecrets:</p>
       <${Command} text="roadstead robot create my-cluster --grant '${name.split(/[:@]/)[0]}:pull' --docker-config | kubectl create secret generic registry --type=kubernetes.io/dockerconfigjson --from-file=.dockerconfigjson=/dev/stdin" />`}
   </section>`;

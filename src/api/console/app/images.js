@@ -1,7 +1,7 @@
 // The list of repositories.
 
 import { html, useEffect, useState } from './vendor/preact-htm.js';
-import { call, useLive } from './api.js';
+import { call, registryUrl, useLive } from './api.js';
 import { LastPull } from './badges.js';
 import { ImageSearch } from './search.js';
 import { Repository, useDebounced, visibilityBadge } from './tags.js';
@@ -53,8 +53,8 @@ function Repositories({ me }) {
 
 const First = ({ me }) => html`<section class="empty"><h2>No images yet</h2>
   <p>Push your first image:</p>
-  ${me.kind && html`<${Command} text="docker login ${location.host}" />`}
-  <${Command} text="docker tag IMAGE ${location.host}/team/app:v1" />
-  <${Command} text="docker push ${location.host}/team/app:v1" /></section>`;
+  ${me.kind && html`<${Command} text="docker login ${registryUrl.host}" />`}
+  <${Command} text="docker tag IMAGE ${registryUrl.host}/team/app:v1" />
+  <${Command} text="docker push ${registryUrl.host}/team/app:v1" /></section>`;
 
 export default ({ rest, me }) => rest ? html`<${Repository} name=${rest} me=${me} />` : html`<${Repositories} me=${me} />`;

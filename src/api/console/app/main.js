@@ -1,7 +1,7 @@
 // The frame of all pages: who is logged in, where they are, how the cluster is, and what happened since.
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact-htm.js';
-import { basicAuth, call, useLive } from './api.js';
+import { basicAuth, call, loadSession, useLive } from './api.js';
 import { availability, isStale } from './attention.js';
 import { Failure, Loading, withCode } from './ui.js';
 import { counted } from './words.js';
@@ -216,7 +216,7 @@ function App() {
   const [me, setMe] = useState();
   const [problem, setProblem] = useState();
   const [notice, setNotice] = useState();
-  const look = () => call('GET', '/session').then(told => (setMe(told.account), setProblem()), setProblem);
+  const look = () => loadSession().then(account => (setMe(account), setProblem()), setProblem);
   useEffect(() => {
     look();
     const leave = ({ detail }) => {

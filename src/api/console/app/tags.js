@@ -1,7 +1,7 @@
 // The page of one repository: its tags, with search and sorting, and its recycle bin.
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
-import { named } from './api.js';
+import { named, registryUrl } from './api.js';
 import { AttachedTo, parseAttachedTag } from './attachments.js';
 import { Badges, LastPull } from './badges.js';
 import { Delete, RecycleBin, useDeletion } from './deletion.js';
@@ -97,7 +97,7 @@ function Summary({ name, latest, isSearching }) {
   if (!page) return null;
   const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag;
   return html`${page.description && html`<p>${page.description}</p>`}<${Visibility} page=${page} />
-    ${tag && html`<${Command} text="docker pull ${location.host}/${name}:${tag}" />`}
+    ${tag && html`<${Command} text="docker pull ${registryUrl.host}/${name}:${tag}" />`}
     <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
       ${' '}The last pull of each image is accurate to a day.</p>`;
 }
