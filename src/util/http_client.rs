@@ -1,6 +1,5 @@
 //! Builds outbound HTTP clients with the common rules for certificates and proxies.
 
-use std::error::Error;
 use std::time::Duration;
 
 use reqwest::{Client, ClientBuilder, redirect};
@@ -43,16 +42,71 @@ pub fn describe_chain(error: &reqwest::Error) -> String {
     causes.collect::<Vec<_>>().join(": ")
 }
 
-/// Returns the root cause of `error` and its proxy, without the URL, which may contain a secret.
+/// Returns the cause of `error` in plain words, then the library's root cause and the proxy. It omits the
+/// URL, which may contain a secret.
 pub fn describe_error(error: reqwest::Error) -> String {
     let route = proxy::describe_route(&error);
     if error.is_timeout() {
         return format!("the request timed out{route}");
     }
     let error = error.without_url();
-    let mut cause: &dyn Error = &error;
-    while let Some(next) = cause.source() {
-        cause = next;
+    let cause = anyhow::Chain::new(&error)
+        .last()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    match plain_cause(&describe_chain(&error)) {
+        Some(plain) => format!("{plain}: {cause}{route}"),
+        None => format!("{cause}{route}"),
     }
-    format!("{cause}{route}")
+}
+
+/// Translates the well-known messages of rustls, hyper and the operating system.
+fn plain_cause(chain: &str) -> Option<&'static str> {
+    let causes = [
+        (
+            "Connection refused",
+            "nothing accepts connections at the address",
+        ),
+        ("dns error", "the host name cannot be resolved"),
+        ("InvalidContentType", "the server does not use TLS"),
+        ("invalid HTTP version", "the server appears to use TLS"),
+        (
+            "UnknownIssuer",
+            "no trusted CA has signed the server's certificate",
+        ),
+        (
+            "invalid peer certificate",
+            "the server's certificate was rejected",
+        ),
+        ("Connection reset", "the server closed the connection"),
+        (
+            "connection closed before",
+            "the server closed the connection",
+        ),
+        ("(Connect)", "the connection failed"),
+    ];
+    let found = causes.iter().find(|(message, _)| chain.contains(message));
+    found.map(|(_, plain)| *plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn plain_words_precede_the_library_text() {
+        let closed = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        let request = direct()
+            .build()
+            .unwrap()
+            .get(format!("http://{closed}/?secret"));
+        let text = describe_error(request.send().await.unwrap_err());
+        assert!(
+            text.starts_with("nothing accepts connections at the address: Connection refused"),
+            "{text}"
+        );
+    }
 }

@@ -15,7 +15,8 @@ use secrecy::SecretString;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::net::remote::error::{RemoteError, error_chain};
+use crate::net::remote::error::RemoteError;
+use crate::util::http_client::describe_error;
 use crate::util::http_client::{self, SystemRoots};
 
 const OPERATION: &str = "AmazonEC2ContainerRegistry_V20150921.GetAuthorizationToken";
@@ -144,7 +145,7 @@ impl Ecr {
                 "no usable AWS credentials; see the node's log".to_owned(),
             )
         })?;
-        let failed = |error: reqwest::Error| self.unavailable(error_chain(error));
+        let failed = |error: reqwest::Error| self.unavailable(describe_error(error));
         let malformed = |reason: &str| RemoteError::Wrong(self.name(), reason.to_owned());
         let mut response = request.send().await.map_err(failed)?;
         let mut body = Vec::new();

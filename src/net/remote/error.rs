@@ -3,7 +3,7 @@
 use reqwest::Url;
 use serde::Deserialize;
 
-use crate::util::http_client::describe_chain;
+use crate::util::http_client::describe_error;
 use crate::util::proxy;
 
 /// A failed request to a remote registry. The first field is always the registry's name.
@@ -57,21 +57,15 @@ impl RemoteError {
     }
 }
 
-/// Formats an error with its causes and its proxy. The URL is omitted because it may be signed.
-pub(super) fn error_chain(error: reqwest::Error) -> String {
-    let route = proxy::describe_route(&error);
-    format!("{}{route}", describe_chain(&error.without_url()))
-}
-
-/// Like [`error_chain`], and names the host that failed if a redirect led away from `origin`.
+/// Like [`describe_error`], and names the host that failed if a redirect led away from `origin`.
 pub(super) fn describe_failure(error: reqwest::Error, origin: &Url) -> String {
     match error.url().filter(|url| url.origin() != origin.origin()) {
         Some(url) => format!(
             "it redirects to {}, which failed: {}",
             proxy::authority(url),
-            error_chain(error)
+            describe_error(error)
         ),
-        None => error_chain(error),
+        None => describe_error(error),
     }
 }
 
