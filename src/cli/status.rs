@@ -427,6 +427,7 @@ mod tests {
     fn report(status: &Status) -> StatusReport {
         StatusReport {
             status: status.clone(),
+            region: None,
             tolerance_caveats: Vec::new(),
             metadata_logs: Vec::new(),
             remote_regions: BTreeMap::new(),

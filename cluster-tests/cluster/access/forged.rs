@@ -403,6 +403,9 @@ async fn ignores_forwarded_headers_from_untrusted_clients() {
     ];
     let cluster = Cluster::start_with_accounts(1, &proxied).await;
     let anonymous = cluster.client(0).anonymous();
+    let session = anonymous.json("/api/v1/session").await.unwrap();
+    assert_eq!(session["external_url"], "https://a.example");
+    assert_eq!(cluster.status(0).await.unwrap()["region"], "r1");
     for (host, realm) in [
         ("a.example", "https://a.example/token"),
         ("b.example:8443", "https://b.example:8443/token"),

@@ -31,6 +31,7 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
     let inputs = gather(sources, is_for_admin).await?;
     let Verdict { status, conditions } = inputs.verdict();
     Ok(StatusReport {
+        region: inputs.region_of(inputs.local_id),
         pulls: Some(inputs.pulls(&conditions)),
         pushes: Some(inputs.service(&conditions, inputs.local_id).pushes),
         serving: inputs.service_by_region(&conditions),

@@ -350,6 +350,9 @@ pub struct Traffic {
 pub(crate) struct StatusReport {
     #[serde(flatten)]
     pub status: Status,
+    /// The region of the responding node. Null from releases up to 0.6.0.
+    #[serde(default)]
+    pub region: Option<String>,
     /// Whether pulls work in the regions that respond.
     #[serde(default)]
     pub pulls: Option<Availability>,

@@ -192,7 +192,7 @@ pub(super) const KEYS: &[Key] = &[
         "external_urls",
         example("[\"https://registry.example.com\"]"),
         "Public URLs of the registry. Set this if clients use a different address, such as that of a \
-         proxy or load balancer.",
+         proxy or load balancer. List the shared name first, because the console shows it in commands.",
         |d, v| put(&mut d.external_urls, list(v).and_then(urls)),
     ),
     key(
