@@ -32,6 +32,7 @@ mod dev_command;
 mod disk_pressure;
 mod distance;
 mod full_disk;
+mod guide_steps;
 mod image;
 mod joining;
 mod leader_loss;

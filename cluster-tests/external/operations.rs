@@ -1,10 +1,13 @@
-//! Runs the operations guides as one scenario. Each `sh on REGION` block runs on that region's
-//! machine, and each `text` block is compared with the output of the block before it.
+//! Runs the guides. Each `sh on REGION` block runs on that region's machine, and a `text` block after
+//! it is compared with its output. "Guides" in `docs/development/testing.md` lists the directives.
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::guide_steps::{Step, line_matches, machine, steps, without_values};
+use crate::harness::client::{Client, Image};
+use crate::harness::cluster::ADMIN_PASSWORD;
 use crate::harness::images::{run, run_checked};
 use crate::harness::wait::eventually;
 use crate::joining::machines::Machines;
@@ -12,15 +15,16 @@ use crate::production::configuration;
 
 const MACHINES: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pages in `docs/operate`, in execution order. A page continues with the previous page's cluster
-/// until it reaches a `new cluster` directive.
-const PAGES: [&str; 5] = [
-    "regions.md",
-    "upgrades.md",
-    "backup-and-restore.md",
-    "disaster-recovery.md",
-    "failover-drills.md",
+/// The pages that run for every change, in execution order. A page continues with the previous page's
+/// cluster until it reaches a `new cluster` directive.
+const CORE_PAGES: [&str; 5] = [
+    "operate/regions.md",
+    "operate/upgrades.md",
+    "operate/backup-and-restore.md",
+    "operate/disaster-recovery.md",
+    "operate/failover-drills.md",
 ];
 
 const LOGIN: &str =
@@ -31,100 +35,25 @@ const TLS_SETTINGS: &str =
 /// Stands for the user and group `roadstead`.
 const SERVICE_USER: &str = "65534";
 
-/// A step of the scenario.
-#[derive(Debug)]
-enum Step {
-    /// Commands to run on a machine.
-    Run(usize, Vec<String>),
-    /// Lines expected in the output, in order. `…` matches any text.
-    Expect(Vec<String>),
-    /// The text of a `<!-- test: … -->` comment.
-    Directive(String),
-}
-
-fn machine(word: &str) -> usize {
-    let number = word.trim_end_matches(',').strip_prefix('r').unwrap();
-    number.parse::<usize>().unwrap() - 1
-}
-
-fn steps(page: &str) -> Vec<Step> {
-    let mut steps = Vec::new();
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        if let Some(text) = line.strip_prefix("<!-- test: ") {
-            steps.push(Step::Directive(text.trim_end_matches(" -->").to_owned()));
-        }
-        let Some(info) = line.strip_prefix("```") else {
-            continue;
-        };
-        let block: Vec<String> = lines
-            .by_ref()
-            .take_while(|line| *line != "```")
-            .map(str::to_owned)
-            .collect();
-        let words: Vec<&str> = info.split(' ').collect();
-        match words[..] {
-            ["sh", "on", region] => steps.push(Step::Run(machine(region), commands(&block))),
-            ["text"] => steps.push(Step::Expect(block)),
-            // These blocks are examples that the test does not run.
-            ["" | "toml"] => {}
-            _ => panic!("unknown code block type {info:?}"),
-        }
-    }
-    steps
-}
-
-/// Returns the commands in a block. A command includes its continuation lines and here-document.
-fn commands(block: &[String]) -> Vec<String> {
-    let joined = block.join("\n").replace("\\\n", " ");
-    let (mut commands, mut lines) = (Vec::new(), joined.lines());
-    while let Some(line) = lines.next() {
-        let mut command = normalize_whitespace(line);
-        if line.ends_with("<<'END'") {
-            let document: Vec<&str> = lines.by_ref().take_while(|line| *line != "END").collect();
-            command = format!("{command}\n{}\nEND", document.join("\n"));
-        }
-        commands.push(command);
-    }
-    commands
-}
-
-fn normalize_whitespace(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-/// Returns whether `line` starts with `expected`, in which `…` matches any text.
-fn line_matches(line: &str, expected: &str) -> bool {
-    let line = normalize_whitespace(line);
-    let mut at = 0;
-    for (n, part) in normalize_whitespace(expected)
-        .split('…')
-        .map(str::trim)
-        .enumerate()
-    {
-        match line[at..].find(part) {
-            Some(found) if n > 0 || found == 0 => at += found + part.len(),
-            _ => return false,
-        }
-    }
-    true
-}
-
-#[test]
-fn expected_lines_match_by_prefix_and_wildcard() {
-    assert!(line_matches("r1      voter  up   0    -", "r1  voter  up"));
-    assert!(line_matches("HEALTHY  leader r2", "HEALTHY  leader …"));
-    assert!(!line_matches("NOT HEALTHY  leader r2", "HEALTHY  leader …"));
-    assert!(line_matches("a token for r2 (24 h)", "a … (24 h)"));
-}
-
 struct Scenario {
     machines: Machines,
     printed: String,
     /// The role of each region in `cluster.regions`.
     roles: Vec<String>,
-    /// Whether the next block runs in a terminal, where its question is answered with yes.
+    next: Modifiers,
+}
+
+/// What the directives before a block say about it.
+#[derive(Default)]
+struct Modifiers {
+    /// It runs in a terminal, where its question is answered with yes.
     confirms: bool,
+    /// Its last command must fail.
+    fails: bool,
+    /// It is repeated until it has the expected outcome and output.
+    retries: bool,
+    /// The numbers and IDs in its output may differ.
+    is_volatile: bool,
 }
 
 impl Scenario {
@@ -143,7 +72,7 @@ impl Scenario {
             machines,
             printed: String::new(),
             roles: Vec::new(),
-            confirms: false,
+            next: Modifiers::default(),
         }
     }
 
@@ -172,7 +101,7 @@ impl Scenario {
     /// user, and a start checks that they still belong to it and takes them back.
     async fn systemctl(&mut self, i: usize, action: &str) {
         let dir = self.machines.data_dir(i);
-        if action == "stop" {
+        if matches!(action, "stop" | "disable --now") {
             self.machines.stop(i);
             run_checked(Command::new("chown").args(["-R", SERVICE_USER]).arg(dir));
             return;
@@ -241,28 +170,87 @@ impl Scenario {
         std::fs::remove_dir_all(self.machines.data_dir(i)).unwrap();
     }
 
-    async fn step(&mut self, step: Step) {
-        match step {
-            Step::Run(i, lines) => {
-                self.printed.clear();
-                for line in lines {
-                    self.run(i, &line).await;
+    /// Replaces the test's addresses and directories with the documented ones.
+    fn delocalize(&self, output: &str) -> String {
+        let mut text = output.to_owned();
+        for n in 0..MACHINES {
+            let (ip, data_dir) = (
+                self.machines.ip(n),
+                self.machines.data_dir(n).display().to_string(),
+            );
+            text = text
+                .replace(
+                    &format!("http://{ip}"),
+                    &format!("https://r{}.registry.example.com", n + 1),
+                )
+                .replace(&ip, &format!("192.0.2.{}", n + 1))
+                .replace(&format!("{data_dir}-etc-"), "/etc/roadstead/")
+                .replace(&data_dir, "/var/lib/roadstead");
+        }
+        text
+    }
+
+    async fn follow(&mut self, page: &str) {
+        println!("# {page}");
+        let mut steps = steps(&read(page)).into_iter().peekable();
+        assert!(
+            steps.clone().any(|step| matches!(step, Step::Run(..))),
+            "{page} has no commands to run"
+        );
+        while let Some(step) = steps.next() {
+            match step {
+                Step::Run(i, commands) => {
+                    let mut expected = Vec::new();
+                    while let Some(Step::Expect(lines)) =
+                        steps.next_if(|it| matches!(it, Step::Expect(_)))
+                    {
+                        expected.extend(lines);
+                    }
+                    let deadline = Instant::now() + TIMEOUT;
+                    while let Err(problem) = self.run_block(i, &commands, &expected).await {
+                        assert!(
+                            self.next.retries && Instant::now() < deadline,
+                            "{page}: {problem}"
+                        );
+                        tokio::time::sleep(RETRY_INTERVAL).await;
+                    }
+                    self.next = Modifiers::default();
                 }
-                self.confirms = false;
+                Step::Expect(lines) => {
+                    panic!("{page}: a directive separates {lines:?} from its commands")
+                }
+                Step::Directive(text) => self.directive(&text).await,
             }
-            Step::Expect(lines) => self.assert_printed(&lines),
-            Step::Directive(text) => self.directive(&text).await,
         }
     }
 
-    fn assert_printed(&self, lines: &[String]) {
+    async fn run_block(
+        &mut self,
+        i: usize,
+        commands: &[String],
+        expected: &[String],
+    ) -> Result<(), String> {
+        self.printed.clear();
+        for (n, line) in commands.iter().enumerate() {
+            let must_fail = self.next.fails && n + 1 == commands.len();
+            if self.try_run(i, line).await == must_fail {
+                return Err(format!("unexpected exit code of {line}\n{}", self.printed));
+            }
+        }
+        let normalize = |line: &str| match self.next.is_volatile {
+            true => without_values(line),
+            false => line.to_owned(),
+        };
         let mut printed = self.printed.lines();
-        for line in lines.iter().filter(|line| !line.is_empty()) {
-            assert!(
-                printed.any(|found| line_matches(found, line)),
+        let mut lines = expected.iter().filter(|line| !line.is_empty());
+        match lines
+            .find(|line| !printed.any(|found| line_matches(&normalize(found), &normalize(line))))
+        {
+            Some(line) => Err(format!(
                 "{line:?} is missing or out of order in:\n{}",
                 self.printed
-            );
+            )),
+            None => Ok(()),
         }
     }
 
@@ -284,34 +272,55 @@ impl Scenario {
     }
 
     async fn run(&mut self, i: usize, line: &str) {
+        assert!(self.try_run(i, line).await, "{line}\n{}", self.printed);
+    }
+
+    /// Runs one command, collects what it prints, and returns whether it succeeded.
+    async fn try_run(&mut self, i: usize, line: &str) -> bool {
         println!("r{}$ {line}", i + 1);
         let line = self.localize(i, line);
         if let Some(rest) = line.strip_prefix("systemctl ") {
-            return self.systemctl(i, rest.trim_end_matches(" roadstead")).await;
+            self.systemctl(i, rest.trim_end_matches(" roadstead")).await;
+            return true;
         }
-        let line = if self.confirms {
+        let line = if self.next.confirms {
             format!("echo y | NO_COLOR=1 script -qec '{line}' /dev/null")
         } else {
             line
         };
-        let mut shell = self.machines.shell(i, &line);
+        let mut shell = self.machines.shell(i, &format!("exec 2>&1\n{line}"));
         shell.current_dir(self.machines.dir());
         shell.env("ROADSTEAD_SERVER", self.servers());
         let output = tokio::task::spawn_blocking(move || run(&mut shell))
             .await
             .unwrap();
-        let (out, err) = (
-            String::from_utf8_lossy(&output.stdout).into_owned(),
-            String::from_utf8_lossy(&output.stderr).into_owned(),
-        );
-        assert!(output.status.success(), "{line}\n{out}{err}");
-        self.printed += &out;
+        let printed = self.delocalize(&String::from_utf8_lossy(&output.stdout));
+        print!("{printed}");
+        self.printed += &printed;
+        output.status.success()
     }
 
     async fn directive(&mut self, text: &str) {
         let words: Vec<&str> = text.split(' ').collect();
         match words[..] {
-            ["confirm"] => self.confirms = true,
+            ["confirm"] => self.next.confirms = true,
+            ["fails"] => self.next.fails = true,
+            ["retry"] => self.next.retries = true,
+            ["volatile"] => self.next.is_volatile = true,
+            ["on", region, ref command @ ..] => {
+                self.run(machine(region.trim_end_matches(':')), &command.join(" "))
+                    .await
+            }
+            ["push", ref images @ ..] => {
+                let client =
+                    Client::new(&self.machines.registry(0)).logged_in("admin", ADMIN_PASSWORD);
+                for image in images {
+                    let (repository, tag) = image.split_once(':').unwrap();
+                    // A second push of a tag moves it.
+                    let content = Image::small(&format!("{image} {}", rand::random::<u32>()));
+                    assert_eq!(client.push(repository, tag, &content).await.unwrap(), 201);
+                }
+            }
             ["configure", _, "as", "a", role] => self.configure(role),
             ["until", region, "is", "a", role] => {
                 eventually("the region has its new role", TIMEOUT, || async {
@@ -330,6 +339,7 @@ impl Scenario {
                 self.empty(machine(region));
                 self.systemctl(machine(region), "start").await;
             }
+            ["new", "cluster", "with", "r1"] => self.new_cluster(1).await,
             ["new", "cluster", "with", "r1", "and", "r2"] => self.new_cluster(2).await,
             ["new", "cluster", "with", "r1,", "r2", "and", "r3"] => self.new_cluster(3).await,
             _ => panic!("unknown test directive {text:?}"),
@@ -337,17 +347,39 @@ impl Scenario {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn operations_guides_run_as_documented() {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs/operate");
+fn docs() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("docs")
+}
+
+fn read(page: &str) -> String {
+    std::fs::read_to_string(docs().join(page)).unwrap()
+}
+
+async fn follow(pages: impl IntoIterator<Item = &str>) {
     let mut scenario = Scenario::new();
-    for page in PAGES {
-        println!("# {page}");
-        let steps = steps(&std::fs::read_to_string(dir.join(page)).unwrap());
-        let has_commands = steps.iter().any(|step| matches!(step, Step::Run(..)));
-        assert!(has_commands, "{page} has no commands to run");
-        for step in steps {
-            scenario.step(step).await;
+    for page in pages {
+        scenario.follow(page).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn core_guides_run_as_documented() {
+    follow(CORE_PAGES).await;
+}
+
+/// Runs every other page that has a `new cluster` directive, or the pages in `ROADSTEAD_GUIDES`.
+#[tokio::test(flavor = "multi_thread")]
+async fn other_guides_run_as_documented() {
+    let mut pages = Vec::new();
+    for dir in ["administer", "getting-started", "install", "operate", "use"] {
+        for entry in std::fs::read_dir(docs().join(dir)).unwrap() {
+            pages.push(format!("{dir}/{}", entry.unwrap().file_name().display()));
         }
     }
+    pages.retain(|page| {
+        !CORE_PAGES.contains(&page.as_str()) && read(page).contains("<!-- test: new cluster")
+    });
+    pages.sort();
+    let pages = std::env::var("ROADSTEAD_GUIDES").unwrap_or(pages.join(","));
+    follow(pages.split(',')).await;
 }
