@@ -293,7 +293,7 @@ fn every_command_in_docs_and_messages_exists() {
         let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         for captures in mention.captures_iter(text) {
             count += 1;
-            let words = captures[1].replace("\\\n", " ");
+            let words = captures[1].replace("\\\n", " ").replace(" -->", "");
             let is_stored_text =
                 words == STORED_INVALID_COMMAND && name == "src/state/machine/refusal.rs";
             if let Some(word) = unknown_word(&root, &words).filter(|_| !is_stored_text) {
