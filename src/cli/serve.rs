@@ -117,8 +117,10 @@ pub fn run(args: Args) -> Result<(), Failure> {
     if let Some(traces) = traces {
         traces.stop();
     }
-    // A task that was waiting for a hung disk would report the teardown of its runtime as an error.
+    // A task that was waiting for a hung disk would report the teardown of its runtime as an error,
+    // or panic at its next timer. The node has already stopped, so neither is a fault.
     log_writer::close();
+    std::panic::set_hook(Box::new(|_| {}));
     runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
     if repairable.is_some() {
         restart(started_at.elapsed());
