@@ -14,7 +14,7 @@ use crate::cli::drill::execute::RunArgs;
 use crate::cli::drill::partial::servers_check;
 use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::report::ReportFormat;
-use crate::cli::drill::{execute, report};
+use crate::cli::drill::{execute, report, servers};
 use crate::cli::output::{Failure, Format};
 use crate::cli::{maintenance, output, test_policy};
 
@@ -64,7 +64,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Plan(scenario) => {
             let client = connection.open()?;
             let mut plan = plan(&client, &scenario.request(), scenario.force).await?;
-            let (_, servers) = match execute::find_servers(&client).await {
+            let (_, servers) = match servers::find_servers(&client).await {
                 Err(failure) if failure.is_refused() => return Err(failure),
                 found => found.unwrap_or_default(),
             };

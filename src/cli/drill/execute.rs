@@ -15,13 +15,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{
     DrillCheck, DrillEvent, DrillPlan, DrillRegion, DrillReport, DrillRequest, DrillStarted,
-    Drills, FullDrillReport, GoOn, RegionList, Scenario, State, Status,
+    Drills, FullDrillReport, GoOn, Scenario, State, Status,
 };
 use crate::cli::connection::{Client, Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
@@ -30,6 +30,7 @@ use crate::cli::drill::guarantees::Checks;
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::probe::{Images, Measurements, Probe, Server};
+use crate::cli::drill::servers::find_servers;
 use crate::cli::drill::{probe, report, shared_name};
 use crate::cli::output::{Failure, Format, with_elapsed_time};
 use crate::cli::selftest::Image;
@@ -204,58 +205,6 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
         format!("the drill failed: {}", report.problems.join("; ")),
         format!("view the report with `roadstead drill report {id}`"),
     ))
-}
-
-/// Returns the shared names, and then the regional URLs, among the servers that respond.
-pub async fn find_servers(client: &Client) -> Result<(Vec<Server>, Vec<Server>), Failure> {
-    let servers = find_regions(client).await?;
-    let list: RegionList = client.get("/api/v1/regions").await?;
-    let node_count = |name: &str| {
-        let member = list
-            .regions
-            .iter()
-            .find(|member| member.region.name == name);
-        member.map_or(0, |member| member.region.nodes.len())
-    };
-    let (shared, regional) = shared_name::split(servers.clone(), &list.registry_urls, node_count);
-    // Without regional URLs, the drill is also controlled and measured through the shared names.
-    Ok(if regional.is_empty() {
-        (shared, servers)
-    } else {
-        (shared, regional)
-    })
-}
-
-/// Returns the servers that respond, with the region of each. Refuses a server without a valid login,
-/// whose probes would look like an outage.
-///
-/// Other servers are not probed. The preflight checks report whether their regions are up.
-async fn find_regions(client: &Client) -> Result<Vec<Server>, Failure> {
-    let requests = client.servers().iter().map(|url| async move {
-        let request = client.request(Method::GET, &format!("{url}/v2/"));
-        let response = request.timeout(Duration::from_secs(10)).send().await.ok()?;
-        let server = Server {
-            url: url.clone(),
-            region: probe::region_of(&response)?,
-        };
-        if response.status() == StatusCode::UNAUTHORIZED {
-            return Some(Err(Failure::refused(
-                format!("the drill cannot probe {url}, because you have no valid login there"),
-                "run `roadstead login` with the same `--server` addresses",
-            )));
-        }
-        Some(Ok(server))
-    });
-    let responses = join_all(requests).await.into_iter().flatten();
-    let servers: Vec<Server> = responses.collect::<Result<_, _>>()?;
-    if servers.is_empty() {
-        Err(Failure::no_server(
-            format!("no registry responded at {}", client.servers().join(", ")),
-            "specify the regions' registries with `--server URL,URL`",
-        ))
-    } else {
-        Ok(servers)
-    }
 }
 
 /// Returns the client that controls the drill. It prefers regions outside the target link, whose

@@ -10,6 +10,7 @@ mod partial;
 mod plan;
 mod probe;
 mod report;
+mod servers;
 mod shared_name;
 
 pub use command::{Command, run};
