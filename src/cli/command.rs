@@ -1,20 +1,15 @@
-//! The top-level command tree, the process entry point, and the dispatch to each subcommand.
+//! The top-level command tree and the dispatch to each subcommand.
 
-use std::ffi::OsString;
-use std::process::ExitCode;
-
-use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
 use crate::cli::accounts::{ci, group, key, provider, token, user};
 use crate::cli::backup::recover;
 use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
-use crate::cli::kubernetes::{credential_provider, in_use, rollout_hook};
+use crate::cli::kubernetes::{credential_provider, in_use};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
-use crate::cli::names::{self, CommandLine};
-use crate::cli::output::{Failure, Format, report};
+use crate::cli::output::{Failure, Format};
 use crate::cli::{
     apply, audit, backup, certs, completions, config, dev, drill, gc, harbor, help, jobs, login,
     maintenance, manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve,
@@ -39,9 +34,9 @@ pub struct Cli {
         default_value = "table",
         value_name = "FORMAT"
     )]
-    output: Format,
+    pub(super) output: Format,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
     #[command(subcommand)]
     command: Command,
 }
@@ -359,106 +354,8 @@ pub(super) fn command_tree() -> clap::Command {
     verbs::with_aliases(paths::refuse_urls(help::grouped(Cli::command())))
 }
 
-/// Parses the command line, runs the command, and returns the process exit code.
-pub fn main() -> ExitCode {
-    if let Err(failure) = dev::exit_with_parent() {
-        return report(&failure, Format::Table);
-    }
-    let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(line) = CommandLine::parse(command_tree, arguments.clone())
-        && !line.names().is_empty()
-        && let Ok(connection) = Connection::from_arg_matches(&line.matches)
-        && let Some(&format) = line.matches.get_one::<Format>("output")
-    {
-        return exit_code(run_with_names(line, connection, format), format);
-    }
-    let cli = match parse(&arguments) {
-        Ok(cli) => cli,
-        Err(error) => return report_usage_error(&error, &arguments),
-    };
-    let format = cli.output;
-    let result = match std::env::var(rollout_hook::VARIABLE) {
-        // A variable selects the hook, because an older image would reject an unknown command.
-        Ok(release) => {
-            block_on_current_thread(Box::pin(rollout_hook::run(release, cli.connection)))
-        }
-        Err(_) => match std::env::var(rollout_hook::guard::VARIABLE) {
-            Ok(members) => block_on_current_thread(Box::pin(rollout_hook::guard::run(members)))
-                .and_then(|()| run(cli)),
-            Err(_) => run(cli),
-        },
-    };
-    exit_code(result, format)
-}
-
-fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::from_arg_matches(&command_tree().try_get_matches_from(arguments)?)
-}
-
-fn exit_code(result: Result<(), Failure>, format: Format) -> ExitCode {
-    result.map_or_else(|failure| report(&failure, format), |()| ExitCode::SUCCESS)
-}
-
-/// Checks the names of a command with the cluster, and runs it.
-fn run_with_names(
-    line: CommandLine,
-    connection: Connection,
-    format: Format,
-) -> Result<(), Failure> {
-    let client = connection.clone().open();
-    // The command reports an invalid name before it reports that it cannot connect.
-    let Ok(client) = client else {
-        return parse(&line.arguments)
-            .map_err(|error| invalid_name(&error))
-            .and(client.map(drop));
-    };
-    let checked = block_on_current_thread(Box::pin(async move {
-        names::check(line, &client, format).await
-    }))?;
-    let cli = parse(&checked.line.arguments).map_err(|error| invalid_name(&error));
-    // This connection has the password that the user has typed.
-    checked.finish(cli.and_then(|cli| run(Cli { connection, ..cli })))
-}
-
-fn invalid_name(error: &clap::Error) -> Failure {
-    let message = error.to_string();
-    let message = message.lines().next().unwrap_or_default();
-    Failure::refused(
-        message.trim_start_matches("error: "),
-        "run the command with `--help` for examples",
-    )
-}
-
-/// Prints clap's help or usage error and returns the exit code. Errors honor `-o json`.
-fn report_usage_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
-    let is_help = matches!(
-        error.kind(),
-        ErrorKind::DisplayHelp
-            | ErrorKind::DisplayVersion
-            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-    );
-    if is_help || !wants_json(arguments) {
-        // If stderr is closed, there is nowhere to report the error.
-        let _ = error.print();
-        return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
-    }
-    let message = error.to_string();
-    let message = message.trim().trim_start_matches("error: ").to_owned();
-    let failure = Failure::refused(message, "run `roadstead help` to list the commands");
-    report(&failure, Format::Json)
-}
-
-/// Returns whether a command line that clap could not parse requests JSON output.
-fn wants_json(arguments: &[OsString]) -> bool {
-    let args: Vec<&str> = arguments.iter().filter_map(|arg| arg.to_str()).collect();
-    args.iter()
-        .any(|arg| matches!(*arg, "-ojson" | "-o=json" | "--output=json"))
-        || args
-            .windows(2)
-            .any(|pair| matches!(pair[0], "-o" | "--output") && pair[1] == "json")
-}
-
-fn run(cli: Cli) -> Result<(), Failure> {
+/// Runs the subcommand.
+pub(super) fn run(cli: Cli) -> Result<(), Failure> {
     let (format, connection) = (cli.output, cli.connection);
     // Boxing the future avoids compiling a copy of `block_on` for every command.
     let future: LocalBoxFuture<'static, Result<(), Failure>> = match cli.command {
@@ -542,7 +439,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
 ///
 /// `roadstead dev` relies on this, because its child processes are killed when the thread that
 /// spawned them exits.
-fn block_on_current_thread<T>(
+pub(super) fn block_on_current_thread<T>(
     future: LocalBoxFuture<'static, Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -616,13 +513,5 @@ mod tests {
         assert!(cli.is_ok(), "{cli:?}");
         assert!(Cli::try_parse_from(["roadstead", "dev", "--regions", "13"]).is_err());
         assert!(Cli::try_parse_from(["roadstead", "verify"]).is_err());
-    }
-
-    #[test]
-    fn detects_json_output_in_invalid_command_line() {
-        let args = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
-        assert!(wants_json(&args("roadstead stats -o json")));
-        assert!(wants_json(&args("roadstead --output=json stats")));
-        assert!(!wants_json(&args("roadstead stats -o table")));
     }
 }

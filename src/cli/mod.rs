@@ -23,6 +23,7 @@ mod dev;
 #[cfg(test)]
 mod docs_tests;
 mod drill;
+mod entry;
 mod gc;
 mod harbor;
 mod help;
@@ -57,4 +58,4 @@ mod verbs;
 mod verify;
 mod webhook;
 
-pub use command::main;
+pub use entry::main;

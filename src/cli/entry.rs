@@ -1,0 +1,129 @@
+//! The process entry point: parses the command line, runs the command, and reports its failure.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::FromArgMatches;
+use clap::error::ErrorKind;
+
+use crate::cli::command::{Cli, block_on_current_thread, command_tree, run};
+use crate::cli::connection::Connection;
+use crate::cli::dev;
+use crate::cli::kubernetes::rollout_hook;
+use crate::cli::names::{self, CommandLine};
+use crate::cli::output::{Failure, Format, report};
+
+/// Parses the command line, runs the command, and returns the process exit code.
+pub fn main() -> ExitCode {
+    if let Err(failure) = dev::exit_with_parent() {
+        return report(&failure, Format::Table);
+    }
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    if let Some(line) = CommandLine::parse(command_tree, arguments.clone())
+        && !line.names().is_empty()
+        && let Ok(connection) = Connection::from_arg_matches(&line.matches)
+        && let Some(&format) = line.matches.get_one::<Format>("output")
+    {
+        return exit_code(run_with_names(line, connection, format), format);
+    }
+    let cli = match parse(&arguments) {
+        Ok(cli) => cli,
+        Err(error) => return report_usage_error(&error, &arguments),
+    };
+    let format = cli.output;
+    let result = match std::env::var(rollout_hook::VARIABLE) {
+        // A variable selects the hook, because an older image would reject an unknown command.
+        Ok(release) => {
+            block_on_current_thread(Box::pin(rollout_hook::run(release, cli.connection)))
+        }
+        Err(_) => match std::env::var(rollout_hook::guard::VARIABLE) {
+            Ok(members) => block_on_current_thread(Box::pin(rollout_hook::guard::run(members)))
+                .and_then(|()| run(cli)),
+            Err(_) => run(cli),
+        },
+    };
+    exit_code(result, format)
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    Cli::from_arg_matches(&command_tree().try_get_matches_from(arguments)?)
+}
+
+fn exit_code(result: Result<(), Failure>, format: Format) -> ExitCode {
+    result.map_or_else(|failure| report(&failure, format), |()| ExitCode::SUCCESS)
+}
+
+/// Checks the names of a command with the cluster, and runs it.
+fn run_with_names(
+    line: CommandLine,
+    connection: Connection,
+    format: Format,
+) -> Result<(), Failure> {
+    let client = connection.clone().open();
+    // The command reports an invalid name before it reports that it cannot connect.
+    let Ok(client) = client else {
+        return parse(&line.arguments)
+            .map_err(|error| invalid_name(&error))
+            .and(client.map(drop));
+    };
+    let checked = block_on_current_thread(Box::pin(async move {
+        names::check(line, &client, format).await
+    }))?;
+    let cli = parse(&checked.line.arguments).map_err(|error| invalid_name(&error));
+    // This connection has the password that the user has typed.
+    checked.finish(cli.and_then(|mut cli| {
+        cli.connection = connection;
+        run(cli)
+    }))
+}
+
+fn invalid_name(error: &clap::Error) -> Failure {
+    let message = error.to_string();
+    let message = message.lines().next().unwrap_or_default();
+    Failure::refused(
+        message.trim_start_matches("error: "),
+        "run the command with `--help` for examples",
+    )
+}
+
+/// Prints clap's help or usage error and returns the exit code. Errors honor `-o json`.
+fn report_usage_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
+    let is_help = matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp
+            | ErrorKind::DisplayVersion
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    );
+    if is_help || !wants_json(arguments) {
+        // If stderr is closed, there is nowhere to report the error.
+        let _ = error.print();
+        return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+    }
+    let message = error.to_string();
+    let message = message.trim().trim_start_matches("error: ").to_owned();
+    let failure = Failure::refused(message, "run `roadstead help` to list the commands");
+    report(&failure, Format::Json)
+}
+
+/// Returns whether a command line that clap could not parse requests JSON output.
+fn wants_json(arguments: &[OsString]) -> bool {
+    let args: Vec<&str> = arguments.iter().filter_map(|arg| arg.to_str()).collect();
+    args.iter()
+        .any(|arg| matches!(*arg, "-ojson" | "-o=json" | "--output=json"))
+        || args
+            .windows(2)
+            .any(|pair| matches!(pair[0], "-o" | "--output") && pair[1] == "json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_json_output_in_invalid_command_line() {
+        let args = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
+        assert!(wants_json(&args("roadstead stats -o json")));
+        assert!(wants_json(&args("roadstead --output=json stats")));
+        assert!(!wants_json(&args("roadstead stats -o table")));
+    }
+}
