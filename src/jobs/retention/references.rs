@@ -57,6 +57,14 @@ fn repositories(upstreams: &[Upstream], host: &str, path: &RepositoryName) -> Ve
     found
 }
 
+/// Returns whether the repository had `image`, which a report then protects in the recycle bin.
+fn was_deleted(view: &View, image: &ImageName) -> io::Result<bool> {
+    match &image.reference {
+        Reference::Tag(tag) => Ok(view.last_target(&image.repository, tag)?.is_some()),
+        Reference::Digest(digest) => view.is_binned(&image.repository, digest),
+    }
+}
+
 impl Resolver<'_> {
     /// A `possible` reference, or a bare digest among them, counts only if its image is stored.
     pub fn resolve(
@@ -102,7 +110,12 @@ impl Resolver<'_> {
                         repository,
                         reference: named.reference.clone(),
                     };
-                    if !is_certain
+                    // A local repository can have the same path as an upstream's, but other images.
+                    let is_namesake = !is_own
+                        && text.starts_with(host)
+                        && upstreams.iter().any(|it| it.serves_host(host))
+                        && owner(&upstreams, &image.repository).is_none();
+                    if (!is_certain || is_namesake && !was_deleted(view, &image)?)
                         && !self.previous.contains(&image)
                         && view.resolve_image(&image)?.is_none()
                     {
@@ -243,6 +256,8 @@ mod tests {
             ("hub.example/nginx:v1", "hub/library/nginx:v1"),
             ("registry.example/hub/nginx:v1", "hub/library/nginx:v1"),
             ("redis:v1", "library/redis:v1"),
+            ("docker.io/team/app:v1", "team/app:v1"),
+            ("docker.io/team/app:v2", "hub/team/app:v2"),
             ("postgres", "hub/library/postgres:latest"),
         ] {
             assert_eq!(resolve(&[reference], &[]).0, [expected], "{reference}");
