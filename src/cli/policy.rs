@@ -53,6 +53,7 @@ pub enum Command {
     #[command(after_help = format!("{PREFIX_HELP}\n\nExamples:\n  \
         roadstead policy show\n  \
         roadstead policy show team/app"))]
+    #[command(aliases = ["list", "ls"])]
     Show {
         /// Repository name, repository prefix, or '*' for all repositories
         prefix: Option<String>,

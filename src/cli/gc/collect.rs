@@ -75,15 +75,21 @@ fn check_outcome(runs: &GarbageRuns) -> Result<(), Failure> {
     let unresponsive = runs.regions.iter().filter(|run| run.error.is_some());
     let unresponsive: Vec<&str> = unresponsive.map(|run| run.name.as_str()).collect();
     ensure_all_responded(&unresponsive)?;
-    for run in &runs.regions {
-        if let (name, Some(reason)) = (&run.name, &run.obstacle) {
-            return Err(Failure::other(
-                format!("garbage collection did not complete in {name}: {reason}"),
-                "run `roadstead gc plan` to see what blocks each region; if garbage collection is paused, run `roadstead gc resume`",
-            ));
-        }
+    let blocked = runs
+        .regions
+        .iter()
+        .filter_map(|run| Some(format!("{}: {}", run.name, run.obstacle.as_ref()?)));
+    let blocked = Vec::from_iter(blocked);
+    if blocked.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    Err(Failure::other(
+        format!(
+            "garbage collection did not complete in {}",
+            blocked.join("; in ")
+        ),
+        "run `roadstead gc plan` to see what blocks each region; if garbage collection is paused, run `roadstead gc resume`",
+    ))
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub(super) fn render_status(status: &Where) -> String {
         .iter()
         .any(|region| held < region.blobs_total)
     {
-        text += "\nwarning: some blobs are in no region; unless an upstream registry has them, push the image again\n";
+        text += "\nwarning: no region has reported some of the blobs; a pull-through cache reports them seconds after a pull, but any other image must be pushed again\n";
     }
     if !missing.is_empty() {
         text += &format!(

@@ -208,7 +208,7 @@ fn render(risk: &RiskReport) -> String {
         }
         (RiskReport::One(_), Some(_)) => {
             "to replicate one image to another region: roadstead image pin IMAGE --regions REGION; \
-             for all images: roadstead policy set '*' copies=2"
+             for a whole prefix, raise `copies`, which `roadstead policy show REPOSITORY` shows"
                 .to_owned()
         }
     };

@@ -310,7 +310,8 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
         None if has_no_tokens => text + "\nnothing was changed\n",
         None => {
             text + &format!(
-                "\nnothing was changed; run again without `--dry-run` to create a join token for {region}\n"
+                "\nnothing was changed; if the nodes have `cluster.regions`, list {region} there and start its node; \
+                 otherwise, run again without `--dry-run` to create a join token for {region}\n"
             )
         }
         Some(command) => {

@@ -190,10 +190,10 @@ fn check_responses(report: &ScrubReport) -> Result<(), Failure> {
 pub fn check_result(report: &ScrubReport) -> Result<(), Failure> {
     check_responses(report)?;
     let sum = |count: fn(&RegionScrub) -> u64| report.regions.iter().map(count).sum::<u64>();
-    let lost = sum(|region| region.lost);
-    if lost > 0 {
+    // Several regions can report the same blob, so the sum is not a number of blobs.
+    if sum(|region| region.lost) > 0 {
         return Err(Failure::other(
-            format!("no region has an intact replica of the {lost} blob(s) listed above"),
+            "no region has an intact replica of the blobs listed above",
             "push the affected images again from another source; quarantined files are kept",
         ));
     }

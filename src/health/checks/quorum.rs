@@ -128,7 +128,7 @@ impl StatusInputs {
             } else if !is_local && stops_pushes && self.lacks_route(node.id, leader) {
                 let message = format!(
                     "region {} cannot connect to the leader in {}, so it accepts no pushes; check \
-                     the firewall in front of the leader",
+                     the firewall in front of the leader, unless one of the two nodes has just started",
                     node.region,
                     self.name_of(leader)
                 );

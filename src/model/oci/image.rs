@@ -34,6 +34,12 @@ impl FromStr for ImageName {
 
     fn from_str(text: &str) -> Result<ImageName, ImageNameInvalid> {
         let invalid = |error: &dyn fmt::Display| ImageNameInvalid(error.to_string());
+        if text
+            .split_once('/')
+            .is_some_and(|(host, _)| host.contains(':'))
+        {
+            return Err(invalid(&"the name must not include the registry's host"));
+        }
         let (repository, reference) = match text.split_once('@') {
             Some((repository, digest)) => {
                 if repository

@@ -10,8 +10,7 @@ use crate::util::budget::Budget;
 
 pub const DESCRIPTION: &str =
     "`true` to widen the access of a secret or of members that a prefix administrator issued";
-const HINT: &str =
-    "add `--consent`, or first remove those members, or rotate that secret without `--keep-old`";
+const HINT: &str = "add `--consent`, or first rotate the robot account's secret without `--keep-old`, or remove those members from the group";
 
 /// Fails if `check` finds a reason and `query` has no consent. Returns the note for the audit log.
 pub async fn require(

@@ -241,9 +241,9 @@ fn build_plan(
     if newest_state.quorums.iter().all(is_majority) {
         return Err(refused(
             "the surviving nodes still form a quorum",
-            "start them, wait for them to elect a leader, then remove each lost region with \
-             `roadstead region remove REGION --force`, or an awaited one with `roadstead region \
-             cancel-add REGION`",
+            "start them, wait for them to elect a leader, then run `roadstead region replace REGION` for \
+             each lost region; to drop one instead, run `roadstead region remove REGION --force`, or for an \
+             awaited one `roadstead region cancel-add REGION`",
         ));
     }
     let survivor = |collected: &Collected| Survivor {
