@@ -51,6 +51,7 @@ mod release;
 mod routing;
 mod runbooks;
 mod several_nodes;
+mod soak;
 mod store_faults;
 mod transfer;
 mod trivy;
