@@ -43,4 +43,4 @@ pictures:
 # Run the benchmarks, or only the named ones: `just bench pull push`
 bench *NAMES:
     cluster-tests/bench/install
-    cargo bench --locked --quiet --bench speed -- {{NAMES}}
+    cargo bench --locked --quiet --profile dist --bench speed -- {{NAMES}}
