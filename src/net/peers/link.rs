@@ -43,6 +43,8 @@ pub struct Link {
     pub(super) hold_down: HoldDown,
     /// Exponentially weighted moving average of the round-trip time.
     pub round_trip: Option<Duration>,
+    /// Whether the last ping ended an outage, so that its time may include setting up a connection.
+    was_reconnected: bool,
     baseline: Option<MinRoundTrip>,
     last_response_at: Option<Instant>,
     /// When the peer first called this node after it became unreachable.
@@ -86,6 +88,7 @@ impl Link {
             route: Arc::default(),
             hold_down: HoldDown::default(),
             round_trip: None,
+            was_reconnected: false,
             baseline: None,
             last_response_at: None,
             called_at: None,
@@ -210,8 +213,10 @@ impl Link {
     /// Records a ping response and its round-trip time.
     pub fn record_response(&mut self, sample: Duration) {
         let now = Instant::now();
-        self.last_response_at = Some(now);
         let average = self.baseline.and(self.round_trip);
+        let average = average.filter(|_| !self.was_reconnected);
+        self.was_reconnected = !self.is_reachable();
+        self.last_response_at = Some(now);
         let smoothed = average.map(|average| (average * 7 + sample) / 8);
         self.baseline = Some(MinRoundTrip::with_sample(self.baseline, sample, now));
         self.round_trip = Some(smoothed.unwrap_or(sample));
@@ -338,6 +343,20 @@ mod tests {
             tokio::time::advance(REACHABLE_TIMEOUT).await;
             link.record_call();
             assert!(!link.is_returning());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_setup_does_not_linger_in_the_round_trip_time() {
+        let ms = Duration::from_millis;
+        let mut link = Link::new("r1".parse().unwrap(), "peer:1".to_owned());
+        for _outage in 0..2 {
+            link.record_response(ms(1200));
+            link.record_response(ms(8));
+            assert_eq!(link.round_trip, Some(ms(8)));
+            link.record_response(ms(16));
+            assert_eq!(link.round_trip, Some(ms(9)));
+            tokio::time::advance(REACHABLE_TIMEOUT).await;
         }
     }
 
