@@ -126,12 +126,6 @@ codes! {
         "Wait for the failover, or restart the active node.",
         "operate/troubleshooting.md#a-region-is-unreachable",
     );
-    INVENTORY_UNFINISHED = Code::failure("inventory_unfinished").described(
-        "A node has not compared its blobs with the metadata since it started, so its replicas \
-         are not confirmed.",
-        "Wait for the inventory to finish. It needs a quorum and working storage.",
-        "operate/troubleshooting.md#blobs-are-under-replicated",
-    );
     REGION_GONE = Code::failure("region_gone").described(
         "A region was unreachable for so long that its replicas are being recreated in other \
          regions.",
@@ -148,6 +142,12 @@ codes! {
         "No leader has recently confirmed that the responding node is up to date.",
         "Check the network between this node and the leader, and the node's disk.",
         "operate/troubleshooting.md#pulls-return-an-old-image",
+    );
+    INVENTORY_UNFINISHED = Code::failure("inventory_unfinished").described(
+        "A node has not compared its blobs with the metadata since it started, so its replicas \
+         are not confirmed.",
+        "Wait for the inventory to finish. It needs a quorum and working storage.",
+        "operate/troubleshooting.md#blobs-are-under-replicated",
     );
     STATES_DIFFER = Code::failure("states_differ").described(
         "Nodes have different metadata at the same log index, and no majority shows which of \
