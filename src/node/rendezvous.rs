@@ -302,7 +302,7 @@ impl WaitingRoom<'_> {
             });
         }
         Err(format!(
-            "waiting to join the cluster: {}",
+            "this node has no data, and is waiting to join the cluster: {}",
             Vec::from_iter(reasons).join("; ")
         ))
     }
