@@ -128,6 +128,10 @@ pub async fn dispatch(
                     "the token lacks the scope repository:{name}:{}, which the account has; request a new token with that scope",
                     action.scope_actions()
                 ),
+                // A login is valid for one host name, so this often follows a switch to another region.
+                Err(_) if caller.principal.who == Who::Anonymous => {
+                    format!("{error} without a login")
+                }
                 Err(_) => error.to_string(),
             };
             return Err(caller.deny(login, &required, &message));
