@@ -248,9 +248,9 @@ mod tests {
     #[test]
     fn where_warns_about_blobs_in_no_region() {
         let mut status = sample_status();
-        assert!(!render_status(&status).contains("in no region"));
+        assert!(!render_status(&status).contains("no region has reported"));
         (status.regions[0].state, status.regions[0].blobs_held) = (Extent::Partial, 2);
-        assert!(render_status(&status).contains("in no region"));
+        assert!(render_status(&status).contains("no region has reported"));
     }
 
     #[test]

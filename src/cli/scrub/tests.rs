@@ -121,7 +121,7 @@ fn lost_blobs_are_listed_and_fail_the_command() {
         assert!(text.contains(line), "{line} is not in:\n{text}");
     }
     let failure = check_result(&with_losses).unwrap_err();
-    assert!(failure.message().contains("2 blob(s)"));
+    assert!(failure.message().contains("no region has an intact"));
     let good = report(&[region("r1", 1, 1)]);
     assert_eq!(check_result(&good), Ok(()));
     assert!(render(&good).ends_with("roadstead scrub run\n"));
