@@ -197,8 +197,9 @@ pub(super) fn evictions(old: &Upstream, new: Option<&Upstream>) -> Vec<String> {
     }));
     if pins.is_none() {
         warnings.push(format!(
-            "this upstream no longer serves {}, or completes the images that are partly cached \
-             there",
+            "upstream {} no longer serves {}, so an image that is only partly cached stays \
+             incomplete",
+            old.name,
             if old.prefix.is_empty() {
                 "its repositories"
             } else {
