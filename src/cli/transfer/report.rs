@@ -109,7 +109,11 @@ impl Report {
             0 => Ok(()),
             different => Err(Failure::other(
                 format!("found {different} difference(s) between the source and the target"),
-                "fix the errors and run the command again; only missing content is copied",
+                if self.conflicts > 0 {
+                    "fix any errors and run the command again; `--overwrite` replaces the tags that conflict"
+                } else {
+                    "fix the errors and run the command again; only missing content is copied"
+                },
             )),
         }
     }
