@@ -371,7 +371,14 @@ async fn core_guides_run_as_documented() {
 #[tokio::test(flavor = "multi_thread")]
 async fn other_guides_run_as_documented() {
     let mut pages = Vec::new();
-    for dir in ["administer", "getting-started", "install", "operate", "use"] {
+    for dir in [
+        "administer",
+        "getting-started",
+        "install",
+        "migrate",
+        "operate",
+        "use",
+    ] {
         for entry in std::fs::read_dir(docs().join(dir)).unwrap() {
             pages.push(format!("{dir}/{}", entry.unwrap().file_name().display()));
         }
