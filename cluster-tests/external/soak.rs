@@ -7,13 +7,14 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::task::TaskTracker;
 
 use crate::harness::admin::{call, expect_ok, put_policy, token};
-use crate::harness::client::{Image, random_bytes};
+use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::mock_upstream::MockUpstream;
 use crate::harness::rounds;
@@ -96,6 +97,27 @@ fn a_steady_leak_is_growth_but_a_sawtooth_is_not() {
     assert!(!trend(&series(|n| 50 + 20 * (n % 10)), 16.0).1);
 }
 
+/// Moves tags until the event log drops its oldest event. The log would otherwise grow toward its
+/// limit for the whole run, which would look like a leak or hide one.
+async fn fill_event_log(admin: &Client) {
+    let first_event = async || admin.json("/api/v1/webhooks").await.unwrap()["first_event"].clone();
+    let images = [Image::small("even"), Image::small("odd")];
+    for image in &images {
+        assert_eq!(admin.push("filler", "base", image).await.unwrap(), 201);
+    }
+    let first = first_event().await;
+    while first_event().await == first {
+        let move_tag = async |tag: usize| {
+            for image in images.iter().cycle().take(100) {
+                let (tag, manifest) = (format!("t{tag}"), image.manifest.clone());
+                let pushed = admin.put_manifest("filler", &tag, manifest).await;
+                assert_eq!(pushed.unwrap().status(), 201);
+            }
+        };
+        join_all((0..16).map(move_tag)).await;
+    }
+}
+
 /// `ROADSTEAD_ROUNDS` is the duration in minutes.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with `just long soak`"]
@@ -113,12 +135,15 @@ async fn nothing_grows_under_a_steady_mixed_load() {
 
     let events = std::sync::Arc::new(AtomicU64::new(0));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let hook = json!({"url": format!("http://{}", listener.local_addr().unwrap())});
+    let hook =
+        json!({"url": format!("http://{}", listener.local_addr().unwrap()), "prefix": "team"});
     let counter = events.clone();
     let receive = move || std::future::ready(counter.fetch_add(1, Ordering::Relaxed).to_string());
     TaskTracker::new()
         .spawn(axum::serve(listener, axum::Router::new().fallback(receive)).into_future());
     expect_ok(call(&admins[0], Method::PUT, "/api/v1/webhooks/deploy", &hook).await);
+
+    fill_event_log(&admins[0]).await;
 
     let origin = Cluster::start(1).await;
     let (upstream, cached) = (
