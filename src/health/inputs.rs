@@ -171,6 +171,14 @@ impl StatusInputs {
         }
     }
 
+    /// Returns whether another node has found itself stale, and still lacks a lease. Unlike a missing
+    /// lease alone, this does not happen during a failover.
+    pub(super) fn reports_staleness(&self, id: NodeId) -> bool {
+        let verdict = self.reports.get(&id).and_then(|it| it.verdict.as_ref());
+        let was_stale = verdict.is_some_and(|it| it.causes.iter().any(|cause| cause == "stale"));
+        id != self.local_id && was_stale && self.lacks_lease(id)
+    }
+
     pub(super) fn is_halted(&self, id: NodeId) -> bool {
         self.reports.get(&id).is_some_and(|it| it.halt.is_some())
     }

@@ -149,7 +149,9 @@ impl StatusInputs {
         };
         // A node that responds, but is partitioned from the leader in either direction, has failed.
         let is_cut_off = |id: NodeId| {
-            self.lacks_route(leader, id) || self.lacks_route(id, leader) && self.lacks_lease(id)
+            self.lacks_route(leader, id)
+                || self.lacks_route(id, leader) && self.lacks_lease(id)
+                || self.reports_staleness(id)
         };
         let mut live = self.live_nodes(regions, &self.raft.voters);
         live.retain(|node| !is_cut_off(node.id));

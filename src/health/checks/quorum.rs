@@ -9,6 +9,7 @@ use crate::model::conditions::released::{CANNOT_FOLLOW_LEADER, TAG_READS_FAIL};
 use crate::model::conditions::{Condition, codes};
 use crate::model::halt::HALT_REMEDY;
 use crate::model::service::Availability::{Degraded, No, Yes};
+use crate::state::query::NodeInfo;
 
 impl StatusInputs {
     pub(super) fn check_quorum(&self, all: &mut Vec<Condition>) {
@@ -136,7 +137,20 @@ impl StatusInputs {
             } else if is_local && is_stale && (stops_pushes || node.id != leader) {
                 let message = "this node is stale: no leader has confirmed that it is up to date";
                 all.push(about_node(codes::STALE, node, message).effective_if(stops_pushes));
+            } else if stops_pushes && self.is_stale_for_no_other_reason(node) {
+                let message = format!(
+                    "region {} is stale: it responds, but no leader has confirmed that it is up to date",
+                    node.region
+                );
+                all.push(about_node(codes::STALE, node, message).failing_if(node.role.votes()));
             }
         }
+    }
+
+    /// Returns whether another node is stale, although no other condition says why. A remote
+    /// learner never holds a lease, so its report may describe an outage that has ended.
+    fn is_stale_for_no_other_reason(&self, node: &NodeInfo) -> bool {
+        let is_explained = self.is_halted(node.id) || self.own_service(node.id).pushes == No;
+        self.reports_staleness(node.id) && !node.is_remote() && !is_explained
     }
 }

@@ -7,7 +7,7 @@ use crate::health::tests::fixtures::*;
 use crate::model::conditions::{Audience, Severity, codes};
 use crate::model::expiry::{Expiry, ExpiryKind};
 use crate::model::service::Availability::{Degraded, No, Yes};
-use crate::model::service::Declared;
+use crate::model::service::{Declared, Service};
 use crate::model::topology::{NodeId, Role};
 
 fn codes_of(inputs: &StatusInputs) -> Vec<String> {
@@ -180,6 +180,33 @@ fn only_the_region_that_cannot_call_the_leader_refuses_pushes() {
     assert_eq!(pushes(&cut_off), [No, No]);
     cut_off.reports.entry(NodeId(3)).or_default().has_lease = true;
     assert_eq!(pushes(&cut_off), [No, Yes]);
+}
+
+#[test]
+fn region_that_finds_itself_stale_is_stale_in_every_status() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.reports.entry(NodeId(3)).or_default().has_lease = false;
+    assert!(inputs.evaluate().healthy, "a failover also ends the leases");
+
+    let mut verdict = Service::default();
+    verdict.add("stale", (Yes, No));
+    inputs.reports.entry(NodeId(3)).or_default().verdict = Some(verdict);
+    let serving = inputs.service_by_region(&inputs.verdict().conditions);
+    assert_eq!(
+        Vec::from_iter(serving.values().map(|it| it.pushes)),
+        [Yes, Yes, No]
+    );
+    assert_eq!(serving["r3"].causes, ["stale"]);
+    let status = inputs.evaluate();
+    assert!(status.writable && !status.healthy);
+    assert_eq!(status.failure_tolerance, 0);
+    assert_line(&status.reasons, "region r3 is stale");
+
+    inputs.reports.entry(NodeId(3)).or_default().has_lease = true;
+    assert!(
+        inputs.evaluate().healthy,
+        "the verdict is older than the lease"
+    );
 }
 
 #[test]

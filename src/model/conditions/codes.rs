@@ -139,8 +139,8 @@ codes! {
         "operate/troubleshooting.md#pulls-return-an-old-image",
     );
     STALE = Code::failure("stale").with_cause("stale", Yes, No).described(
-        "No leader has recently confirmed that the responding node is up to date.",
-        "Check the network between this node and the leader, and the node's disk.",
+        "No leader has recently confirmed that a node is up to date.",
+        "Check the network between the node and the leader, and the node's disk.",
         "operate/troubleshooting.md#pulls-return-an-old-image",
     );
     INVENTORY_UNFINISHED = Code::failure("inventory_unfinished").described(
