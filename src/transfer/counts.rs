@@ -152,9 +152,11 @@ impl Counts {
         self.same.load(Ordering::Relaxed) + self.copied.load(Ordering::Relaxed)
     }
 
-    /// Returns the first `MAX_LISTED` differences.
+    /// Returns the first `MAX_LISTED` differences that were found, sorted by image.
     pub fn differences(&self) -> Vec<Difference> {
-        lock(&self.differences).clone()
+        let mut differences = lock(&self.differences).clone();
+        differences.sort_by(|a, b| a.image.cmp(&b.image));
+        differences
     }
 
     /// Records a difference for an image whose digests are not known.
@@ -173,5 +175,20 @@ impl Counts {
         if differences.len() < MAX_LISTED {
             differences.push(difference);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differences_do_not_depend_on_which_copy_ends_first() {
+        let counts = Counts::default();
+        for image in ["pay/web:1.4", "pay/api:2.0"] {
+            counts.record_failure(image.to_owned(), "missing".to_owned());
+        }
+        let images = Vec::from_iter(counts.differences().into_iter().map(|it| it.image));
+        assert_eq!(images, ["pay/api:2.0", "pay/web:1.4"]);
     }
 }
