@@ -141,7 +141,7 @@ impl StateStore {
     }
 
     /// Returns whether the snapshot's files were deleted or resized. They are still open, so a new
-    /// snapshot can usually replace them.
+    /// snapshot can usually replace them. Does not wait, so it returns `false` during a build.
     pub fn is_snapshot_lost(&self) -> bool {
         self.layered
             .try_lock()
@@ -184,11 +184,11 @@ impl StateStore {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, LayeredTree> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, LayeredTree> {
         self.layered.locked()
     }
 
-    fn is_canceled(&self) -> bool {
+    pub(super) fn is_canceled(&self) -> bool {
         self.cancellations.load(Ordering::Relaxed) > 0
     }
 
@@ -198,6 +198,10 @@ impl StateStore {
         if self.is_canceled() {
             return Ok(());
         }
+        self.freeze_layers(&mut layered)
+    }
+
+    fn freeze_layers(&self, layered: &mut LayeredTree) -> io::Result<()> {
         let bytes = self.size.get();
         layered.freeze()?;
         self.size.set(bytes, self.size.changed());
@@ -205,13 +209,18 @@ impl StateStore {
     }
 
     /// Writes the frozen state as a snapshot, and makes that the base. Fails with `Interrupted` if
-    /// the build is canceled or has been overtaken by an installation.
+    /// the build is canceled or has been overtaken by an installation. A build that replaces a lost
+    /// snapshot cannot be canceled.
     pub fn build_snapshot(&self) -> io::Result<(pb::Applied, SnapshotFile)> {
-        let mut layered = self.lock();
+        self.merge_frozen(&mut self.lock())
+    }
+
+    fn merge_frozen(&self, layered: &mut LayeredTree) -> io::Result<(pb::Applied, SnapshotFile)> {
+        let must_finish = layered.is_base_lost();
         let layers = layered.frozen().ok_or(io::ErrorKind::Interrupted)?;
         let written = content::write_merged(&self.snapshots, layers, |bytes| {
             self.size.set_built(bytes);
-            !self.is_canceled()
+            must_finish || !self.is_canceled()
         });
         self.size.set_built(0);
         let (applied, built) = written?;
@@ -248,27 +257,35 @@ impl StateStore {
     /// Like [`Self::seal`], but leaves large changes to the next start if `has_log_from` confirms that
     /// the log is intact from the given index on.
     pub fn close(&self, has_log_from: impl FnOnce(u64) -> bool) -> io::Result<()> {
+        let layered = self.end_builds();
         let growth = self
             .estimated_bytes()
             .saturating_sub(file::newest_bytes(&self.snapshots));
         if growth.max(self.changed_bytes()) <= MAX_SEALED_BYTES
-            || self.is_snapshot_lost()
+            || layered.is_base_lost()
             || !has_log_from(self.snapshot_index().map_or(0, |index| index + 1))
         {
-            return self.seal();
+            return layered.seal();
         }
-        self.cancellations.fetch_add(1, Ordering::Relaxed);
-        self.lock().abandon()
+        layered.abandon()
     }
 
     /// Cancels all builds, and lets the next start reuse the state without replaying the log.
     pub fn seal(&self) -> io::Result<()> {
-        if self.is_snapshot_lost()
-            && let Err(error) = self.freeze().and_then(|()| self.build_snapshot())
-        {
-            tracing::warn!(%error, "failed to replace the missing metadata snapshot");
-        }
+        self.end_builds().seal()
+    }
+
+    /// Cancels all builds for good. Replaces a lost snapshot, whose content would otherwise be gone
+    /// once its file is closed.
+    fn end_builds(&self) -> MutexGuard<'_, LayeredTree> {
         self.cancellations.fetch_add(1, Ordering::Relaxed);
-        self.lock().seal()
+        let mut layered = self.lock();
+        if layered.is_base_lost() {
+            let frozen = self.freeze_layers(&mut layered);
+            if let Err(error) = frozen.and_then(|()| self.merge_frozen(&mut layered)) {
+                tracing::warn!(%error, "failed to replace the missing metadata snapshot");
+            }
+        }
+        layered
     }
 }

@@ -18,6 +18,7 @@ use crate::consensus::raft::types::{SnapshotOf, TypeConfig, entry_from_pb, entry
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::{content, file};
 use crate::consensus::state_machine::machine::StateMachine;
+use crate::db::kv::batch::Batch;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::store::Kv;
 use crate::model::proto::state::v1 as pb;
@@ -498,6 +499,40 @@ async fn clean_stop_cancels_build_and_needs_no_replay() {
     let merged = take_snapshot(&mut machine).await;
     assert_eq!(merged.meta.last_log_id.map(|id| id.index), Some(29));
     content::verify_each(&merged.snapshot, |_, _| Ok(())).unwrap();
+}
+
+/// The log is empty, so the open file is the only copy of the first ten entries.
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_during_a_build_replaces_a_deleted_snapshot() {
+    // A stop treats small and large changes differently.
+    for size in [1, 3 << 20] {
+        let dir = tempfile::tempdir().unwrap();
+        let (kv, log, mut machine) = start(dir.path()).await;
+        apply_range(&machine, 0..10);
+        let snapshot = take_snapshot(&mut machine).await.snapshot;
+        apply_range(&machine, 10..20);
+        machine.store.tree().put(b"change", vec![0; size]).unwrap();
+        let mut undo = Batch::default();
+        undo.delete(b"change");
+        machine.store.tree().apply(undo).unwrap();
+        // The next start could restore so small a snapshot from the parity in its sidecar.
+        std::fs::remove_file(snapshot.sidecar()).unwrap();
+        std::fs::remove_file(snapshot.path).unwrap();
+        std::thread::scope(|scope| {
+            let build = machine.store.lock();
+            scope.spawn(|| machine.store.close(|_| true).unwrap());
+            while !machine.store.is_canceled() {
+                std::thread::yield_now();
+            }
+            drop(build);
+        });
+        drop((log, machine));
+        kv.close().await.unwrap();
+
+        let kv = open_store(dir.path(), 16).unwrap();
+        let (_log, machine) = open_stores(&kv, dir.path());
+        assert_eq!(bytes(&machine), state_after(20), "change of {size} bytes");
+    }
 }
 
 #[tokio::test]
