@@ -230,7 +230,8 @@ impl StateStore {
     }
 
     /// Verifies a snapshot, moves or copies it into the snapshot directory, and replaces the state
-    /// with it. Cancels a running build. An invalid snapshot changes nothing.
+    /// with it. Cancels a running build, unless that replaces a lost snapshot. An invalid snapshot
+    /// changes nothing.
     pub fn install(&self, received: &SnapshotFile) -> io::Result<()> {
         self.cancellations.fetch_add(1, Ordering::Relaxed);
         let mut layered = self.lock();
@@ -275,8 +276,8 @@ impl StateStore {
         self.end_builds().seal()
     }
 
-    /// Cancels all builds for good. Replaces a lost snapshot, whose content would otherwise be gone
-    /// once its file is closed.
+    /// Cancels running and future builds, and returns the locked tree. If the snapshot is lost,
+    /// writes a new one first, because the open file is its only copy.
     fn end_builds(&self) -> MutexGuard<'_, LayeredTree> {
         self.cancellations.fetch_add(1, Ordering::Relaxed);
         let mut layered = self.lock();
