@@ -1,255 +1,28 @@
-//! Runs openraft's storage suite on the sled and in-memory engines, and tests snapshots and
-//! recovery under concurrent writes, restarts and corruption.
+//! Checks the state that a start finds after a stop, a crash, damage or another release.
 
-use std::ops::Bound;
 use std::path::Path;
 
-use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError, StorageHelper};
-use proptest::prelude::{any, proptest};
+use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageHelper};
 use prost::Message;
 
+use super::fixtures::{
+    apply_range, bytes, entry_at, manifest_entry, membership, new_machine, open_stores, start,
+    state_after, stop, take_snapshot,
+};
 use crate::consensus::open::open_store;
 use crate::consensus::raft::committed::CommittedFile;
 use crate::consensus::raft::log_store::LogStore;
-use crate::consensus::raft::types::{SnapshotOf, TypeConfig, entry_from_pb, entry_to_pb};
-use crate::consensus::snapshot::file::SnapshotFile;
+use crate::consensus::raft::types::entry_from_pb;
 use crate::consensus::snapshot::{content, file};
 use crate::consensus::state_machine::machine::StateMachine;
+use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::batch::Batch;
 use crate::db::kv::error::OpenError;
 use crate::db::kv::store::Kv;
-use crate::model::proto::state::v1 as pb;
-use crate::state::machine::applied::{last_applied, state_hash};
+use crate::state::machine::applied::last_applied;
 use crate::state::machine::commands;
 use crate::state::machine::transaction::Pending;
-use crate::util::telemetry::Metrics;
-
-struct OnMemory;
-
-struct OnSled;
-
-fn open_stores(kv: &Kv, dir: &Path) -> (LogStore, StateMachine) {
-    let log = LogStore::open(kv).unwrap();
-    let machine = StateMachine::open(kv, &dir.join("snapshots"), Metrics::new()).unwrap();
-    (log, machine)
-}
-
-/// Returns an empty in-memory state machine and the directory of its snapshots.
-fn new_machine() -> (tempfile::TempDir, StateMachine) {
-    let dir = tempfile::tempdir().unwrap();
-    let (_, machine) = open_stores(&Kv::memory(), dir.path());
-    (dir, machine)
-}
-
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for OnMemory {
-    async fn build(
-        &self,
-    ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
-        let (log, machine) = open_stores(&Kv::memory(), dir.path());
-        Ok((dir, log, machine))
-    }
-}
-
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for OnSled {
-    async fn build(
-        &self,
-    ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().unwrap();
-        let kv = Kv::open_sled(&dir.path().join("store"), 16).unwrap();
-        let (log, machine) = open_stores(&kv, dir.path());
-        Ok((dir, log, machine))
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn passes_openraft_suite_in_memory() {
-    Suite::test_all(OnMemory).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn passes_openraft_suite_on_sled() {
-    Suite::test_all(OnSled).await.unwrap();
-}
-
-fn membership(index: u64) -> pb::Entry {
-    let node = pb::Node {
-        region: "r1".to_owned(),
-        peer: "p".to_owned(),
-        role: pb::Role::Voter.into(),
-    };
-    let membership = pb::Membership {
-        configs: vec![pb::VoterSet { nodes: vec![1] }],
-        nodes: [(1, node)].into(),
-    };
-    entry(index, pb::entry::Payload::Membership(membership))
-}
-
-fn entry(index: u64, payload: pb::entry::Payload) -> pb::Entry {
-    pb::Entry {
-        id: Some(pb::LogId {
-            term: 1,
-            node: 1,
-            index,
-        }),
-        payload: Some(payload),
-    }
-}
-
-/// Builds the entry at `index` of a log that starts with a membership and continues with pushes.
-fn entry_at(index: u64) -> pb::Entry {
-    match index {
-        0 => membership(0),
-        _ => manifest_entry(index, u8::try_from(index).unwrap(), false),
-    }
-}
-
-/// Builds an entry that pushes or deletes manifest `n`, which adds, changes or removes keys.
-fn manifest_entry(index: u64, n: u8, is_delete: bool) -> pb::Entry {
-    let digest =
-        crate::model::oci::Digest::of(crate::model::oci::Algorithm::Sha256, &[n]).to_string();
-    let body = if is_delete {
-        pb::command::Body::DeleteManifest(pb::DeleteManifest {
-            repository: "a".into(),
-            digest,
-            ..Default::default()
-        })
-    } else {
-        let bytes = Bytes::from(vec![n; usize::from(n) * 40]);
-        let tags = vec![format!("t{}", n % 5)];
-        pb::command::Body::PutManifest(pb::PutManifest {
-            repository: "a".into(),
-            digest,
-            bytes,
-            tags,
-            ..Default::default()
-        })
-    };
-    let request = Some(pb::RequestId {
-        node: 1,
-        boot: 0,
-        seq: index,
-    });
-    let command = pb::Command {
-        version: 1,
-        request,
-        settled: index,
-        body: Some(body),
-        ..Default::default()
-    };
-    entry(index, pb::entry::Payload::Command(command))
-}
-
-/// Returns every key-value pair of the state.
-fn bytes(machine: &StateMachine) -> Vec<(Bytes, Bytes)> {
-    machine
-        .store
-        .tree()
-        .page(Bound::Unbounded, Bound::Unbounded, usize::MAX)
-        .unwrap()
-}
-
-async fn take_snapshot(machine: &mut StateMachine) -> SnapshotOf {
-    let mut builder = machine.get_snapshot_builder().await;
-    builder.build_snapshot().await.unwrap()
-}
-
-/// Applies `writes`, restarting before write `restart_at` and starting a snapshot before write
-/// `build_at`. Checks that snapshots match the state at their index.
-async fn check_snapshots(kv: Kv, writes: Vec<(u8, bool)>, build_at: usize, restart_at: usize) {
-    let dir = tempfile::tempdir().unwrap();
-    let (_, mut machine) = open_stores(&kv, dir.path());
-    machine.apply_group(&[membership(0)]).unwrap();
-    let mut snapshot = None;
-    for (i, (n, is_delete)) in writes.iter().enumerate() {
-        if i == restart_at {
-            let before = bytes(&machine);
-            machine.store.seal().unwrap();
-            drop(machine);
-            machine = open_stores(&kv, dir.path()).1;
-            assert_eq!(bytes(&machine), before);
-        }
-        if i == build_at {
-            let expected = bytes(&machine);
-            snapshot = Some((machine.get_snapshot_builder().await, expected));
-        }
-        machine
-            .apply_group(&[manifest_entry(i as u64 + 1, *n, *is_delete)])
-            .unwrap();
-    }
-    if let Some((mut builder, expected)) = snapshot {
-        let built = builder.build_snapshot().await.unwrap();
-        let mut read = Vec::new();
-        let verified = content::verify_each(&built.snapshot, |key, value| {
-            read.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            Ok(())
-        });
-        verified.unwrap();
-        assert_eq!(read, expected, "the state at its index");
-    }
-    // Installing a snapshot of the final state on another node reproduces that state.
-    let file = take_snapshot(&mut machine).await;
-    let (other_dir, mut other) = new_machine();
-    other.apply_group(&[manifest_entry(1, 200, false)]).unwrap();
-    let copy = other_dir.path().join("snapshots/copy.snap");
-    std::fs::copy(&file.snapshot.path, &copy).unwrap();
-    let installed = other.install_snapshot(&file.meta, SnapshotFile { path: copy });
-    installed.await.unwrap();
-    assert_eq!(bytes(&other), bytes(&machine));
-    assert_eq!(
-        *other.progress.applied.borrow(),
-        *machine.progress.applied.borrow()
-    );
-}
-
-proptest! {
-    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
-
-    #[test]
-    fn snapshot_matches_state_at_its_index(writes in proptest::collection::vec((0u8..60, any::<bool>()), 1..80),
-            build_at in 0usize..80, restart_at in 0usize..80) {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        // A build does not outlive a restart.
-        let build_at = build_at.max(restart_at);
-        runtime.block_on(check_snapshots(Kv::memory(), writes, build_at, restart_at));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn snapshot_matches_state_on_sled() {
-    let dir = tempfile::tempdir().unwrap();
-    let kv = Kv::open_sled(dir.path(), 16).unwrap();
-    let writes = (0..200u8).map(|n| (n % 90, n % 7 == 0)).collect();
-    check_snapshots(kv, writes, 100, 50).await;
-}
-
-#[tokio::test]
-async fn rejects_corrupt_snapshot_without_changes() {
-    let (_dir, mut machine) = new_machine();
-    for index in 0..40 {
-        machine.apply_group(&[entry_at(index)]).unwrap();
-    }
-    let built = take_snapshot(&mut machine).await;
-    let good = std::fs::read(&built.snapshot.path).unwrap();
-    let (other_dir, mut other) = new_machine();
-    other.apply_group(&[membership(0)]).unwrap();
-    let before = bytes(&other);
-    let path = other_dir.path().join("snapshots/bad.snap");
-    for at in (0..good.len()).step_by(97) {
-        let mut bad = good.clone();
-        bad[at] ^= 1;
-        std::fs::write(&path, &bad).unwrap();
-        let installed = other.install_snapshot(&built.meta, SnapshotFile { path: path.clone() });
-        assert!(installed.await.is_err(), "byte {at}");
-        assert_eq!(bytes(&other), before);
-    }
-    std::fs::write(&path, &good[..good.len() - 9]).unwrap();
-    let installed = other.install_snapshot(&built.meta, SnapshotFile { path });
-    assert!(installed.await.is_err(), "truncated");
-}
 
 /// The log still has every entry, so the snapshot is not needed.
 #[tokio::test]
@@ -268,18 +41,6 @@ async fn starts_despite_unneeded_corrupt_snapshot() {
     std::fs::write(&path, bytes).unwrap();
     let (_, mut machine) = open_stores(&Kv::memory(), dir.path());
     assert!(machine.get_current_snapshot().await.unwrap().is_none());
-}
-
-#[test]
-fn entries_round_trip_through_protobuf() {
-    for entry in [
-        membership(3),
-        manifest_entry(4, 5, true),
-        entry(5, pb::entry::Payload::Blank(pb::Blank {})),
-    ] {
-        assert_eq!(entry_to_pb(&entry_from_pb(entry.clone()).unwrap()), entry);
-    }
-    assert!(entry_from_pb(pb::Entry::default()).is_err());
 }
 
 /// Simulates a power cut on a node with ten committed entries. Its state keeps the first `applied`
@@ -348,21 +109,6 @@ async fn applies_whole_log_if_commit_index_is_ahead() {
     assert_eq!(applied.last.unwrap().index, 6);
 }
 
-/// Opens the store as a starting node does, once the previous instance has released it.
-async fn start(store: &Path) -> (Kv, LogStore, StateMachine) {
-    let kv = loop {
-        match open_store(store, 16) {
-            // sled's threads may still be running.
-            Err(OpenError::Busy { .. }) => tokio::task::yield_now().await,
-            opened => break opened.unwrap(),
-        }
-    };
-    let (mut log, mut machine) = open_stores(&kv, store);
-    let mut helper = StorageHelper::new(&mut log, &mut machine).with_id(1);
-    helper.get_initial_state().await.unwrap();
-    (kv, log, machine)
-}
-
 /// The sled file `db` is only an index, which is rebuilt from the snapshot and the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_committed_state_after_index_damage() {
@@ -426,14 +172,6 @@ async fn recovers_committed_state_after_index_damage() {
     assert_eq!(bytes(&machine), expected);
 }
 
-/// Closes the store as a stopping node does.
-async fn stop(kv: Kv, log: LogStore, machine: StateMachine) {
-    log.flush_committed().unwrap();
-    machine.store.seal().unwrap();
-    drop((log, machine));
-    kv.close().await.unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_leaves_large_changes_only_to_an_intact_log() {
     for (size, is_damaged, is_sealed) in [
@@ -460,21 +198,9 @@ async fn stop_leaves_large_changes_only_to_an_intact_log() {
         kv.close().await.unwrap();
         let kv = open_store(dir.path(), 16).unwrap();
         assert!(kv.was_closed_cleanly(), "the rest of the index is reused");
-        let state = super::store::StateStore::inspect(&kv, &dir.path().join("snapshots")).unwrap();
+        let state = StateStore::inspect(&kv, &dir.path().join("snapshots")).unwrap();
         assert_eq!(state.tree().get(b"change").unwrap().is_some(), is_sealed);
     }
-}
-
-fn apply_range(machine: &StateMachine, indexes: std::ops::Range<u64>) {
-    let entries: Vec<pb::Entry> = indexes.map(entry_at).collect();
-    machine.apply_group(&entries).unwrap();
-}
-
-/// Returns the state after the first `count` entries.
-fn state_after(count: u64) -> Vec<(Bytes, Bytes)> {
-    let (_dir, machine) = new_machine();
-    apply_range(&machine, 0..count);
-    bytes(&machine)
 }
 
 /// The log is empty, so only the index has the entries after the snapshot.
@@ -533,23 +259,6 @@ async fn stop_during_a_build_replaces_a_deleted_snapshot() {
         let (_log, machine) = open_stores(&kv, dir.path());
         assert_eq!(bytes(&machine), state_after(20), "change of {size} bytes");
     }
-}
-
-#[tokio::test]
-async fn installation_overtakes_build_and_reaches_existing_readers() {
-    let (_leader_dir, mut leader) = new_machine();
-    apply_range(&leader, 0..30);
-    let sent = take_snapshot(&mut leader).await;
-    let (_dir, mut machine) = new_machine();
-    let reader = machine.handle().current();
-    apply_range(&machine, 0..10);
-    let mut builder = machine.get_snapshot_builder().await;
-    let installed = machine.install_snapshot(&sent.meta, sent.snapshot);
-    installed.await.unwrap();
-    let overtaken = builder.build_snapshot().await.unwrap();
-    assert_eq!(overtaken.meta.last_log_id, None);
-    let read = reader.prefix_page(b"", None, usize::MAX).unwrap();
-    assert_eq!(read, state_after(30));
 }
 
 #[tokio::test]
@@ -666,44 +375,4 @@ async fn last_commit_of_a_burst_reaches_its_file_before_it_is_served() {
     machine.apply_group(&[0, 1, 2].map(entry_at)).unwrap();
     let recorded = CommittedFile::open(Some(dir.path())).unwrap().get();
     assert_eq!(recorded, entry_at(2).id);
-}
-
-#[test]
-fn halts_within_a_group_and_keeps_the_earlier_entries() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [mut halting, expected] = dirs.each_ref().map(|dir| {
-        let kv = crate::consensus::open_store(dir.path(), 1).unwrap();
-        StateMachine::open(&kv, &dir.path().join("snapshots"), Metrics::new()).unwrap()
-    });
-    let mut entries = [
-        membership(0),
-        manifest_entry(1, 1, false),
-        manifest_entry(2, 2, false),
-        manifest_entry(3, 3, false),
-    ];
-    if let Some(pb::entry::Payload::Command(command)) = &mut entries[2].payload
-        && let Some(pb::command::Body::PutManifest(put)) = &mut command.body
-    {
-        put.tags.push("bad".into());
-    }
-    std::sync::Arc::get_mut(&mut halting.tuning)
-        .unwrap()
-        .panic_apply_tag = Some("bad".into());
-    assert_eq!(
-        halting.apply_group(&entries).unwrap(),
-        expected.apply_group(&entries[..2]).unwrap()
-    );
-    assert_eq!(halting.apply_group(&entries[3..]).unwrap(), []);
-    assert_eq!(
-        state_hash(halting.store.tree()).unwrap(),
-        state_hash(expected.store.tree()).unwrap()
-    );
-    let halt = halting.handle().halt().borrow().clone().unwrap();
-    assert_eq!((halt.index, &*halt.kind), (2, "PutManifest"));
-
-    entries[2].payload = None;
-    assert!(
-        expected.apply_group(&entries[2..]).is_err(),
-        "an old release must stop"
-    );
 }

@@ -1,0 +1,6 @@
+//! Tests of the state machine and its store.
+
+mod applying;
+mod fixtures;
+mod recovery;
+mod snapshots;
