@@ -117,3 +117,40 @@ async fn a_blob_that_is_fetched_again_is_a_replica_and_a_pinned_one_needs_no_pul
     pull(&cluster.client(0), "hub/app", "pulled", &pulled).await;
     cluster.wait_healthy(TIMEOUT).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_brings_back_the_lost_blobs_of_images_that_match() {
+    let (rescue, mut cluster) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let [single, platform, intact] = ["single", "platform", "intact"].map(Image::small);
+    let index = Image::index(&[("amd64", &platform)]);
+    let attachment = intact.referrer("attachment");
+    let images = [
+        ("single".to_owned(), &single),
+        (platform.digest.to_string(), &platform),
+        ("index".to_owned(), &index),
+        ("intact".to_owned(), &intact),
+        (attachment.digest.to_string(), &attachment),
+    ];
+    for client in [rescue.client(0), cluster.client(0)] {
+        for (reference, image) in &images {
+            assert_eq!(client.push("app", reference, image).await.unwrap(), 201);
+        }
+    }
+    cluster.stop(0);
+    for image in [&single, &platform, &attachment] {
+        let (digest, _) = image.blobs.last().unwrap();
+        std::fs::remove_file(blob_file(&cluster, 0, digest.hex())).unwrap();
+    }
+    cluster.run(0);
+    wait_for_condition(&cluster, "blobs_lost", true).await;
+
+    let import = format!("import http://{} --only app", rescue.registry(0));
+    let compare = format!("{import} --dry-run");
+    assert_prints(&cluster, &compare, true, "1 up to date, 2 different");
+    assert_prints(&cluster, &import, true, "1 up to date, 2 copied");
+    for (reference, image) in &images {
+        pull(&cluster.client(0), "app", reference, image).await;
+    }
+    cluster.wait_healthy(TIMEOUT).await;
+    assert_prints(&cluster, &import, true, "3 up to date, 0 copied");
+}

@@ -245,16 +245,18 @@ impl View {
             let has_all_parts = self.has_all_parts(repository, &digest)?;
             let is_cached =
                 repo_manifest.as_ref().map(Provenance::of_manifest) == Some(Provenance::Cached);
-            if !has_all_parts && !is_referrer {
+            let record = self.manifest_record(&digest)?.unwrap_or_default();
+            // The cache fetches its own lost blobs again, and records new ones only after a delay.
+            let is_whole = has_all_parts && (is_cached || !self.needs_absent_blob(&record)?);
+            if !is_whole && !is_referrer {
                 state.missing.push(digest.to_string());
-                state.is_partial |= repo_manifest.is_some();
-            } else if repo_manifest.is_some() && (!has_all_parts || is_cached && can_promote) {
+                state.is_partial |= repo_manifest.is_some() && !has_all_parts;
+            } else if repo_manifest.is_some() && (!is_whole || is_cached && can_promote) {
                 state.cached.push(digest.to_string());
             }
             if repo_manifest.is_none() {
                 continue;
             }
-            let record = self.manifest_record(&digest)?.unwrap_or_default();
             let children = record
                 .children
                 .iter()

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::Digest;
+use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::owner;
 use crate::state::keys;
 use crate::state::machine::placement::placements::Placement;
@@ -45,11 +46,15 @@ pub(crate) enum Absence {
 impl Absence {
     /// The only definition of a lost blob. Returns `None` if it is unreferenced, or a member has it.
     fn of(blob: &Blob, returning: &BTreeSet<String>) -> Option<Absence> {
-        (blob.refs > 0 && blob.holders.is_empty()).then_some(match returning.is_empty() {
+        is_absent(blob).then_some(match returning.is_empty() {
             true => Absence::Lost,
             false => Absence::Awaited,
         })
     }
+}
+
+fn is_absent(blob: &Blob) -> bool {
+    blob.refs > 0 && blob.holders.is_empty()
 }
 
 fn lacks_replica(blob: &Blob) -> bool {
@@ -119,6 +124,16 @@ impl LostBlobs {
 }
 
 impl View {
+    /// Returns whether a blob of the manifest is lost or awaited.
+    pub(crate) fn needs_absent_blob(&self, manifest: &pb::ManifestRecord) -> io::Result<bool> {
+        for (digest, _) in manifest.blob_digests()? {
+            if self.blob(&digest)?.is_some_and(|blob| is_absent(&blob)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns whether no repository outside the recycle bins links the blob.
     pub(crate) fn is_only_in_bins(&self, digest: &Digest) -> io::Result<bool> {
         for name in self.all_names(keys::links(digest)) {
