@@ -140,7 +140,7 @@ impl NodeError {
                 "set blobs.store to the current location of the blobs"
             }
             NodeError::InUse { .. } | NodeError::Store(kv::OpenError::Busy { .. }) => {
-                "stop the other process, or give this node its own data directory"
+                "stop the process that uses the data directory; two nodes cannot share one"
             }
             NodeError::Store(kv::OpenError::Damaged { .. })
             | NodeError::Metadata(consensus::StartError::Kv(kv::OpenError::Damaged { .. })) => {

@@ -324,7 +324,7 @@ fn find_lost_members(
     lost_members.retain(|member| !survivors.contains_key(member.node.as_str()));
     for name in lost {
         if !lost_members.iter().any(|member| member.region == *name) {
-            let reason = format!("{name} is listed in both `--lost` and `--from`");
+            let reason = format!("{name} is listed in `--lost`, but it is a survivor");
             return Err(refused(reason, LIST_LOST_HINT));
         }
     }
@@ -430,7 +430,7 @@ mod tests {
         let one = [r1.clone()];
         assert!(rejection(&one, &["r2"]).contains("r3 is a member"));
         assert!(rejection(&one, &["r2", "r3", "r9"]).contains("r9 is not a member"));
-        assert!(rejection(&one, &["r1", "r2", "r3"]).contains("r1 is listed in both"));
+        assert!(rejection(&one, &["r1", "r2", "r3"]).contains("r1 is listed in `--lost`, but"));
         assert!(rejection(&[], &["r1"]).contains("no surviving node was specified"));
         let twice = [r1.clone(), r1.clone()];
         assert!(rejection(&twice, &["r2", "r3"]).contains("twice"));
