@@ -559,6 +559,12 @@ async fn a_change_says_what_it_replaces_and_when_it_ends() {
         ),
         ("group add devs --grant shop:admin", "created"),
         ("group grant devs shop:pull", "removes the permission admin"),
+        ("group join devs admin", "Added"),
+        ("user grant admin shop:pull", "in all regions"),
+        (
+            "user ungrant admin shop",
+            "still has the grants of the group(s) devs",
+        ),
         ("webhook add w http://127.0.0.1:1 --prefix a", "undo"),
         (
             "webhook add w http://127.0.0.1:1 --prefix b",

@@ -255,6 +255,24 @@ impl Session {
         self.change(Method::DELETE, &path, &message).await
     }
 
+    /// Removes a grant from a user, and names the groups that may still give the same access.
+    pub async fn revoke_from_user(&self, name: &str, pattern: &str) -> Result<(), Failure> {
+        let path = account_path(name)?;
+        // A failed lookup must not prevent the revocation.
+        let user = self.client.find::<LimitedAccount>(&path).await;
+        let revoked = self.revoke(&path, name, pattern).await;
+        if let Ok(Some(LimitedAccount { account, .. })) = user
+            && !account.groups.is_empty()
+            && self.format == Format::Table
+        {
+            output::eprint(&format!(
+                "note: {name} still has the grants of the group(s) {}; see `roadstead group list`\n",
+                account.groups.join(", ")
+            ));
+        }
+        revoked
+    }
+
     /// Prints the accounts of one kind: `user`, `token` (robot account), `key` (access key) or `ci`
     /// (CI identity).
     pub async fn list(&self, kind: &str) -> Result<(), Failure> {

@@ -158,9 +158,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             session.put::<Made>(&path, &body, &message).await
         }
         Command::Grant(grant) => session.grant_to_account(&grant).await,
-        Command::Ungrant { name, pattern } => {
-            session.revoke(&account_path(&name)?, &name, &pattern).await
-        }
+        Command::Ungrant { name, pattern } => session.revoke_from_user(&name, &pattern).await,
         Command::Link {
             name,
             provider,
