@@ -9,6 +9,8 @@
 //! - Opening a corrupt database may panic, so it is opened inside `catch_unwind`.
 //! - A sled batch seals the write buffer twice and blocks all readers until it completes. Each key
 //!   is therefore written separately.
+//! - A segment is reused only after its live pages have been moved, and writes alone move too few
+//!   of them. sled's background thread moves the rest, so it must run.
 //! - A read can wait for a write. See `read_gate.rs`.
 //!
 //! Release 0.1.0 stored a write intent under the key prefix `2` before each batch.

@@ -24,6 +24,8 @@ const DB_FILE: &str = "db";
 const CLEAN_SHUTDOWN_FILE: &str = "whole";
 /// A flush that takes longer than this may be hung.
 const FLUSH_OVERDUE_AFTER: Duration = Duration::from_millis(100);
+/// How often sled's background thread cleans a segment of 512 KiB, and then syncs the file.
+const CLEAN_EVERY_MS: u64 = 1000;
 
 /// An open sled database.
 #[derive(Clone)]
@@ -78,11 +80,11 @@ impl Store {
         let io_error = |source| OpenError::io(dir, source);
         std::fs::create_dir_all(dir).map_err(io_error)?;
         let was_closed_cleanly = take_clean_shutdown_marker(dir).map_err(io_error)?;
-        // The node calls `flush` itself, so that it notices when a flush hangs.
+        // The node also calls `flush` itself, so that it notices when a flush hangs.
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(cache_mib << 20)
-            .flush_every_ms(None);
+            .flush_every_ms(Some(CLEAN_EVERY_MS));
         // The panic hook is global. Without this lock, concurrent calls could leave the silent hook
         // installed.
         static PANIC_HOOK_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
@@ -143,8 +145,12 @@ impl Store {
 
     /// Writes sled's buffer to its file. Calls must not overlap.
     pub async fn flush(&self) -> io::Result<()> {
-        let db = self.db.clone();
-        let mut flush = std::pin::pin!(blocking(move || db.flush().map(drop).map_err(from_sled)));
+        let (db, preallocator) = (self.db.clone(), self.preallocator.clone());
+        let mut flush = std::pin::pin!(blocking(move || {
+            // Cleaning uses space, and truncates the file, even while the node writes nothing.
+            preallocator.top_up();
+            db.flush().map(drop).map_err(from_sled)
+        }));
         if let Ok(flushed) = tokio::time::timeout(FLUSH_OVERDUE_AFTER, &mut flush).await {
             return flushed;
         }
@@ -208,5 +214,47 @@ impl Store {
 
     pub fn drop_tree(&self, name: &str) -> io::Result<()> {
         self.db.drop_tree(name).map(|_| ()).map_err(from_sled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_store_cleans_the_segments_that_writes_left_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        // Each segment keeps a few small records among many deleted ones.
+        let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
+        let db = config.open().unwrap();
+        let key = |table: u64, n: u64| {
+            [table, n.wrapping_mul(0x9e37_79b9_7f4a_7c15)].map(u64::to_be_bytes)
+        };
+        for n in 100..12_000 {
+            db.insert(key(0, n).concat(), &[7; 8]).unwrap();
+            db.insert(key(1, n).concat(), vec![7; 1000]).unwrap();
+            db.remove(key(1, n - 100).concat()).unwrap();
+        }
+        db.flush().unwrap();
+        drop(db);
+        let limit = Duration::from_secs(60);
+        wait_until_closed(dir.path(), limit).await.unwrap();
+
+        let store = Store::open(dir.path(), 16).unwrap();
+        // sled examines the segments of an earlier run only after it has filled a new one.
+        for n in 0..600u16 {
+            let filler = n.to_be_bytes().repeat(1500);
+            store.db.insert("filler", filler).unwrap();
+        }
+        let contents = async || {
+            store.flush().await.unwrap();
+            std::fs::read(dir.path().join(DB_FILE)).unwrap()
+        };
+        let (before, deadline) = (contents().await, Instant::now() + limit);
+        while contents().await == before {
+            assert!(Instant::now() < deadline, "no page was moved");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(store.db.range(..key(1, 0).concat()).count(), 11_900);
     }
 }
