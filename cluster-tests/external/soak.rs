@@ -34,12 +34,14 @@ const TIMERS: &[(&str, &str)] = &[
 /// A resource that grows steadily from zero reaches 1.5.
 const MAX_GROWTH: f64 = 1.2;
 /// Each resource, with the absolute growth that counts as noise.
-const RESOURCES: [(&str, f64); 5] = [
+const RESOURCES: [(&str, f64); 6] = [
     ("memory (MiB)", 16.0),
     ("open files", 16.0),
     ("threads", 16.0),
     ("blob files", 100.0),
     ("metadata (MiB)", 64.0),
+    // Measured separately, because the log and the journal rise and fall by more than this grows.
+    ("metadata index (MiB)", 8.0),
 ];
 
 /// Returns the number of files under `dir`, and their size in MiB.
@@ -57,7 +59,7 @@ fn files_under(dir: &Path) -> (f64, f64) {
 }
 
 /// Measures the [`RESOURCES`] of region `i`.
-fn sample(cluster: &Cluster, i: usize) -> [f64; 5] {
+fn sample(cluster: &Cluster, i: usize) -> [f64; 6] {
     let process = format!("/proc/{}", cluster.pid(i));
     let status = std::fs::read_to_string(format!("{process}/status")).unwrap();
     let field = |name: &str| -> f64 {
@@ -69,12 +71,14 @@ fn sample(cluster: &Cluster, i: usize) -> [f64; 5] {
             .parse()
             .unwrap()
     };
+    let index = std::fs::metadata(cluster.data_dir(i).join("meta/db")).unwrap();
     [
         field("RssAnon:") / 1024.0,
         std::fs::read_dir(format!("{process}/fd")).unwrap().count() as f64,
         field("Threads:"),
         files_under(&cluster.data_dir(i).join("blobs")).0,
         files_under(&cluster.data_dir(i).join("meta")).1,
+        index.len() as f64 / f64::from(1 << 20),
     ]
 }
 
