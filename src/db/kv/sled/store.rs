@@ -25,7 +25,10 @@ const CLEAN_SHUTDOWN_FILE: &str = "whole";
 /// A flush that takes longer than this may be hung.
 const FLUSH_OVERDUE_AFTER: Duration = Duration::from_millis(100);
 /// How often sled's background thread cleans a segment of 512 KiB, and then syncs the file.
-const CLEAN_EVERY_MS: u64 = 1000;
+///
+/// While it has more free segments than full ones, sled may move the same pages again and again.
+/// This interval therefore also limits the writes of an idle node.
+const CLEAN_EVERY_MS: u64 = 10_000;
 
 /// An open sled database.
 #[derive(Clone)]
