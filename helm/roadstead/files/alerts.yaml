@@ -131,7 +131,7 @@ alerts:
     labels: {severity: critical, code: blobs_lost}
     annotations:
       summary: Some blobs have no intact replica in any region
-      description: Run `roadstead risk` to list the affected images, then push them again.
+      description: Run `roadstead risk` to list the affected images, then import them from a restored backup or another registry.
       runbook: docs/reference/conditions.md#blobs_lost
   - alert: RoadsteadBlobsAwaited
     expr: roadstead_condition{code="blobs_awaited"} > 0

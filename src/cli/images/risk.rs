@@ -190,7 +190,7 @@ fn render(risk: &RiskReport) -> String {
     });
     let hint = match (risk, regions.iter().find(is_at_risk)) {
         _ if now.is_some_and(|now| !now.unpullable_tags.is_empty()) => {
-            "to make the tags below pullable, restore a region that stores them, or push them again"
+            "to make the tags below pullable, restore a region that stores them, or import them"
                 .to_owned()
         }
         (_, None) if matches!(risk, RiskReport::One(loss) if !loss.unavailable.is_empty()) => {

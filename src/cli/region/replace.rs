@@ -118,7 +118,7 @@ fn render_plan(report: &Report, plan: &Replacement) -> String {
             );
         }
         if !report.lost_tags.is_empty() {
-            text += "these tags need blobs that no other region stores; push them again if the new node lacks those too:\n";
+            text += "these tags need blobs that no other region stores; import them if the new node lacks those too:\n";
             text.extend(report.lost_tags.iter().map(|tag| format!("  {tag}\n")));
         }
     }

@@ -194,7 +194,7 @@ pub fn check_result(report: &ScrubReport) -> Result<(), Failure> {
     if sum(|region| region.lost) > 0 {
         return Err(Failure::other(
             "no region has an intact replica of the blobs listed above",
-            "push the affected images again from another source; quarantined files are kept",
+            "import the affected images from another source; quarantined files are kept",
         ));
     }
     let waiting = sum(|region| region.waiting);

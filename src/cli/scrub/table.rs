@@ -30,7 +30,7 @@ pub fn render(report: &ScrubReport) -> String {
     let is_any_lost = report.regions.iter().any(|region| region.lost > 0);
     let is_any_running = report.regions.iter().any(|region| region.running.is_some());
     match (is_any_lost, is_any_running) {
-        (true, _) => text + "\nto restore a lost blob: push its image again from another source\n",
+        (true, _) => text + "\nto restore a lost blob: import its image from another source\n",
         (false, true) => text + "\n",
         (false, false) => text + "\nto run an integrity check now: roadstead scrub run\n",
     }

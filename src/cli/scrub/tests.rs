@@ -116,7 +116,7 @@ fn lost_blobs_are_listed_and_fail_the_command() {
         "r1: 1 corrupt replica(s) (2.0 KiB) in quarantine",
         "r1: lost: sha256:ab (2.0 KiB, corrupt replica in quarantine), needed by team/app:v1",
         "r1: lost: 1 more blob(s)",
-        "to restore a lost blob: push its image again",
+        "to restore a lost blob: import its image",
     ] {
         assert!(text.contains(line), "{line} is not in:\n{text}");
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::consumer::Reach;
 
-pub(crate) const LOSS_REMEDY: &str = "push the same content again, pull cached images through a region that may store them, or give them up with `roadstead image delete --incomplete`";
+pub(crate) const LOSS_REMEDY: &str = "import the images from a restored backup or another registry, pull cached images through a region that may store them, or give them up with `roadstead image delete --incomplete`";
 
 /// The requests that fail during an outage, wherever their blobs are stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -176,7 +176,7 @@ codes! {
     BLOBS_LOST = Code::failure("blobs_lost").described(
         "Images need blobs that no member stores, and no awaited region can have. It is a warning \
          while only an integrity check reports the loss.",
-        "Push the same content again, or restore it from a backup. `roadstead risk` lists the \
+        "Import the images from a restored backup or another registry. `roadstead risk` lists the \
          images.",
         "operate/integrity-checks.md#recover-a-lost-blob",
     );

@@ -105,7 +105,7 @@ impl Scrubber {
                 tracing::warn!(
                     %digest,
                     "no region has an intact replica of a referenced blob; run \
-                     `roadstead scrub report` to list the affected images, then push them again to restore the \
+                     `roadstead scrub report` to list the affected images, then import them to restore the \
                      blob"
                 );
             }
