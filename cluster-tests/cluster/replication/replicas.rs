@@ -198,10 +198,21 @@ async fn eviction_removes_least_recently_used_copy_and_no_replica() {
     let mut others = images.iter().filter(|image| !holds(reader, image));
     let [a, b, c] = [(); 3].map(|()| others.next().expect("most are elsewhere"));
     let client = cluster.client(reader);
-    for image in [a, b, a, c] {
+    let pull_layer = async |image: &Image| {
         let pulled = client.blob(REPOSITORY, &layer(image)).await.unwrap();
         assert_eq!(pulled.bytes().await.unwrap(), image.blobs[1].1);
+    };
+    for image in [a, b, a] {
+        pull_layer(image).await;
     }
+    // Eviction skips pinned copies, and the pin of `a` expires first. Both pins must therefore have
+    // expired when `c` overfills the cache. They expire in log time, which a push advances.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let pushed = client
+        .push(REPOSITORY, "later", images.last().unwrap())
+        .await;
+    assert_eq!(pushed.unwrap(), 201);
+    pull_layer(c).await;
     let is_cached = |image: &Image| blob_file(&cluster, reader, layer(image).hex()).exists();
     // The file is deleted shortly before the metric is updated.
     let evicted = eventually(
