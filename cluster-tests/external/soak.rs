@@ -1,7 +1,8 @@
 //! Runs a mixed workload whose live data stays constant, and checks that no resource of a node keeps growing.
 //!
 //! Retention, the recycle bin, garbage collection and snapshots run on shortened timers, so that each
-//! completes many cycles.
+//! completes many cycles. The table of pull records is small, so that it is full after a few minutes.
+//! At its real size, it would grow for about seven hours, which would look like a leak or hide one.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,10 +24,11 @@ const REGIONS: usize = 3;
 const REPOSITORIES: u64 = 8;
 const PUSH_INTERVAL: Duration = Duration::from_millis(250);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-const TIMERS: &[(&str, &str)] = &[
+const OVERRIDES: &[(&str, &str)] = &[
     ("ROADSTEAD_TEST__DAY", "20000"),
     ("ROADSTEAD_TEST__GC_GRACE", "20"),
     ("ROADSTEAD_TEST__GC_EVERY", "10000"),
+    ("ROADSTEAD_TEST__PULL_RECORDS", "2000"),
     ("ROADSTEAD_TEST__RECEIPT_TTL", "20"),
     ("ROADSTEAD_TEST__SNAPSHOT_ENTRIES", "2000"),
 ];
@@ -126,7 +128,7 @@ async fn fill_event_log(admin: &Client) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with `just long soak`"]
 async fn nothing_grows_under_a_steady_mixed_load() {
-    let cluster = Cluster::start_with_accounts(REGIONS, TIMERS).await;
+    let cluster = Cluster::start_with_accounts(REGIONS, OVERRIDES).await;
     let admins = Vec::from_iter((0..REGIONS).map(|i| cluster.client(i)));
     let secret = token(&admins[0], "ci", &["team/*:pull,push", "hub/*:pull"]).await;
     let clients = Vec::from_iter(admins.iter().map(|it| it.logged_in("ci", &secret)));

@@ -67,6 +67,8 @@ pub(crate) struct Tuning {
     pub retention_interval: Duration,
     /// Replaces the configured cache limit. The host's free disk space is then ignored.
     pub cache_bytes: Option<u64>,
+    /// The number of rows in the table of pull records, and in that of refused requests.
+    pub max_pull_records: usize,
     /// The interval between checks for cached blob copies to evict.
     pub blob_eviction_interval: Duration,
     /// The interval between evictions of images from the pull-through cache.
@@ -125,6 +127,7 @@ impl Default for Tuning {
             status_minute: Duration::from_secs(60),
             retention_interval: HOUR,
             cache_bytes: None,
+            max_pull_records: 100_000,
             blob_eviction_interval: Duration::from_secs(60),
             image_eviction_interval: HOUR,
             pin_refresh_interval: Duration::from_secs(60),
@@ -211,6 +214,7 @@ impl Tuning {
             "DAY" => (self.day_ms, self.retention_interval) = (number, millis),
             "STATUS_MINUTE" if number > 0 => self.status_minute = millis,
             "CACHE_BYTES" => self.cache_bytes = Some(number),
+            "PULL_RECORDS" => self.max_pull_records = number.try_into().ok()?,
             "EVICT_EVERY" => {
                 self.blob_eviction_interval = millis;
                 self.image_eviction_interval = millis;

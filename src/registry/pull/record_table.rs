@@ -15,7 +15,6 @@ use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
 
 /// The names of the tables. Each is also the key of its summary.
 pub(super) const TABLES: [&str; 2] = ["pulled", "refused"];
-const MAX_ROWS: usize = 100_000;
 const MAX_AGE_DAYS: u64 = 90;
 const MAX_RESULTS: usize = 10_000;
 
@@ -74,12 +73,12 @@ fn parse_key(key: &[u8]) -> Option<Puller> {
 }
 
 impl RecordTable {
-    pub fn new(name: &'static str, tree: Tree, boot: u64) -> RecordTable {
+    pub fn new(name: &'static str, tree: Tree, boot: u64, max_rows: usize) -> RecordTable {
         RecordTable {
             name,
             tree,
             boot,
-            max_rows: MAX_ROWS,
+            max_rows,
             has_written: false,
         }
     }
@@ -203,10 +202,7 @@ fn the_table_is_bounded_and_reports_its_gaps() {
     let tree = crate::state::machine::tests::replica::Replica::new()
         .view()
         .tree;
-    let open = |boot| RecordTable {
-        max_rows: 3,
-        ..RecordTable::new("pulled", tree.clone(), boot)
-    };
+    let open = |boot| RecordTable::new("pulled", tree.clone(), boot, 3);
     let at = |day: u64| (20_000 + day) * DAY_MS + 1;
     let query = |table: &RecordTable, from, now| {
         let query = PullQuery {

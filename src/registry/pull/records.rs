@@ -31,11 +31,11 @@ pub(crate) struct PullRecords {
 
 impl PullRecords {
     pub fn new(node: &Arc<LocalNode>) -> Arc<PullRecords> {
+        let boot = node.metadata.identity().boot();
+        let max_rows = node.metadata.tuning().max_pull_records;
         let table = Arc::new(
             TABLES
-                .map(|name| {
-                    RecordTable::new(name, node.metadata.local(), node.metadata.identity().boot())
-                })
+                .map(|name| RecordTable::new(name, node.metadata.local(), boot, max_rows))
                 .into(),
         );
         Arc::new(PullRecords {
