@@ -1,8 +1,10 @@
 //! Runs a mixed workload whose live data stays constant, and checks that no resource of a node keeps growing.
 //!
-//! Retention, the recycle bin, garbage collection and snapshots run on shortened timers, so that each
-//! completes many cycles. The table of pull records is small, so that it is full after a few minutes.
-//! At its real size, it would grow for about seven hours, which would look like a leak or hide one.
+//! Retention, the recycle bin and garbage collection run on shortened timers, so that each completes
+//! many cycles. Snapshots complete only a few, because the log must first grow by the size of the last one.
+//!
+//! The table of pull records is small, so that it is full after about eight minutes. At its real size,
+//! it would grow for about seven hours, which would look like a leak or hide one.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
