@@ -57,10 +57,10 @@ pub(super) async fn watch_halts(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
         () = watch_peers(&node, &reads) => return,
     };
     // This node can apply no further entry, so it must neither become the leader nor serve reads as
-    // fresh.
+    // fresh. It gives up the lease permanently, because a renewal may still be in flight.
     node.raft.runtime_config().elect(false);
     publish_leader(&node);
-    reads.lease().invalidate();
+    reads.lease().release();
     node.metrics
         .halted_log_index
         .get_or_create(&[("kind", halt.kind.clone())])

@@ -78,7 +78,8 @@ impl HeldLease {
         self.is_released
     }
 
-    /// Gives up the lease permanently, so that the leader can be told not to wait for this node.
+    /// Gives up the lease permanently, when this node halts or stops. A stopping node can then tell
+    /// the leader not to wait for it.
     pub fn release(&mut self) {
         self.invalidate();
         self.is_released = true;
