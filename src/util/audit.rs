@@ -5,10 +5,10 @@
 //! is sent. A failed write is logged as an error and does not fail the request. While the disk
 //! hangs, a limited number of entries wait in memory, and the number of dropped ones is logged.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
+use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +23,7 @@ use time::format_description::well_known::Rfc3339;
 use crate::model::access::Principal;
 use crate::util::disk_io::WriterThread;
 use crate::util::locks::Locked;
+use crate::util::reverse_lines;
 use crate::util::terminal::escape_json;
 
 const FILE: &str = "audit.log";
@@ -234,40 +235,53 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the newest `limit` selected entries written at or after `since`, with their times.
-    fn read(
-        &self,
-        since: OffsetDateTime,
-        limit: usize,
-        select: &impl Fn(Event) -> Option<Event>,
-    ) -> io::Result<VecDeque<(OffsetDateTime, Entry)>> {
-        let mut entries = VecDeque::new();
+    /// Opens the files that may have entries written at or after `since`, oldest first.
+    fn open_files(&self, since: OffsetDateTime) -> io::Result<Vec<File>> {
+        let mut files = Vec::new();
         for path in self.files() {
             let file = match File::open(&path) {
                 Ok(file) => file,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
-            if file.metadata()?.modified()? + MTIME_SLACK < since {
-                continue;
+            if file.metadata()?.modified()? + MTIME_SLACK >= since {
+                files.push(file);
             }
-            for line in BufReader::new(file).split(b'\n') {
-                let Ok(Entry { event, subject }) = serde_json::from_slice(&line?) else {
-                    continue;
-                };
-                if let Ok(at) = OffsetDateTime::parse(&event.at, &Rfc3339)
+        }
+        Ok(files)
+    }
+
+    /// Returns the newest `limit` selected entries written at or after `since`, with their times.
+    /// Reads backward, and stops as soon as it has them.
+    fn read(
+        &self,
+        since: OffsetDateTime,
+        limit: usize,
+        select: &impl Fn(Event) -> Option<Event>,
+    ) -> io::Result<Vec<(OffsetDateTime, Entry)>> {
+        let mut entries = Vec::new();
+        // All files are open before the first is read, so a rotation meanwhile repeats none of them.
+        for file in self.open_files(since)?.iter().rev() {
+            if entries.len() == limit {
+                break;
+            }
+            reverse_lines::visit_lines(file, |line| {
+                if let Ok(Entry { event, subject }) = serde_json::from_slice(line)
+                    && let Ok(at) = OffsetDateTime::parse(&event.at, &Rfc3339)
                     && at >= since
                     && let Some(event) = select(event)
                 {
-                    if entries.len() == limit {
-                        entries.pop_front();
-                    }
                     // A reader who may not see the address may not see the subject either.
                     let subject = subject.filter(|_| event.from.is_some());
-                    entries.push_back((at, Entry { event, subject }));
+                    entries.push((at, Entry { event, subject }));
                 }
-            }
+                if entries.len() == limit {
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            })?;
         }
+        entries.reverse();
         Ok(entries)
     }
 }
@@ -382,7 +396,7 @@ impl Audit {
         limit: usize,
         select: impl Fn(Event) -> Option<Event>,
     ) -> io::Result<Vec<Entry>> {
-        let mut entries = Vec::from(self.inner.general.read(since, limit, &select)?);
+        let mut entries = self.inner.general.read(since, limit, &select)?;
         entries.extend(self.inner.pushes.read(since, limit, &select)?);
         entries.sort_by_key(|(at, _)| *at);
         Ok(entries.into_iter().map(|(_, event)| event).collect())
@@ -448,6 +462,26 @@ mod tests {
         let select = |event: Event| (event.who == "ann").then_some(event);
         let events = audit.read_selected(OffsetDateTime::UNIX_EPOCH, 1, select);
         assert_eq!(events.unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_read_stops_once_it_has_the_newest_entries() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = Audit::with_max_file_bytes(dir.path(), "r1", 1000).unwrap();
+        for n in 0..50 {
+            audit.write(Event::new("ci", PUSH, n, Outcome::Done));
+        }
+        // The newest 20 entries span several files.
+        assert!(dir.path().join("push.log.4").exists());
+        let parsed = std::cell::Cell::new(0);
+        let select = |event: Event| {
+            parsed.set(parsed.get() + 1);
+            Some(event)
+        };
+        let entries = audit.read_selected(OffsetDateTime::UNIX_EPOCH, 20, select);
+        let targets = Vec::from_iter(entries.unwrap().into_iter().map(|it| it.event.target));
+        assert_eq!(targets, Vec::from_iter((30..50).map(|n| n.to_string())));
+        assert_eq!(parsed.get(), 20);
     }
 
     #[test]

@@ -24,6 +24,7 @@ pub(crate) mod push_pacing;
 pub mod rate_limit;
 pub(crate) mod remote_text;
 pub mod request_id;
+pub(crate) mod reverse_lines;
 pub(crate) mod shared;
 pub mod tasks;
 pub mod telemetry;
