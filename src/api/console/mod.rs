@@ -182,6 +182,14 @@ mod tests {
     }
 
     #[test]
+    fn index_names_every_file_of_first_page() {
+        let index = std::str::from_utf8(embedded("index.html")).unwrap();
+        let mut unnamed = first_page_files();
+        unnamed.retain(|name| !index.contains(&format!("\"/console/{name}\"")));
+        assert_eq!(unnamed, BTreeSet::from(["index.html".to_owned()]));
+    }
+
+    #[test]
     fn serves_every_file_in_app_directory() {
         let app = FilePath::new(env!("CARGO_MANIFEST_DIR")).join("src/api/console/app");
         let mut on_disk = BTreeSet::new();
