@@ -243,6 +243,27 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await accessible(page);
   });
 
+  testAs('admin', 'a long audit log is shown in steps, and says when it may be incomplete', async page => {
+    const rows = page.getByRole('region', { name: 'Audit log' }).locator('tbody tr'), warning = page.getByText('Older events of this period may be missing');
+    const push = (_, n) => ({ at: '2026-12-01T08:00:00Z', who: 'ci', action: 'push', target: `lab/app:v${n}`, outcome: 'done' });
+    await page.route('**/api/v1/audit?*', route => {
+      const length = route.request().url().endsWith('=3600') ? 9999 : 10_000;
+      return route.fulfill({ json: { region: 'eu-west', events: Array.from({ length }, push) } });
+    });
+    await go('audit');
+    await warning.waitFor();
+    assert.equal(await rows.count(), 100);
+    await button('Show more').click();
+    await rows.nth(199).getByText('lab/app:v9800').waitFor();
+    await page.getByLabel('Search').fill('app:v7"');
+    await page.getByText('1 event in eu-west').waitFor();
+    assert.deepEqual([await warning.count(), await button('Show more').count()], [1, 0]);
+    await accessible(page);
+    await page.getByLabel('Time range').selectOption('Last hour');
+    await warning.waitFor({ state: 'detached' });
+    await page.getByText('1 event in eu-west').waitFor();
+  });
+
   testAs('admin', 'consent is explicit, and covers only the refused grant', async page => {
     const dialog = page.getByRole('dialog'), send = dialog.locator('button.main'), consent = dialog.getByLabel('consent to this change');
     const refusal = { status: 409, json: { error: { code: 'CONSENT_REQUIRED', message: 'a prefix administrator has the secret' } } };

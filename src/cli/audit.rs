@@ -9,7 +9,7 @@ use crate::api::types::{AuditEntries, SigningKeys};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
-use crate::util::audit::{Entry, Outcome};
+use crate::util::audit::{Entry, MAX_EVENTS, Outcome};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -50,6 +50,13 @@ fn outcome_name(outcome: Outcome) -> &'static str {
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let path = format!("/api/v1/audit?since_seconds={}", args.since.as_secs());
     let mut log: AuditEntries = client.get(&path).await?;
+    if log.events.len() >= MAX_EVENTS {
+        eprintln!(
+            "warning: older events of this period may be missing, because a region returns only \
+             its newest {MAX_EVENTS} pushes and {MAX_EVENTS} other events; the files in `audit/` \
+             of its data directory are not limited to these"
+        );
+    }
     log.events.retain(|Entry { event, .. }| {
         args.outcome
             .as_deref()

@@ -30,6 +30,8 @@ const FILE: &str = "audit.log";
 const PUSH_FILE: &str = "push.log";
 /// The action of a manifest push.
 pub(crate) const PUSH: &str = "push";
+/// A response of the API has at most this many push events, and as many other events.
+pub(crate) const MAX_EVENTS: usize = 10_000;
 /// Ends the details of a change whose client disconnected.
 pub(crate) const CANCELED_NOTE: &str = "(request canceled; it may still take effect)";
 /// The margin for file systems that record modification times coarsely.

@@ -16,7 +16,7 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_query,
 };
 use crate::api::types::AuditEntries;
-use crate::util::audit::Outcome;
+use crate::util::audit::{MAX_EVENTS, Outcome};
 
 const ACCESS: Access = Access::Custom(
     "Requires the `*:admin` permission. If the `delegate` policy includes `audit`, a prefix \
@@ -35,8 +35,6 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// A response has at most this many push events, and as many other events.
-const MAX_EVENTS: usize = 10_000;
 const MAX_AGE_SECONDS: u64 = 100 * 366 * 24 * 3600;
 
 #[derive(Deserialize)]

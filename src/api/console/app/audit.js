@@ -3,16 +3,20 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { Answer, Command, Table } from './ui.js';
-import { counted, shortened } from './words.js';
+import { counted, number, shortened } from './words.js';
 
 const SINCE = { 'Last hour': 3600, 'Last 24 hours': 86400, 'Last 7 days': 604800, 'Last 30 days': 2592000 };
-const MOST = 500;
+/** The number of rows that are shown at first, and that "Show more" adds. Rendering them takes most of the page's time. */
+const STEP = 100;
+/** The API returns at most this many pushes, and as many other events. */
+const MAX_EVENTS = 10_000;
 
 const brief = text => text && html`<span title=${text}>${shortened(text)}</span>`;
 
 export default function AuditPage({ isAdmin }) {
   const [since, setSince] = useState(86400);
   const [search, setSearch] = useState('');
+  const [shown, setShown] = useState(STEP);
   const live = useLive(`/audit?since_seconds=${since}`, 10000);
   const columns = [
     ['Time', event => html`<time datetime=${event.at}>${new Date(event.at).toLocaleString()}</time>`, 'narrow'],
@@ -25,11 +29,14 @@ export default function AuditPage({ isAdmin }) {
         <option value=${seconds} selected=${seconds === since}>${what}</option>`)}</select></label>
       <label>Search<input type="search" onInput=${event => setSearch(event.target.value.toLowerCase())} placeholder="User, action or target" /></label></form>
     <${Answer} of=${live} what="audit log">${({ region, events }) => {
-      const found = events.filter(event => JSON.stringify(event).toLowerCase().includes(search)).reverse();
+      const found = events.filter(event => !search || JSON.stringify(event).toLowerCase().includes(search)).reverse();
       return html`<p class="quiet">${counted(found.length, 'event')} in ${region}, newest first. Each region has its own log.
         ${!isAdmin && ' Only events for your delegated prefixes are shown.'}
-        ${found.length > MOST && ` Showing the first ${MOST}.`}</p>
-        ${found.length ? html`<${Table} stacked of="Audit log" columns=${columns} rows=${found.slice(0, MOST)} />` : html`<p>No events found.</p>`}`;
+        ${found.length > shown && ` Showing the first ${number(shown)}.`}</p>
+        ${events.length >= MAX_EVENTS && html`<p class="warning">Older events of this period may be missing, also from a search. A region
+          ${' '}returns only its newest ${number(MAX_EVENTS)} pushes and ${number(MAX_EVENTS)} other events.</p>`}
+        ${found.length ? html`<${Table} stacked of="Audit log" columns=${columns} rows=${found.slice(0, shown)} />` : html`<p>No events found.</p>`}
+        ${found.length > shown && html`<div class="buttons left"><button type="button" onClick=${() => setShown(shown + STEP)}>Show more</button></div>`}`;
     }}<//>
     <${Command} text="roadstead audit --since ${since / 3600}h">CLI equivalent:<//>`;
 }
