@@ -76,8 +76,10 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await auditLink.click();
       const log = page.getByRole('region', { name: 'Audit log' });
       await log.getByRole('row').filter({ hasText: user }).getByText('keep=v*').waitFor();
-      assert.equal(await log.getByText('shop/').count() > 0, user === 'admin');
       assert.ok(await log.evaluate(it => it.scrollWidth <= it.clientWidth), 'the audit log is wider than the page');
+      // The search covers events beyond the rows that are shown.
+      await page.getByLabel('Search').fill('shop/');
+      await (user === 'admin' ? log.getByText('shop/').first() : page.getByText('No events found.')).waitFor();
     });
 
     testAs(user, 'a robot account is limited to networks, and the limit is removed', async page => {
