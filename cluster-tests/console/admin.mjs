@@ -262,8 +262,9 @@ export function adminTests({ current, go, row, button, act, remember }) {
     assert.deepEqual([await warning.count(), await button('Show more').count()], [1, 0]);
     await accessible(page);
     await page.getByLabel('Time range').selectOption('Last hour');
-    await warning.waitFor({ state: 'detached' });
-    await page.getByText('1 event in eu-west').waitFor();
+    await page.getByLabel('Search').fill('');
+    await page.getByText('9,999 events in eu-west').waitFor();
+    assert.equal(await warning.count(), 0);
   });
 
   testAs('admin', 'consent is explicit, and covers only the refused grant', async page => {
