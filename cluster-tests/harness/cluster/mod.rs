@@ -538,6 +538,12 @@ impl Drop for Cluster {
         (0..self.len()).for_each(|i| self.thaw(i));
         for node in &mut self.nodes {
             if let Some(mut child) = node.child.take() {
+                // A node that a signal has ended logs nothing, so only its status shows the cause.
+                if std::thread::panicking()
+                    && let Ok(Some(status)) = child.try_wait()
+                {
+                    eprintln!("{} ended before the test failed ({status})", node.name);
+                }
                 let _ = child.kill();
                 let _ = child.wait();
             }
