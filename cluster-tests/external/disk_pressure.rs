@@ -1,5 +1,6 @@
 //! Tests how three regions with small volumes reclaim space.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -50,6 +51,17 @@ impl Site {
             _hosts: hosts,
             cluster,
         }
+    }
+
+    /// Writes and returns a file that leaves region `i` with `mib` for blobs. A negative number uses
+    /// part of the reserve.
+    fn fill(&self, i: usize, mib: i64) -> PathBuf {
+        let dir = self.cluster.data_dir(i).join("blobs");
+        let stat = rustix::fs::statvfs(&dir).unwrap();
+        let usable = (stat.f_bavail - stat.f_blocks / 10) * stat.f_frsize;
+        let (filler, size) = (dir.join("filler"), usable as i64 - (mib << 20));
+        std::fs::write(&filler, vec![0; size as usize]).unwrap();
+        filler
     }
 }
 
@@ -134,10 +146,7 @@ async fn failed_docker_pushes_leave_room_for_another_team() {
 async fn region_without_room_for_large_layers_is_not_healthy() {
     let site = Site::start(&[]).await;
     let (cluster, client) = (&site.cluster, site.cluster.client(0));
-    let dir = cluster.data_dir(0).join("blobs");
-    let stat = rustix::fs::statvfs(&dir).unwrap();
-    let usable = (stat.f_bavail - stat.f_blocks / 10) * stat.f_frsize;
-    std::fs::write(dir.join("filler"), vec![0; usable as usize - (2 << 20)]).unwrap();
+    let filler = site.fill(0, 2);
     eventually("status names the region", TIMEOUT, || async {
         let status = output_text(&roadstead(cluster, &["status"]));
         status
@@ -148,7 +157,28 @@ async fn region_without_room_for_large_layers_is_not_healthy() {
     let small = Image::new("small", vec![random_bytes(1, 1000)]);
     assert_eq!(client.push("app", "v1", &small).await.unwrap(), 201);
 
-    std::fs::remove_file(dir.join("filler")).unwrap();
+    std::fs::remove_file(filler).unwrap();
+    cluster.wait_healthy(TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_unmet_accept_does_not_wait_for_full_regions() {
+    let site = Site::start(&[]).await;
+    let (cluster, client) = (&site.cluster, site.cluster.client(0));
+    put_policy(&client, "app", json!({"on-unmet": "accept"})).await;
+    // r2 is full, and r3 has room only for the small image.
+    let fillers = [site.fill(1, -1), site.fill(2, 2)];
+    for (size, under_replicated) in [(1000, 0), (16 << 20, 1)] {
+        let image = Image::new(&size.to_string(), vec![random_bytes(1, size)]);
+        assert_eq!(client.push("app", "v1", &image).await.unwrap(), 201);
+        let status = cluster.status(0).await.unwrap();
+        assert_eq!(status["unmet_pushes"], under_replicated, "{status}");
+        cluster.client(1).pull("app", "v1", &image).await.unwrap();
+    }
+
+    for filler in fillers {
+        std::fs::remove_file(filler).unwrap();
+    }
     cluster.wait_healthy(TIMEOUT).await;
 }
 

@@ -3,7 +3,7 @@
 //! Blobs that lack receipts are sent to further regions.
 //!
 //! The repository's `ack` policy sets the number of regions. With the policy `on-unmet=accept`
-//! (`accept_unmet`), a push also succeeds if fewer regions are reachable.
+//! (`accept_unmet`), a push also succeeds if fewer regions can store it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -74,7 +74,7 @@ impl Wait<'_> {
 #[derive(Default)]
 pub(super) struct PushReceipts {
     by_blob: BTreeMap<Digest, BTreeMap<NodeId, Receipt>>,
-    /// Set if too few regions are reachable and the policy accepts the push anyway.
+    /// Set if too few regions can store the blobs and the policy accepts the push anyway.
     pub under_replicated: Option<UnderReplicated>,
 }
 
@@ -88,8 +88,8 @@ impl UnderReplicated {
     /// Returns the warning for the client.
     pub fn warning(&self) -> String {
         format!(
-            "the image is under-replicated: only {} of {} required regions could be reached; it \
-             will be replicated with priority when the others are back",
+            "the image is under-replicated: only {} of {} required regions could store it; it \
+             will be replicated with priority when the others can",
             self.regions, self.needed
         )
     }
@@ -253,8 +253,11 @@ impl Replicator {
                 shortfall.cancel_redundant();
                 return Ok(receipts);
             }
-            receipts.under_replicated =
-                self.accept_under_replicated(repository, &missing, &receipts, &regions, needed)?;
+            receipts.under_replicated = self
+                .accept_under_replicated(
+                    repository, &missing, &receipts, &regions, needed, &shortfall,
+                )
+                .await?;
             if receipts.under_replicated.is_some() {
                 return Ok(receipts);
             }
@@ -308,20 +311,28 @@ impl Replicator {
     }
 
     /// Returns `Some` if too few regions are reachable, all of them have the `missing` blobs, and
-    /// the policy accepts an under-replicated push (A16). A region whose storage is failing counts
-    /// as unreachable.
-    fn accept_under_replicated(
+    /// the policy accepts an under-replicated push (A16). A region whose storage is failing or full
+    /// counts as unreachable.
+    async fn accept_under_replicated(
         &self,
         repository: &RepositoryName,
         missing: &[Descriptor],
         receipts: &PushReceipts,
         eligible: &BTreeMap<NodeId, RegionName>,
         needed: usize,
+        shortfall: &Shortfall<'_>,
     ) -> io::Result<Option<UnderReplicated>> {
-        let reachable = eligible.keys().filter(|node| self.can_receive(**node));
-        let reachable: BTreeSet<_> = reachable.filter_map(|node| eligible.get(node)).collect();
-        let view = self.node.view();
-        if reachable.len() >= needed || !view.policy(&repository.into())?.accept_unmet.value {
+        let policy = self.node.view().policy(&repository.into())?;
+        if !policy.accept_unmet.value {
+            return Ok(None);
+        }
+        let mut reachable = BTreeSet::new();
+        for (node, region) in eligible {
+            if self.can_receive(*node) && !shortfall.lacks_space(*node, missing).await {
+                reachable.insert(region);
+            }
+        }
+        if reachable.len() >= needed {
             return Ok(None);
         }
         let mut min_regions = needed;

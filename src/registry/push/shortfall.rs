@@ -10,15 +10,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
+use crate::model::proto::peer::v1::NodeStatusRequest;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
+use crate::util::durability::is_too_full_for_blobs;
 
 /// A receiver that owes a confirmation or its receipt for this long is late, and another is added.
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// How many transfers of a blob count as progress, beyond the required number of regions. Without a
 /// limit, transfers that fail again and again would hold a push forever.
 const MAX_EXTRA_TRANSFERS: usize = 2;
+/// Short, so that one unresponsive peer does not delay the push. The next round asks it again.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The transfers that one manifest push starts or waits for.
 pub(super) struct Shortfall<'a> {
@@ -97,6 +101,28 @@ impl<'a> Shortfall<'a> {
             self.start(*to, blob);
         }
         !in_flight.is_empty() || !receivers.is_empty()
+    }
+
+    /// Returns whether a transfer of one of `blobs` to the peer `node` has failed, and the peer
+    /// confirms that the blob does not fit. Free space alone does not decide this, because a
+    /// receiver evicts cached copies to make room for a transfer.
+    pub async fn lacks_space(&self, node: NodeId, blobs: &[Descriptor]) -> bool {
+        let has_failed = |blob: &&Descriptor| {
+            let started = self.started.get(&(blob.digest.clone(), node));
+            started.is_some_and(|(transfer, attempts)| {
+                let transfer = transfer.borrow();
+                transfer.receipt.is_none() && (*attempts > 1 || transfer.finished_at.is_some())
+            })
+        };
+        let Some(size) = blobs.iter().filter(has_failed).map(|blob| blob.size).max() else {
+            return false;
+        };
+        let peers = &self.replicator.node.peers;
+        let status = peers.node_status(node, NodeStatusRequest {}, STATUS_TIMEOUT);
+        Box::pin(status).await.is_ok_and(|status| {
+            let left = status.disk_free.saturating_sub(size);
+            status.disk_total > 0 && is_too_full_for_blobs(status.disk_total, left)
+        })
     }
 
     fn is_responsive(&self, node: NodeId) -> bool {

@@ -77,7 +77,7 @@ fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<V
     }
     if is_changed(Key::OnUnmet) && policy.accept_unmet.value {
         warnings.push(
-            "on-unmet=accept: if no other region is reachable, a push is acknowledged with a \
+            "on-unmet=accept: if no other region can store it, a push is acknowledged with a \
              single replica and is lost if that region is lost"
                 .to_owned(),
         );
