@@ -8,6 +8,7 @@ use reqwest::{Method, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, timeout};
 
+use crate::harness::admin::put_policy;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::rounds;
@@ -198,4 +199,21 @@ async fn frozen_leader_is_replaced_and_stops_listening_on_sigterm() {
     assert!(exit.success(), "{exit}");
     cluster.run(leader);
     cluster.wait_ready(3 * ADAPTATION_TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn on_unmet_accept_does_not_wait_for_a_frozen_follower() {
+    let cluster = Cluster::start_on_volumes(3, &[]).await;
+    let leader = cluster.leader().await;
+    let (client, follower) = (cluster.client(leader), (leader + 1) % 3);
+    let policy = serde_json::json!({"ack": 3, "on-unmet": "accept"});
+    put_policy(&client, "frozen", policy).await;
+    let stored = store_image(&cluster, follower).await;
+    let _frozen = cluster.freeze_all(follower);
+    assert_rejects_writes(&cluster, follower, &stored).await;
+
+    let image = Image::small("two of three");
+    let pushed = client.push(REPOSITORY, "v2", &image).await;
+    assert_eq!(pushed.unwrap(), StatusCode::CREATED);
+    assert_eq!(cluster.status(leader).await.unwrap()["unmet_pushes"], 1);
 }

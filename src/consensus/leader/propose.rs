@@ -152,7 +152,7 @@ impl Proposer {
     }
 
     /// Returns whether `repository` has `on-unmet=accept`, and the committed entry is in the logs of as
-    /// many regions as are reachable.
+    /// many regions as are reachable. A node whose metadata volume is stalled counts as unreachable.
     fn is_logged_where_reachable(
         &self,
         index: u64,
@@ -164,6 +164,7 @@ impl Proposer {
         }
         let mut nodes = view.nodes()?;
         nodes.retain(|node| node.id == self.node.id() || self.node.peers.may_be_reachable(node.id));
+        nodes.retain(|node| !self.node.peers.has_stalled_metadata(node.id));
         let regions = BTreeSet::from_iter(nodes.iter().map(|node| &node.region));
         Ok(self.is_logged(index, regions.len()))
     }
