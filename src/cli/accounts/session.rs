@@ -246,7 +246,10 @@ impl Session {
         if let Some((pattern, _)) = pattern.split_once(':') {
             return Err(Failure::refused(
                 "a grant is removed as a whole, by its pattern",
-                format!("pass only {pattern:?}, then grant the permissions that should remain"),
+                format!(
+                    "to keep some permissions, run `grant` with only those, which replaces the \
+                     grant; to remove all of them, pass only {pattern:?}"
+                ),
             ));
         }
         let encoded: String = form_urlencoded::byte_serialize(pattern.as_bytes()).collect();
