@@ -183,6 +183,24 @@ async fn on_unmet_accept_does_not_wait_for_full_regions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn on_unmet_hold_backs_off_from_full_regions() {
+    const FAILED: &str = "roadstead_blob_copies_total{result=\"failed\"}";
+    let site = Site::start(&[]).await;
+    let (cluster, client) = (&site.cluster, site.cluster.client(0));
+    let fillers = [site.fill(1, -1), site.fill(2, -1)];
+    let image = Image::new("held", vec![random_bytes(1, 1000)]);
+    assert_eq!(client.push("app", "v1", &image).await.unwrap(), 503);
+    // The push is held for 15 s, in which each of its two blobs is sent about 25 times.
+    let failed = cluster.metric(0, FAILED).await;
+    assert!((4.0..100.0).contains(&failed), "{failed} transfers failed");
+
+    for filler in fillers {
+        std::fs::remove_file(filler).unwrap();
+    }
+    assert_eq!(client.push("app", "v1", &image).await.unwrap(), 201);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn following_the_advice_restores_pushes() {
     let site = Site::start(&SHORT_RECEIPTS).await;
     let (cluster, client) = (&site.cluster, site.cluster.client(0));

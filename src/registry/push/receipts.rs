@@ -307,6 +307,10 @@ impl Replicator {
                 () = tokio::time::sleep(delay.min(budget.remaining())) => {}
                 () = self.transfers.wait_for_any(&in_flight), if !in_flight.is_empty() => {}
             }
+            let retry_delay = shortfall.retry_delay().min(budget.remaining());
+            if !retry_delay.is_zero() {
+                tokio::time::sleep(retry_delay).await;
+            }
         }
     }
 

@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
 use crate::model::proto::peer::v1::NodeStatusRequest;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{LinkedBlob, Transfer, TransferWatch};
+use crate::util::backoff::Backoff;
 use crate::util::durability::is_too_full_for_blobs;
 
 /// A receiver that owes a confirmation or its receipt for this long is late, and another is added.
@@ -23,6 +25,8 @@ const LATE_AFTER: Duration = Duration::from_secs(5);
 const MAX_EXTRA_TRANSFERS: usize = 2;
 /// Short, so that one unresponsive peer does not delay the push. The next round asks it again.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The delays after a receiver has failed a transfer again. A full one refuses each transfer at once.
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// The transfers that one manifest push starts or waits for.
 pub(super) struct Shortfall<'a> {
@@ -123,6 +127,20 @@ impl<'a> Shortfall<'a> {
             let left = status.disk_free.saturating_sub(size);
             status.disk_total > 0 && is_too_full_for_blobs(status.disk_total, left)
         })
+    }
+
+    /// Returns how long to wait before the next transfers start. A receiver's first failure causes no
+    /// delay, so that another region is tried at once.
+    pub fn retry_delay(&self) -> Duration {
+        let retry_at = self.started.values().filter_map(|(transfer, attempts)| {
+            let transfer = transfer.borrow();
+            let failed_at = transfer
+                .finished_at
+                .filter(|_| transfer.receipt.is_none())?;
+            Some(failed_at + RETRY_DELAYS.delay(attempts - 1))
+        });
+        let left = retry_at.map(|at| at.saturating_duration_since(Instant::now()));
+        left.max().unwrap_or_default()
     }
 
     fn is_responsive(&self, node: NodeId) -> bool {
