@@ -550,7 +550,7 @@ async fn a_change_says_what_it_replaces_and_when_it_ends() {
             "robot grant ci shop/*:pull,delete",
             "It replaces shop/*:pull.\n",
         ),
-        ("robot grant ci other:pull", "in all regions.\n"),
+        ("robot grant ci other:pull", "Granted other:pull to ci.\n"),
         ("robot rotate ci --keep-old 400d", &year),
         ("robot limit ci --from 10.0.0.0/8", "only from"),
         (
@@ -560,7 +560,7 @@ async fn a_change_says_what_it_replaces_and_when_it_ends() {
         ("group add devs --grant shop:admin", "created"),
         ("group grant devs shop:pull", "removes the permission admin"),
         ("group join devs admin", "Added"),
-        ("user grant admin shop:pull", "in all regions"),
+        ("user grant admin shop:pull", "Granted shop:pull to admin"),
         (
             "user ungrant admin shop",
             "still has the grants of the group(s) devs",

@@ -291,10 +291,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
 }
 
 fn render_added(added: &Provider, test_result: &ProviderTest) -> String {
-    let mut text = format!(
-        "sign-in through {} is enabled in all regions\n",
-        added.title
-    );
+    let mut text = format!("sign-in through {} is enabled\n", added.title);
     if let Some(reason) = &test_result.why {
         text += &format!("warning: sign-in is currently unavailable: {reason}\n");
     }

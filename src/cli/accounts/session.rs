@@ -151,7 +151,7 @@ impl Session {
     ) -> Result<(), Failure> {
         let message = match from.join(", ").as_str() {
             "any" => format!("Removed the network limit of {name}."),
-            networks => format!("{name} can now be used only from {networks}, in all regions."),
+            networks => format!("{name} can now be used only from {networks}."),
         };
         let path = format!("{}/networks?consent={consent}", account_path(&name)?);
         let before = self
@@ -213,7 +213,7 @@ impl Session {
         };
         let query = if grant.consent { "?consent=true" } else { "" };
         let path = format!("{path}/grants{query}");
-        let mut message = format!("Granted {} to {} in all regions", grant.grant, grant.name);
+        let mut message = format!("Granted {} to {}", grant.grant, grant.name);
         message.extend(
             grant
                 .expires
