@@ -321,7 +321,12 @@ impl Client {
                     unavailable = unavailable.or(Some(response));
                 }
                 Err(error) if method.is_safe() || error.is_connect() => {
-                    errors.push(format!("{server}: {}", root_cause(&error)))
+                    // The address of a node's socket is only a placeholder.
+                    let name = match self.servers.len() {
+                        1 => &self.cluster,
+                        _ => server,
+                    };
+                    errors.push(format!("{name}: {}", root_cause(&error)))
                 }
                 Err(error) => return Err(unknown_outcome(server, &root_cause(&error))),
             }

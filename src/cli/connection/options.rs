@@ -430,4 +430,19 @@ mod tests {
             "{failure:?}"
         );
     }
+
+    #[tokio::test]
+    async fn socket_of_a_killed_node_is_named_by_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = socket_path(dir.path());
+        std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
+        drop(std::os::unix::net::UnixListener::bind(socket).unwrap());
+        let client = open_socket(dir.path()).unwrap();
+        let failure = client.get::<()>("/api/v1/status").await.unwrap_err();
+        let expected = format!(
+            "no server responded (the node in {}: ",
+            dir.path().display()
+        );
+        assert!(failure.message().starts_with(&expected), "{failure:?}");
+    }
 }
