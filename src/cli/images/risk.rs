@@ -172,7 +172,7 @@ fn render(risk: &RiskReport) -> String {
     if let RiskReport::All { unmet_pushes, .. } = risk
         && !unmet_pushes.is_empty()
     {
-        text += "\npushes that were accepted while too few regions were up and are still under-replicated:\n";
+        text += "\npushes that were accepted while too few regions could store them, and are still under-replicated:\n";
         for push in unmet_pushes {
             let UnmetPush {
                 repository,
