@@ -6,6 +6,7 @@
 //! Callers build the store under a temporary name, and rename it once it is complete and synced.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use crate::db::kv::Kv;
@@ -15,6 +16,7 @@ use crate::net::certs::{Authority, NodeBinding, Store, SubjectNames};
 use crate::net::peers::ClusterIdentity;
 use crate::node::backup::error::Error;
 use crate::state::View;
+use crate::util::disk_io::may_block;
 use crate::util::durability;
 use crate::util::tuning::Tuning;
 
@@ -35,10 +37,16 @@ pub(crate) fn delete_leftovers(data_dir: &Path) -> io::Result<()> {
     for name in ["meta.part", WORK_DIR, RECOVERY_DIR] {
         let path = data_dir.join(name);
         if data_dir.join("meta").exists() && path.exists() {
-            std::fs::remove_dir_all(path)?;
+            delete_dir(&path)?;
         }
     }
     Ok(())
+}
+
+/// Deletes a directory. A store that was interrupted while it closed can still add one file, its
+/// shutdown marker, which makes the first attempt fail.
+fn delete_dir(path: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(path).or_else(|_| std::fs::remove_dir_all(path))
 }
 
 /// An output directory whose contents are deleted unless its command completes.
@@ -61,7 +69,7 @@ impl Drop for UnfinishedOutput<'_> {
         let entries = self.0.and_then(|out| std::fs::read_dir(out).ok());
         for path in entries.into_iter().flatten().flatten().map(|it| it.path()) {
             // The command reports its own error, and a repeated one names a directory that is not empty.
-            let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
+            let _ = std::fs::remove_file(&path).or_else(|_| delete_dir(&path));
         }
     }
 }
@@ -83,9 +91,18 @@ pub(super) async fn create_store(path: &Path) -> Result<Kv, Error> {
     if path.exists() {
         std::fs::remove_dir_all(path).map_err(Error::io("delete", path))?;
     }
-    let dir = path.to_owned();
-    let opened = tokio::task::spawn_blocking(move || Kv::open_sled(&dir, CACHE_MIB)).await;
-    Ok(opened.map_err(|error| Error::io("open", path)(io::Error::other(error)))??)
+    Ok(uninterrupted(path, || Kv::open_sled(path, CACHE_MIB)).await??)
+}
+
+/// Runs `work`, which writes to `store`, to its end, and then lets a signal stop the command. A
+/// panic becomes an error, so that the command still deletes its temporary files.
+///
+/// A blocking task would outlive an interrupted command. It could create the temporary files again
+/// after their deletion, or write after the data directory is unlocked.
+pub(super) async fn uninterrupted<T>(store: &Path, work: impl FnOnce() -> T) -> Result<T, Error> {
+    let result = catch_unwind(AssertUnwindSafe(|| may_block(work))).ok();
+    tokio::task::yield_now().await;
+    result.ok_or_else(|| Error::io("open", store)(io::Error::other("reading it caused a panic")))
 }
 
 /// Closes and deletes the temporary store at `path`.
@@ -170,5 +187,32 @@ fn subject_names(
             lineage,
             node,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+    use crate::db::kv::journal_exists;
+
+    #[tokio::test]
+    async fn interrupted_creation_leaves_no_writer_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(WORK_DIR);
+        let mut creation = Box::pin(create_store(&path));
+        let polled = creation
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()));
+        assert!(polled.is_pending(), "a signal can take effect here");
+        drop(creation);
+        assert!(journal_exists(&path), "the last file is already written");
+    }
+
+    #[tokio::test]
+    async fn panic_in_a_store_is_an_error() {
+        let result = uninterrupted::<()>(Path::new("meta"), || panic!("damaged")).await;
+        assert!(result.is_err_and(|error| error.to_string().contains("meta")));
     }
 }

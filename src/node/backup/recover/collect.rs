@@ -146,10 +146,8 @@ pub(super) async fn open_if_member(meta: &Path) -> Result<Option<OfflineStore>, 
     if !meta.join("db").exists() && !journal_exists(meta) {
         return Ok(None);
     }
-    let dir = meta.to_owned();
-    let opened =
-        tokio::task::spawn_blocking(move || consensus::open_store(&dir, data_dir::CACHE_MIB)).await;
-    let kv = opened.map_err(|error| Error::io("open", meta)(io::Error::other(error)))??;
+    let open = || consensus::open_store(meta, data_dir::CACHE_MIB);
+    let kv = data_dir::uninterrupted(meta, open).await??;
     let opened = OfflineStore::open(kv.clone());
     if opened.is_err() {
         // The index may have entries that the log has lost, so it must stay usable.

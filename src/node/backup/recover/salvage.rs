@@ -23,7 +23,7 @@ use crate::node::backup::manifest::BLOBS_DIR;
 use crate::node::backup::recover::collect::open_if_member;
 use crate::node::backup::recover::files::refused;
 use crate::node::backup::recover::probe;
-use crate::node::backup::{data_dir, images, snapshot};
+use crate::node::backup::{data_dir, images};
 use crate::state::keys;
 use crate::state::machine::salvage::LOST_AND_FOUND;
 
@@ -120,14 +120,13 @@ async fn ensure_damaged(meta: &Path) -> Result<(), Error> {
 async fn read(data_dir: &Path, meta: &Path, work: &Path) -> Result<Salvaged, Error> {
     let kv = data_dir::create_store(work).await?;
     let owner = blobs::owner(&data_dir.join(BLOBS_DIR)).ok().flatten();
-    let (dir, work_kv) = (meta.to_owned(), kv.clone());
-    let read = move || {
-        let opened = consensus::open_store(&dir, data_dir::CACHE_MIB).ok();
+    let read = || {
+        let opened = consensus::open_store(meta, data_dir::CACHE_MIB).ok();
         let owner = owner.and_then(|owner| owner.parse().ok());
-        let salvaged = salvage::read(&dir, opened.as_ref(), owner, &work_kv);
-        Ok((salvaged.map_err(Error::io("salvage", &dir)), opened))
+        let salvaged = salvage::read(meta, opened.as_ref(), owner, &kv);
+        (salvaged.map_err(Error::io("salvage", meta)), opened)
     };
-    let (salvaged, opened) = snapshot::run_blocking(read).await?;
+    let (salvaged, opened) = data_dir::uninterrupted(meta, read).await?;
     if let Some(opened) = opened {
         let _ = opened.close().await;
     }
