@@ -61,6 +61,12 @@ impl Fills {
         }
     }
 
+    /// Returns whether a download is running.
+    #[cfg(test)]
+    pub fn are_running(&self) -> bool {
+        self.running.available_permits() < MAX_CONCURRENT_FILLS
+    }
+
     /// Reserves memory for a piece, if the transfer budget has some to spare.
     fn reserve(&self, bytes: u64) -> Option<Reservation> {
         #[cfg(test)]

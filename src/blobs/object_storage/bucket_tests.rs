@@ -113,11 +113,12 @@ impl Region {
         self.objects.head(&object_key(digest)).await.is_ok()
     }
 
-    /// Evicts the blob's cached data. Retries, because a recent download may still be writing it.
+    /// Evicts the blob's cached data. Waits for a recent download, which can outlast its reader,
+    /// and would serve the next one from memory.
     pub(in crate::blobs) async fn evict(&self, digest: &Digest) {
         let path = files::path(self.dir.path(), digest);
         let evict = async {
-            while files::deallocate(&path).unwrap() == 0 {
+            while self.store.inner.fills.are_running() || files::deallocate(&path).unwrap() == 0 {
                 tokio::task::yield_now().await;
             }
         };
