@@ -129,13 +129,14 @@ async fn start_and_verify(cluster: &mut Cluster, tags: &BTreeMap<String, String>
 /// Asserts that the records that only the extension mechanism can write remain.
 async fn assert_keeps_extensions(cluster: &Cluster, release: &Path) {
     let client = cluster.client(0);
-    if release.ends_with("89958fe") || release.ends_with("fd0527b") {
+    let is_one_of = |names: &[&str]| names.iter().any(|name| release.ends_with(name));
+    if is_one_of(&["89958fe", "fd0527b", "b68a16b"]) {
         let blocked = client.manifest(REPOSITORY, "blocked").await.unwrap();
         assert_eq!(blocked.status(), 403);
         let list = client.json("/api/v1/signers").await.unwrap();
         assert_eq!(list["signers"].as_object().unwrap().len(), 1);
     }
-    if release.ends_with("fd0527b") {
+    if is_one_of(&["fd0527b", "b68a16b"]) {
         let frozen = client.request(Method::POST, "/v2/frozen/app/blobs/uploads/");
         assert_eq!(frozen.send().await.unwrap().status(), 403);
         let upstreams = run_json(cluster, 0, &["upstream", "list"]).to_string();
@@ -181,7 +182,12 @@ async fn opens_data_directory_of_each_release() {
 #[ignore = "slow"]
 async fn recovery_works_at_a_released_cluster_version_and_keeps_it() {
     LazyLock::force(&SILENT_PEERS);
-    for (name, version) in [("5f1de2c", 7), ("89958fe", 15), ("fd0527b", 16)] {
+    for (name, version) in [
+        ("5f1de2c", 7),
+        ("89958fe", 15),
+        ("fd0527b", 16),
+        ("b68a16b", 17),
+    ] {
         let (release, mut cluster) = (fixtures_dir().join(name), empty_cluster().await);
         unpack(&release.join("data.tar.gz"), cluster.dir());
         cluster.run(0);
@@ -212,6 +218,7 @@ async fn opens_data_directory_with_encrypted_secrets() {
     check_encrypted_data("36254e4", "http://127.0.0.1:20709").await;
     check_encrypted_data("89958fe", "http://127.0.0.1:15509").await;
     check_encrypted_data("fd0527b", "http://127.0.0.1:19509").await;
+    check_encrypted_data("b68a16b", "http://127.0.0.1:18809").await;
 }
 
 async fn check_encrypted_data(release: &str, webhook: &str) {
