@@ -137,7 +137,7 @@ mod tests {
         };
         let mut request = Request::builder().uri("/v2/");
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let address = format!("{from}:1").parse().unwrap();
         let request = request.extension(Client(address)).body(()).unwrap();

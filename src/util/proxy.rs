@@ -47,7 +47,7 @@ fn select(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Option<Url> {
         entry.strip_prefix("*.").unwrap_or(entry)
     });
     let matcher = Matcher::builder().all(proxy.clone());
-    let matcher = matcher.no(Vec::from_iter(exempt).join(",")).build();
+    let matcher = matcher.no(Vec::from_iter(exempt).join(",")).build_lossy();
     matcher.intercept(&url.origin().ascii_serialization().parse().ok()?)?;
     let scheme = if proxy.contains("://") { "" } else { "http://" };
     format!("{scheme}{proxy}").parse().ok()

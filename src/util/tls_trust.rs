@@ -148,7 +148,11 @@ mod tests {
     }
 
     async fn connect((certificate, key): &(Certificate, KeyPair), client: ClientConfig) -> String {
-        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let provider = rustls::crypto::aws_lc_rs::default_provider().into();
+        let server = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let key = key.serialize_der().try_into().unwrap();
         let server = server.with_single_cert(vec![certificate.der().clone()], key);
         let (near, far) = tokio::io::duplex(1 << 16);
