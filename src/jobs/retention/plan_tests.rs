@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::{any, proptest};
+use proptest::test_runner::{Config, FileFailurePersistence::WithSource};
 
 use crate::consensus::fuzzing::{Pending, apply};
 use crate::db::kv::{Kv, Tree};
@@ -320,6 +321,8 @@ fn deletes_signatures_with_their_image() {
 }
 
 proptest! {
+    #![proptest_config(Config::with_failure_persistence(WithSource("regressions")))]
+
     #[test]
     fn run_matches_plan_and_is_reversible(
         images in proptest::collection::vec((0u8..6, 0u64..100, any::<bool>(), 0u64..100), 1..12),

@@ -272,6 +272,7 @@ impl TryFrom<&pb::GrantRecord> for Grant {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, proptest};
+    use proptest::test_runner::{Config, FileFailurePersistence::WithSource};
 
     use super::*;
 
@@ -344,6 +345,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(Config::with_failure_persistence(WithSource("regressions")))]
+
         #[test]
         fn parsing_never_panics_and_records_round_trip(text in any::<String>(), bits in 1u32..17) {
             let bits = if bits == 16 { 31 } else { bits };

@@ -2,6 +2,7 @@
 //! one, which keeps every tag whose records remain.
 
 use proptest::prelude::{any, proptest};
+use proptest::test_runner::{Config, FileFailurePersistence::WithSource};
 
 use crate::state::machine::salvage::{Survivor, rebuild};
 use crate::state::machine::tests::properties::{any_body, check_invariants};
@@ -12,7 +13,7 @@ use crate::state::machine::tests::replica::*;
 const DERIVED_KINDS: &[u8] = b"HrgvfkdnhiwWeNQ";
 
 proptest! {
-    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
+    #![proptest_config(Config { cases: 64, ..Config::with_failure_persistence(WithSource("regressions")) })]
 
     #[test]
     fn rebuilt_state_is_consistent(
