@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -40,6 +41,7 @@ replication:
 const PLAIN_TEXT: &str = r"(?-u)marker-[a-z]+-|BEGIN PRIVATE KEY|\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48|\x2b\x65\x70\x04\x22\x04\x20";
 /// The number of markers, plus the CA key and the signing key.
 const KINDS: usize = 11;
+const ZERO_BLOCK: [u8; 4096] = [0; 4096];
 
 /// Returns the matches of [`PLAIN_TEXT`] in the files under `path`.
 fn plain_text(path: &Path) -> BTreeSet<String> {
@@ -49,9 +51,15 @@ fn plain_text(path: &Path) -> BTreeSet<String> {
             .collect();
     }
     let bytes = std::fs::read(path).unwrap_or_default();
-    let pattern = Regex::new(PLAIN_TEXT).unwrap();
-    let found = pattern.find_iter(&bytes);
-    found
+    static PATTERN: LazyLock<Regex> = LazyLock::new(|| Regex::new(PLAIN_TEXT).unwrap());
+    // Most of a data directory is preallocated zeros, which a debug build would search for seconds.
+    // No match has two zeros in a row, so none reaches into a block of them.
+    let blocks = Vec::from_iter(bytes.chunks(ZERO_BLOCK.len()));
+    let written = blocks.split(|block| *block == ZERO_BLOCK);
+    let written = Vec::from_iter(written.map(<[_]>::concat).filter(|it| !it.is_empty()));
+    written
+        .iter()
+        .flat_map(|bytes| PATTERN.find_iter(bytes))
         .map(|found| found.as_bytes().escape_ascii().to_string())
         .collect()
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use regex::Regex;
+use regex::regex;
 
 use crate::harness::cluster::ROADSTEAD;
 use crate::harness::images::run_checked;
@@ -74,7 +74,7 @@ fn add_command(path: &[String], commands: &mut Commands) {
     usage(&help, &mut lines);
     let name = [&["roadstead".to_owned()], path].concat().join(" ");
     commands.insert(name, lines);
-    let subcommand = Regex::new("^  ([a-z][a-z-]*)(  .*)?$").unwrap();
+    let subcommand = regex!("^  ([a-z][a-z-]*)(  .*)?$");
     let headings = help
         .lines()
         .filter(|line| *line == "Commands:" || line.ends_with(" commands:"));
@@ -82,7 +82,7 @@ fn add_command(path: &[String], commands: &mut Commands) {
     let listed = Vec::from_iter(headings.flat_map(|heading| section(&help, heading)))
         .join("\n")
         .replace("\n   ", " ");
-    let aliases = Regex::new(r"\[alias(?:es)?:([^\]]*)\]").unwrap();
+    let aliases = regex!(r"\[alias(?:es)?:([^\]]*)\]");
     for help_line in listed.lines() {
         if let Some(captures) = subcommand.captures(help_line)
             && &captures[1] != "help"
@@ -115,7 +115,7 @@ fn section<'a>(help: &'a str, heading: &str) -> Vec<&'a str> {
 
 fn options(help: &str, lines: &mut BTreeSet<String>) {
     let mut line = |line: &str| lines.insert(line.to_owned());
-    let option = Regex::new(r"^ {2,6}(?:(-\w), )?(--[a-z][a-z-]*)( <|\[?=)?").unwrap();
+    let option = regex!(r"^ {2,6}(?:(-\w), )?(--[a-z][a-z-]*)( <|\[?=)?");
     let mut options: Vec<(String, String)> = Vec::new();
     // Release 0.1.0 listed all options under the first heading.
     let headings = ["Options:", "Connection options:"];
@@ -135,9 +135,9 @@ fn options(help: &str, lines: &mut BTreeSet<String>) {
             *text += &format!("{}\n", help_line.trim());
         }
     }
-    let choice = Regex::new(r"\[possible values: ([^\]]*)\]").unwrap();
-    let described = Regex::new(r"(?m)^- ([a-z][a-z-]*)(?::|$)").unwrap();
-    let variable = Regex::new(r"\[env: ([A-Z_]+)").unwrap();
+    let choice = regex!(r"\[possible values: ([^\]]*)\]");
+    let described = regex!(r"(?m)^- ([a-z][a-z-]*)(?::|$)");
+    let variable = regex!(r"\[env: ([A-Z_]+)");
     for (name, text) in &options {
         let one_line = text.replace('\n', " ");
         if let Some(captures) = choice.captures(&one_line) {
@@ -158,9 +158,9 @@ fn usage(help: &str, lines: &mut BTreeSet<String>) {
     let mut line = |line: &str| lines.insert(line.to_owned());
     let usage = help.lines().find_map(|line| line.strip_prefix("Usage: "));
     let usage = usage.expect("each command has its usage");
-    let argument_pattern = Regex::new(r"[<\[]([A-Z_]+)[>\]](\.\.\.)?").unwrap();
-    let optional_pattern = Regex::new(r"\[[^\]]*\](\.\.\.)?").unwrap();
-    let with_value = Regex::new(r"(--[a-z-]+) <[A-Z:_]+>").unwrap();
+    let argument_pattern = regex!(r"[<\[]([A-Z_]+)[>\]](\.\.\.)?");
+    let optional_pattern = regex!(r"\[[^\]]*\](\.\.\.)?");
+    let with_value = regex!(r"(--[a-z-]+) <[A-Z:_]+>");
     let flags = with_value.replace_all(usage, "$1").into_owned();
     let arguments = |usage: &str| {
         let names = argument_pattern.captures_iter(usage);
