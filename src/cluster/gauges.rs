@@ -80,7 +80,7 @@ pub(crate) fn start_registry_certificate(tls: ListenerTls, metrics: &Metrics, ta
 /// Exports the usage of the largest top-level prefixes.
 pub(crate) fn start_usage(metadata: Metadata, metrics: &Metrics, tasks: &Tasks) {
     const MAX_PREFIXES: usize = 1000;
-    const INTERVAL: Duration = Duration::from_secs(30);
+    let interval = metadata.tuning().status_minute / 2;
     let family = metrics.prefix_usage_bytes.clone();
     let refresh = move || {
         let mut usages = may_block(|| metadata.view().usages(None, usize::MAX))?;
@@ -95,7 +95,7 @@ pub(crate) fn start_usage(metadata: Metadata, metrics: &Metrics, tasks: &Tasks) 
         Ok(())
     };
     let usage = Loop::restarting(tasks, "usage-gauges").starting_now();
-    usage.every_sync(INTERVAL, refresh);
+    usage.every_sync(interval, refresh);
 }
 
 /// Converts a count to a gauge value, saturating at `i64::MAX`.

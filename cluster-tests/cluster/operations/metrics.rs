@@ -27,7 +27,11 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exported_and_documented_metrics_match() {
-    let cluster = Cluster::start_with(2, &[("ROADSTEAD_OPS__USAGE_METRICS", "true")]).await;
+    let env = [
+        ("ROADSTEAD_OPS__USAGE_METRICS", "true"),
+        ("ROADSTEAD_TEST__STATUS_MINUTE", "4000"),
+    ];
+    let cluster = Cluster::start_with(2, &env).await;
     cluster.wait_healthy(TIMEOUT).await;
     let image = Image::small("measured");
     let pushed = cluster.client(0).push("measured/app", "v1", &image).await;
