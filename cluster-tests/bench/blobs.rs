@@ -9,7 +9,6 @@ use bytes::Bytes;
 use roadstead::model::oci::{Algorithm, Digest, Hasher};
 use tempfile::TempDir;
 
-use crate::baselines::{DISTRIBUTION_2, DISTRIBUTION_3};
 use crate::connection::{Body, Connection, blob_path};
 use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
@@ -87,7 +86,7 @@ pub fn pull(bed: &Testbed) {
         mb_per_second(BLOB_SIZE, elapsed)
     });
     let row = lineup.row("Pull of a 512 MB blob", "MB/s", &rates);
-    bed.report(row.target_ratio(0.9, DISTRIBUTION_3).charted());
+    bed.report(row.charted());
     let row = lineup.row("Server CPU time of a pull", "s/GB", &cpu_per_gb);
     bed.report(row.charted());
 }
@@ -164,11 +163,9 @@ pub fn push(bed: &Testbed) {
         mb_per_second(BLOB_SIZE, elapsed)
     });
     let (hash, disk) = (rates[servers], rates[servers + 1]);
-    let bottleneck = if hash < disk { "SHA-256" } else { "disk" };
     let row = lineup.row("Push of a 512 MB blob", "MB/s", &rates[..servers]);
     let row = row.baseline("SHA-256", hash).baseline("disk", disk);
-    let row = row.target_ratio(0.8, bottleneck);
-    bed.report(row.target_ratio(1.0, DISTRIBUTION_2).charted());
+    bed.report(row.charted());
 }
 
 /// Returns a region that does not store the blob.
@@ -205,9 +202,9 @@ pub fn cold(bed: &Testbed) {
     let row = Row::new("Cold pull through a peer", cold, "MB/s")
         .baseline("local pull", local)
         .baseline("file write", disk);
-    bed.report(row.target_ratio(0.8, "local pull"));
+    bed.report(row);
     let row = Row::new("First byte of a cold pull", median(first_byte_ms), "ms");
-    bed.report(row.at_most(10.0));
+    bed.report(row);
 }
 
 /// The bandwidth of the client and of each link in bytes per second, far below the machine's limit.
@@ -236,5 +233,6 @@ pub fn replicated_push(bed: &Testbed) {
         })
     });
     let row = Row::new("Push with ack=2, client and link at 50 MB/s", three, "s");
+    // The target is the cost that P1 in `docs/reference/guarantees.md` states.
     bed.report(row.baseline("ack=1", one).target_ratio(1.1, "ack=1"));
 }

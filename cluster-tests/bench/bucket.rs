@@ -62,7 +62,7 @@ pub fn bucket(bed: &Testbed) {
     let pushes = measure_interleaved(ROUNDS, |round, variant| {
         push(addresses[variant], &blobs[round])
     });
-    bed.report(row("Push of 256 MB to a bucket", DISTRIBUTION_3, pushes).target_best());
+    bed.report(row("Push of 256 MB to a bucket", DISTRIBUTION_3, pushes));
     let cold = |cluster: &Cluster, baseline: &Baseline| {
         blobs.iter().for_each(|blob| evict(cluster, blob));
         rustix::fs::sync();
@@ -72,7 +72,7 @@ pub fn bucket(bed: &Testbed) {
     };
     let unthrottled = cold(&cluster, &baseline);
     // On loopback, an unthrottled cold pull measures this machine's CPU and page cache instead of
-    // the store, so it has no target.
+    // the store.
     bed.report(row("First pull from a bucket", DISTRIBUTION_3, unthrottled));
     // A virtual machine may return free memory to its host, which makes each new page of the page
     // cache expensive. Evicting just before each pull lets the kernel reuse the freed pages.
@@ -93,7 +93,7 @@ pub fn bucket(bed: &Testbed) {
         pull([addresses[0], registry(&on_disk, 0)][variant], &blobs[0])
     });
     let cached = row("Cached pull from a bucket", "local disk", warm);
-    bed.report(cached.target_ratio(0.9, "local disk"));
+    bed.report(cached);
 
     let links = Links::new();
     links.limit(S3_CONNECTION_RATE);
@@ -104,5 +104,5 @@ pub fn bucket(bed: &Testbed) {
     bed.run(cluster.wait_ready(std::time::Duration::from_secs(60)));
     let throttled = cold(&cluster, &Baseline::on_bucket(throttled_store));
     let label = "First pull from a bucket, 90 MB/s per connection";
-    bed.report(row(label, DISTRIBUTION_3, throttled).target_best());
+    bed.report(row(label, DISTRIBUTION_3, throttled));
 }

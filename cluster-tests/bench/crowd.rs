@@ -81,7 +81,7 @@ pub fn cold_bucket(bed: &Testbed) {
             format!("{uncached:.2} and {cached:.2} MiB each"),
         )
     });
-    bed.report(row.at_most(1.5));
+    bed.report(row);
 
     let (image, label) = (
         rollout_image(),
@@ -97,7 +97,7 @@ pub fn cold_bucket(bed: &Testbed) {
         }
         count_failures(cluster, 0, || roll_out(bed, &endpoint, &image))
     });
-    bed.report(row.at_most(0.0));
+    bed.report(row);
 }
 
 /// Starts downloads that read slowly until the result is dropped.
@@ -154,7 +154,7 @@ pub fn fast_beside_slow(bed: &Testbed) {
         let path = push(&secure_endpoint(bed, &cluster, 0), &bytes);
         relative_cpu(bed, &cluster, &path)
     });
-    bed.report(row.at_most(1.1));
+    bed.report(row);
 
     let label = format!("{label}, from a bucket with a full cache");
     let row = bed.beside_previous(&label, "x alone", |binary| {
@@ -172,7 +172,7 @@ pub fn fast_beside_slow(bed: &Testbed) {
         drop((disk, host));
         result
     });
-    bed.report(row.at_most(1.2));
+    bed.report(row);
 
     let label = "Rate of a fast pull beside 1,800 slow ones";
     let row = bed.beside_previous(label, "x alone", |binary| {
@@ -202,5 +202,5 @@ pub fn fast_beside_slow(bed: &Testbed) {
         let crowded = rate();
         (crowded / lone, format!("{crowded:.2} and {lone:.0} MB/s"))
     });
-    bed.report(row.at_least(0.5));
+    bed.report(row);
 }

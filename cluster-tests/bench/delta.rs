@@ -35,7 +35,6 @@ const PULLED_PAIR: &str = "Node.js, Mongoose patch release";
 /// A node records its cached copies in the replicated state within this time.
 const CACHE_REGISTRATION_DELAY: Duration = Duration::from_secs(2);
 const FAST_LINK_ROUNDS: usize = 21;
-const MAX_GROWTH_MIB: f64 = 128.0;
 
 /// Starts two regions with `replication.delta = mode`. Without a `round_trip`, they connect directly.
 fn start(bed: &Testbed, mode: &str, round_trip: Option<Duration>) -> Cluster {
@@ -165,7 +164,7 @@ pub fn sizes(bed: &Testbed) {
         let note = format!("{:.1} x fewer bytes", 100.0 / percentage);
         Row::new(label, percentage, "% of the blob size").note(note)
     };
-    bed.report(median_row("gzip", gzip_percentages).at_most(10.0));
+    bed.report(median_row("gzip", gzip_percentages));
     bed.report(median_row("zstd", zstd_percentages));
 }
 
@@ -176,11 +175,7 @@ pub fn slow_push(bed: &Testbed) {
     for (i, name) in PUSHED_PAIRS.into_iter().enumerate() {
         let pair = find(&pairs, name);
         let [auto, off] = measure_pair(bed, &clusters, &format!("bench/app{i}"), pair);
-        let mut row = time_row(format!("Push at 2 MB/s: {name}"), auto, off);
-        if pair.kind == Kind::Dependency {
-            row = row.target_ratio(0.25, "off");
-        }
-        bed.report(row);
+        bed.report(time_row(format!("Push at 2 MB/s: {name}"), auto, off));
     }
 }
 
@@ -217,10 +212,10 @@ pub fn controls(bed: &Testbed) {
 
 fn report_overhead(bed: &Testbed, label: &str, cost: Cost, off: Cost) {
     let row = Row::new(format!("{label}: transferred"), cost.megabytes, "MB");
-    bed.report(row.baseline("off", off.megabytes).target_ratio(1.02, "off"));
+    bed.report(row.baseline("off", off.megabytes));
     let row = Row::new(format!("{label}: push time"), cost.seconds * 1e3, "ms");
     let row = row.baseline("off", off.seconds * 1e3);
-    bed.report(row.target_ratio(1.05, "off"));
+    bed.report(row);
 }
 
 fn controls_on_slow_link(bed: &Testbed, pairs: &[Pair]) {
@@ -298,7 +293,7 @@ pub fn peak_memory(bed: &Testbed) {
     for (i, node) in ["sender", "receiver"].into_iter().enumerate() {
         let label = format!("Memory growth of the {node} of {layer}, always");
         let row = Row::new(label, growth[i], "MiB").baseline("off", plain_growth[i]);
-        bed.report(row.at_most(MAX_GROWTH_MIB));
+        bed.report(row);
     }
     let label = format!("Push of {layer} on an unthrottled link, always");
     bed.report(time_row(label, cost, plain_cost));

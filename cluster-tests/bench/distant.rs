@@ -54,7 +54,7 @@ pub fn client(bed: &Testbed) {
         });
         (new / old, format!("{new:.2} and {old:.2} s"))
     });
-    bed.report(row.at_most(1.3));
+    bed.report(row);
 }
 
 /// Measures a push at the leader of three regions, including crane's own time.
@@ -84,7 +84,7 @@ pub fn regions(bed: &Testbed) {
             )
         },
     );
-    bed.report(row.at_most(4.0));
+    bed.report(row);
 }
 
 /// Measures a manifest push in two regions that are 20 ms apart, with a near and a distant witness.
@@ -126,5 +126,5 @@ pub fn witness(bed: &Testbed) {
             (far / near, format!("{far:.0} and {near:.0} ms"))
         },
     );
-    bed.report(row.at_most(1.2));
+    bed.report(row);
 }

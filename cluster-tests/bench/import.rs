@@ -174,6 +174,6 @@ pub fn import(bed: &Testbed) {
     let regsync = measure_and_verify("regsync", &|cluster| regsync(&from, cluster));
     for (label, elapsed) in measured {
         let row = Row::new(label, elapsed, "s").baseline("skopeo sync", skopeo);
-        bed.report(row.baseline("regsync", regsync).target_best());
+        bed.report(row.baseline("regsync", regsync));
     }
 }

@@ -92,10 +92,7 @@ pub fn learners(bed: &Testbed) {
     let healthy = measure();
     cluster.partition(4);
     let row = Row::new("Blob check with one learner offline", measure().0, "ms");
-    bed.report(
-        row.baseline("healthy", healthy.0)
-            .target_ratio(1.1, "healthy"),
-    );
+    bed.report(row.baseline("healthy", healthy.0));
     cluster
         .links
         .set_distance(cluster.peer_ip(4), Duration::from_millis(600));
@@ -106,7 +103,7 @@ pub fn learners(bed: &Testbed) {
     let row = Row::new("Push with a remote learner 600 ms away", measure().1, "ms")
         .baseline("healthy", healthy.1)
         .baseline("without the setting", distant.1);
-    bed.report(row.target_ratio(1.2, "healthy"));
+    bed.report(row);
 }
 
 /// Measures how often concurrent small blobs cross a slow access link.
@@ -154,14 +151,11 @@ pub fn small_blobs(bed: &Testbed) {
         }
     });
     let crossed = (delivered(&cluster) - before) / (100 * SIZE) as f64;
-    bed.report(
-        Row::new(
-            "100 small blobs over a 900 kB/s link",
-            crossed,
-            "x their size",
-        )
-        .at_most(1.1),
-    );
+    bed.report(Row::new(
+        "100 small blobs over a 900 kB/s link",
+        crossed,
+        "x their size",
+    ));
 }
 
 /// Returns the bytes that have crossed all links, including headers and Raft messages.
@@ -191,7 +185,7 @@ pub fn outage(bed: &Testbed) {
             bytes / SIZE as f64,
             "x the layer",
         );
-        bed.report(row.at_most(1.1));
+        bed.report(row);
     };
     let cluster = bed.mixed_cluster([3, 0], 20, &[("ROADSTEAD_TEST__REPAIR", "off")]);
     let image = Image::new("outage", vec![random_bytes(1, SIZE)]);
@@ -243,7 +237,11 @@ pub fn idle(bed: &Testbed) {
     let before = delivered(&cluster);
     pause(PERIOD);
     let rate = (delivered(&cluster) - before) / PERIOD.as_secs_f64() / 1e3;
-    bed.report(Row::new("Idle traffic of 25 regions", rate, "kB per second").at_most(200.0));
+    bed.report(Row::new(
+        "Idle traffic of 25 regions",
+        rate,
+        "kB per second",
+    ));
 }
 
 /// Measures the traffic of concurrent cold pulls just after a fast link has become slow.
@@ -279,14 +277,11 @@ pub fn slowdown(bed: &Testbed) {
     std::thread::scope(|scope| (1..=16).for_each(|n| drop(scope.spawn(move || pull(n)))));
     pause(SETTLE_TIME);
     let crossed = (delivered(&cluster) - before) / (16 * SIZE) as f64;
-    bed.report(
-        Row::new(
-            "16 small blobs after a link drops to 900 kB/s",
-            crossed,
-            "x their size",
-        )
-        .at_most(1.15),
-    );
+    bed.report(Row::new(
+        "16 small blobs after a link drops to 900 kB/s",
+        crossed,
+        "x their size",
+    ));
 }
 
 /// Returns a gzipped archive of about 18 MB of Go's source files, of which `build` changes a few.
@@ -339,5 +334,5 @@ pub fn rebuild(bed: &Testbed) {
         transferred_bytes(bed, &cluster) / size - 2.0,
         "x its size",
     );
-    bed.report(row.note(format!("{:.0} MB", size / 1e6)).at_most(0.5));
+    bed.report(row.note(format!("{:.0} MB", size / 1e6)));
 }

@@ -116,6 +116,6 @@ pub fn transfers(bed: &Testbed) {
                 (median(rates), note)
             },
         );
-        bed.report(row.target_ratio(0.95, crate::PREVIOUS));
+        bed.report(row);
     }
 }

@@ -6,8 +6,8 @@
 //! `ROADSTEAD_BINARY` selects the binary to measure, `ROADSTEAD_OLD_BINARY` a second one to compare
 //! it with, and `ROADSTEAD_CHART` a file for an SVG chart of the results.
 //!
-//! `ROADSTEAD_BASELINE_BINARY` instead adds a release to the one-node, rollout, distant and scale benchmarks, as one more
-//! baseline. `ROADSTEAD_PLAIN_HTTP` runs the one-node comparisons without TLS and authentication.
+//! `ROADSTEAD_BASELINE_BINARY` instead adds a release as one more baseline, which `just long` sets to
+//! the previous one. `ROADSTEAD_PLAIN_HTTP` runs the one-node comparisons without TLS and authentication.
 
 #[allow(dead_code, reason = "the cluster tests use the rest")]
 #[allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
@@ -278,6 +278,23 @@ fn compare(testbed: &mut Testbed, benchmark: (&str, Bench), new: &Path, old: &Pa
     rows.collect()
 }
 
+/// Runs a benchmark. If there is a previous release and the benchmark did not measure it in
+/// alternation, runs the benchmark again with that release, and adds its results as a baseline.
+fn measure_with_previous(testbed: &mut Testbed, benchmark: (&str, Bench), new: &Path) -> Vec<Row> {
+    let mut rows = testbed.measure(benchmark, new);
+    let has_previous = |row: &Row| {
+        row.label.contains(PREVIOUS) || row.baselines.iter().any(|(name, _)| *name == PREVIOUS)
+    };
+    if let Some(previous) = baseline_binary().filter(|_| !rows.iter().any(has_previous)) {
+        for old in testbed.measure(benchmark, &previous) {
+            if let Some(row) = rows.iter_mut().find(|row| row.label == old.label) {
+                row.baselines.push((PREVIOUS, old.measured.0));
+            }
+        }
+    }
+    rows
+}
+
 fn group_of(name: &str) -> &str {
     name.split_once('-').map_or(name, |(group, _)| group)
 }
@@ -321,7 +338,7 @@ fn main() {
     for benchmark in benchmarks {
         rows.extend(match path_from("ROADSTEAD_OLD_BINARY") {
             Some(old) => compare(&mut testbed, benchmark, &binary, &old),
-            None => testbed.measure(benchmark, &binary),
+            None => measure_with_previous(&mut testbed, benchmark, &binary),
         });
     }
     println!("{}", report::table(&rows));

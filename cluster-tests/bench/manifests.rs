@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::baselines::{DISTRIBUTION_2, OLAREG};
+use crate::baselines::DISTRIBUTION_2;
 use crate::catalog::Catalog;
 use crate::connection::blob_path;
 use crate::harness::client::{Image, random_bytes, sha256};
@@ -43,7 +43,7 @@ pub fn small_blob(bed: &Testbed) {
     let (digest, bytes) = &image.blobs[1];
     let label = "Reads of a 4 KB blob, 32 connections";
     let row = read_rates(bed, label, &image, &blob_path(REPOSITORY, digest), bytes);
-    bed.report(row.target_ratio(1.0, OLAREG));
+    bed.report(row);
 }
 
 pub fn write(bed: &Testbed) {

@@ -9,8 +9,6 @@ use crate::report::Row;
 use crate::usage::proc_status_mib;
 use crate::{Testbed, pause, registry};
 
-const MAX_MIB: f64 = 64.0;
-
 /// Waits until the process has released its startup memory, and returns its resident size in MiB.
 pub fn idle_rss_mib(pid: u32) -> f64 {
     let mut before = proc_status_mib(pid, "VmRSS");
@@ -51,11 +49,11 @@ pub fn memory(bed: &Testbed) {
         idle_mib,
         "MiB",
     );
-    bed.report(row.at_most(MAX_MIB));
+    bed.report(row);
     let row = Row::new(
         "Memory growth, 8 clients push and pull 512 MB",
         growth,
         "MiB",
     );
-    bed.report(row.note(format!("idle {before:.0} MiB")).at_most(MAX_MIB));
+    bed.report(row.note(format!("idle {before:.0} MiB")));
 }

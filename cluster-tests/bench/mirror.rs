@@ -69,6 +69,6 @@ pub fn mirror(bed: &Testbed) {
         let row = Row::new(label, rates[0], "MB/s")
             .baseline(baselines[0].name, rates[1])
             .baseline(baselines[1].name, rates[2]);
-        bed.report(row.target_best());
+        bed.report(row);
     }
 }

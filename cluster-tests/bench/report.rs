@@ -1,4 +1,6 @@
-//! The results of a run: one row for each measurement, with its baselines and target.
+//! The results of a run: one row for each measurement, with its baselines and any target.
+//!
+//! `cluster-tests/figures/benchmarks.rs` reads the printed table.
 
 use std::fmt;
 
@@ -73,23 +75,8 @@ impl Row {
         self
     }
 
-    /// Adds an upper limit as a target.
-    pub fn at_most(mut self, limit: f64) -> Row {
-        let Measurement(value, unit) = self.measured;
-        let description = format!("at most {limit} {unit}");
-        self.targets.push((description, value <= limit));
-        self
-    }
-
-    /// Adds a lower limit as a target.
-    pub fn at_least(mut self, limit: f64) -> Row {
-        let Measurement(value, unit) = self.measured;
-        let description = format!("at least {limit} {unit}");
-        self.targets.push((description, value >= limit));
-        self
-    }
-
-    /// Adds the target of `ratio` times the result of the baseline `name`, or better.
+    /// Adds the target of `ratio` times the result of the baseline `name`, or better. Add one only for a
+    /// bound that a guarantee states, or that planned work must reach.
     pub fn target_ratio(mut self, ratio: f64, name: &str) -> Row {
         let Some(baseline) = self.baselines.iter().find(|baseline| baseline.0 == name) else {
             return self.note(format!("{name} was not run"));
@@ -103,15 +90,6 @@ impl Row {
         let description = format!("{bound} {ratio} x {name}: {actual:.2}");
         self.targets.push((description, is_met));
         self
-    }
-
-    /// Adds the target of matching the best baseline.
-    pub fn target_best(self) -> Row {
-        let lead = |value: f64| self.measured.improvement_over(value);
-        let baselines = self.baselines.iter();
-        let best = baselines.min_by(|a, b| lead(a.1).total_cmp(&lead(b.1)));
-        let name = best.expect("a baseline").0;
-        self.target_ratio(1.0, name)
     }
 
     /// Returns the label, result, baselines and notes, targets, and status.

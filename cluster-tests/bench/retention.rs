@@ -77,7 +77,7 @@ pub fn retention_rules(bed: &Testbed) {
     let (total, expiring) = (tags.len(), expired.len());
     let note = format!("{RULES} rules, {expiring} of {total} tags expired");
     let row = Row::new("Retention plan", elapsed, "s").note(note);
-    bed.report(row.at_most(2.0));
+    bed.report(row);
     let mut batches = expired.chunks(BATCH_SIZE);
     let path = format!("/api/v1/retention/{REPOSITORY}");
     let [baseline_rate, rate_during_run]: [f64; 2] = measure_interleaved(5, |round, variant| {
@@ -101,7 +101,7 @@ pub fn retention_rules(bed: &Testbed) {
     });
     let row = Row::new("Manifest pushes during retention", rate_during_run, "/s");
     let row = row.baseline("no retention", baseline_rate);
-    bed.report(row.target_ratio(0.9, "no retention"));
+    bed.report(row);
 }
 
 /// Compares two registries with the same tags, one of which has the reports of many clusters. Each
@@ -156,18 +156,12 @@ pub fn in_use_reports(bed: &Testbed) {
         })
     });
     let row = Row::new("Retention plan with reports", elapsed, "s").note(&note);
-    bed.report(
-        row.baseline("no reports", baseline)
-            .target_ratio(1.1, "no reports"),
-    );
+    bed.report(row.baseline("no reports", baseline));
     let [baseline, rate] = measure_interleaved(7, |round, variant| {
         let image = Image::small(&format!("round {round}"));
         Connection::new(addresses[variant]).push(REPOSITORY, "w", &image);
         write_many(addresses[variant], &image, Until::Elapsed(ROUND_DURATION))
     });
     let row = Row::new("Manifest pushes with reports", rate, "/s").note(&note);
-    bed.report(
-        row.baseline("no reports", baseline)
-            .target_ratio(1.0 / 1.1, "no reports"),
-    );
+    bed.report(row.baseline("no reports", baseline));
 }

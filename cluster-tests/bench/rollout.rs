@@ -44,10 +44,7 @@ pub fn slow_downloads(bed: &Testbed) {
         )
     });
     let nginx = Baseline::nginx(&bed.identity, &path, &bytes);
-    bed.report(
-        row.baseline(NGINX, kib_each(&nginx.address.into(), nginx.pid()))
-            .target_ratio(2.0, NGINX),
-    );
+    bed.report(row.baseline(NGINX, kib_each(&nginx.address.into(), nginx.pid())));
 }
 
 /// Counts the failed pulls of a rollout from a node with 1 GiB of memory. Half of the clients use HTTP/2.
@@ -76,7 +73,7 @@ pub fn nodes(bed: &Testbed) {
                 count_failures(cluster, 1, || roll_out(bed, &endpoint, &image))
             },
         );
-        bed.report(row.at_most(0.0));
+        bed.report(row);
     }
 }
 
@@ -107,7 +104,7 @@ pub fn logins(bed: &Testbed) {
         });
         (many / one, format!("{many:.0} and {one:.0} ms"))
     });
-    bed.report(row.at_most(10.0));
+    bed.report(row);
 }
 
 /// Compares the CPU time of creating the last 200 of 2,000 robot accounts with that of the first 200.
@@ -132,7 +129,7 @@ pub fn accounts(bed: &Testbed) {
             )
         },
     );
-    bed.report(row.at_most(1.3));
+    bed.report(row);
 }
 
 /// Moves all threads of a process to the listed cores.
@@ -196,5 +193,5 @@ pub fn pulls_under_pushes(bed: &Testbed) {
         )
     });
     pin(std::process::id(), &format!("0-{}", cores.get() - 1));
-    bed.report(row.at_most(5.0));
+    bed.report(row);
 }

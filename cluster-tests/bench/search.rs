@@ -31,7 +31,6 @@ const PREFIXES: usize = 10;
 const FINDINGS: usize = 150;
 const SAMPLES: usize = 3;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
-const TARGET_MS: f64 = 1000.0;
 /// Found in every image.
 const COMMON_CVE: &str = "CVE-2026-10000";
 /// Found in one of 256 images.
@@ -171,7 +170,7 @@ pub fn search(bed: &Testbed) {
             let note = format!("{found} results, first run {:.0} ms", samples[0]);
             let label = format!("{images} images, {scope}: search by {criterion}, {kind}");
             let row = Row::new(label, median(samples), "ms").note(note);
-            bed.report(row.at_most(TARGET_MS));
+            bed.report(row);
         }
     }
     let query = format!("cve={COMMON_CVE}");

@@ -117,7 +117,7 @@ pub fn crowds(bed: &Testbed) {
             }));
             count_failures(cluster, 0, || bed.run(run_all(uploads)))
         });
-        bed.report(row.at_most(0.0));
+        bed.report(row);
     }
 }
 

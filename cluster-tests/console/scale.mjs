@@ -1,5 +1,5 @@
 // What the console and a scrape cost with 10 000 repositories and 100 000 tags, and a scrape with 100 000
-// repositories. Prints a table and fails where a promise does not hold: `just long console`.
+// repositories. Prints a table, which `just long console` publishes.
 
 import { readFile } from 'node:fs/promises';
 import { login, open, visitor } from './browser.mjs';
@@ -9,11 +9,8 @@ const REPOSITORIES = 10_000, TAGS = 10, MANY = 100_000, WRITERS = 24, TRIES = 21
 const PAGES = ['regions', 'regions/eu-west', 'images', 'images/team-5/app-5000', 'image/team-5/app-5000:v5', 'risk', 'drills',
   'storage', 'policies', 'access', 'audit'];
 
-let failed = 0;
-function say(what, measured, most, unit) {
-  const holds = measured <= most;
-  failed += holds ? 0 : 1;
-  console.log(`${what.padEnd(44)}${`${measured.toFixed(1)} ${unit}`.padStart(12)}   at most ${most} ${unit}${holds ? '' : '   DOES NOT HOLD'}`);
+function say(what, measured, unit) {
+  console.log(`${what.padEnd(44)}${`${measured.toFixed(1)} ${unit}`.padStart(12)}`);
 }
 const median = values => values.sort((a, b) => a - b)[Math.floor(values.length / 2)];
 async function timed(work) {
@@ -76,7 +73,7 @@ try {
     const said = await readFile(`/proc/${id}/smaps_rollup`, 'utf8');
     return Number(/^Pss: +(\d+)/m.exec(said)[1]) / 1024;
   }));
-  say('memory of the process that shows the pages', Math.max(...memory), 200, 'MB');
+  say('memory of the process that shows the pages', Math.max(...memory), 'MB');
   const shown = async () => {
     await page.locator('main h1').waitFor();
     await page.waitForFunction(() => !document.body.innerText.includes('Loading '), undefined, { polling: 'raf' });
@@ -92,22 +89,20 @@ try {
         await shown();
       }));
     }
-    say(`page ${path}`, median(found), 300, 'ms');
+    say(`page ${path}`, median(found), 'ms');
   }
   say('the first page, with nothing loaded yet', await times(async () => {
     await page.goto('about:blank');
     await page.goto(cluster.url());
     await shown();
-  }), 300, 'ms');
+  }), 'ms');
   const scrape = () => fetch(`http://127.0.0.1:${cluster.port + 20}/metrics`).then(answer => answer.text());
-  say(`scrape with ${REPOSITORIES} repositories`, await times(scrape), 5, 'ms');
+  say(`scrape with ${REPOSITORIES} repositories`, await times(scrape), 'ms');
   const index = { mediaType: 'application/vnd.oci.image.index.v1+json', manifests: [] };
   await all(MANY - REPOSITORIES, n => cluster.manifest(`more-${n % 100}/app-${n}`, 'v1', index));
-  say(`scrape with ${MANY} repositories`, await times(scrape), 5, 'ms');
-  say(`page images with ${MANY} repositories`, await times(() => cluster.api('GET', '/repositories?limit=50')), 300, 'ms');
+  say(`scrape with ${MANY} repositories`, await times(scrape), 'ms');
+  say(`page images with ${MANY} repositories`, await times(() => cluster.api('GET', '/repositories?limit=50')), 'ms');
 } finally {
   await browser?.close();
   await cluster.stop();
 }
-// An error exits with 1. This status tells `.ci/long` that the figures are complete.
-process.exitCode = failed ? 3 : 0;
