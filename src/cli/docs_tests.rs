@@ -15,6 +15,7 @@ use crate::cli::command::Cli;
 use crate::cli::help::{GROUPS, REGION_GROUPS};
 use crate::model::conditions::{Audience, Code, Severity, codes};
 use crate::model::service::Availability;
+use crate::util::generated_files;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -24,19 +25,8 @@ fn root_command() -> Command {
     root
 }
 
-/// Asserts that `page` equals the output of `generate`, which receives the current content.
-/// Rewrites the page instead if `ROADSTEAD_BLESS` is set.
-fn assert_generated(page: &str, generate: impl Fn(&str) -> String) {
-    let path = Path::new(ROOT).join(page);
-    let current = fs::read_to_string(&path).unwrap_or_default();
-    let expected = generate(&current);
-    if std::env::var_os("ROADSTEAD_BLESS").is_some() {
-        return fs::write(path, expected).unwrap();
-    }
-    assert!(
-        current == expected,
-        "{page} is outdated; run `ROADSTEAD_BLESS=1 cargo test --lib docs_tests`"
-    );
+fn assert_generated(page: &str, generate: impl FnOnce(&str) -> String) {
+    generated_files::assert_generated(page, "--lib docs_tests", generate);
 }
 
 fn table_cell(text: &str) -> String {

@@ -9,6 +9,8 @@ pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;
 pub(crate) mod expiring;
+#[cfg(test)]
+pub(crate) mod generated_files;
 pub(crate) mod generations;
 pub(crate) mod http_client;
 pub(crate) mod input_file;

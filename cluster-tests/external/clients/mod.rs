@@ -1,11 +1,11 @@
 //! Tests real clients against three regions. Each client pushes to one region and pulls from
 //! another, with various images and interrupted connections.
 //!
-//! `just long clients` writes the results to the table in `docs/reference/clients.md`.
+//! `just long clients` publishes the results in the table of `docs/reference/clients.md`.
 
 mod other;
 mod special;
-pub mod table;
+mod table;
 
 use std::path::Path;
 use std::time::Instant;

@@ -1,7 +1,5 @@
 //! The table of `docs/reference/clients.md`: a row per client, a column per operation.
 
-use std::path::Path;
-
 /// A tested operation, in table order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
@@ -24,10 +22,8 @@ pub enum Column {
 }
 
 const COLUMNS: usize = Column::Also as usize + 1;
-const BEGIN: &str = "<!-- written by `just long clients` -->\n";
-const END: &str = "<!-- end -->";
 
-/// The results of one client. The table changes only when [`Row::finish`] is called.
+/// The results of one client.
 pub struct Row {
     client: String,
     cells: [String; COLUMNS],
@@ -50,7 +46,7 @@ impl Row {
         }
     }
 
-    /// Panics if an operation failed. Writes the row to the table if `ROADSTEAD_TABLE` is set.
+    /// Panics if an operation failed. Prints the row, which `cluster-tests/figures/` publishes.
     pub fn finish(self) {
         assert!(
             self.failures.is_empty(),
@@ -62,31 +58,7 @@ impl Row {
             "" => "–",
             text => text,
         });
-        let row = format!(
-            "| {} | {} |",
-            self.client,
-            cells.collect::<Vec<_>>().join(" | ")
-        );
-        println!("{row}");
-        if std::env::var_os("ROADSTEAD_TABLE").is_none() {
-            return;
-        }
-        write(BEGIN, &row);
+        let cells = cells.collect::<Vec<_>>().join(" | ");
+        println!("| {} | {cells} |", self.client);
     }
-}
-
-/// Writes `row` to the table after the marker `begin`, replacing the client's previous row.
-pub fn write(begin: &str, row: &str) {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/clients.md");
-    let text = std::fs::read_to_string(&page).expect("read docs/reference/clients.md");
-    let (before, rest) = text.split_once(begin).expect("the begin of the table");
-    let (table, after) = rest.split_once(END).expect("the end of the table");
-    let (head, rows) = table.split_at(table.match_indices('\n').nth(1).expect("a head").0 + 1);
-    let name = |row: &str| row.split_whitespace().nth(1).map(str::to_owned);
-    let mut rows: Vec<&str> = rows.lines().filter(|old| name(old) != name(row)).collect();
-    rows.push(row);
-    rows.sort_unstable();
-    let rows = rows.join("\n");
-    std::fs::write(page, format!("{before}{begin}{head}{rows}\n{END}{after}"))
-        .expect("write docs/reference/clients.md");
 }

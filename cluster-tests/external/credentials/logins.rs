@@ -6,14 +6,12 @@ use serde_json::json;
 
 use super::clients::Client;
 use super::trial::{Account, Fixture, call, login};
-use crate::clients::table;
 use crate::harness::cluster::Cluster;
 use crate::harness::issuer::Issuer;
 use crate::harness::layouts::Layout;
 use crate::harness::proxy::Proxy;
 use crate::harness::user::User;
 
-const BEGIN: &str = "<!-- logins, written by `just long clients` -->\n";
 /// The credential types, in the column order of `docs/reference/clients.md`.
 const KINDS: [&str; 4] = ["password", "robot", "access key", "ci token"];
 
@@ -109,11 +107,7 @@ impl Logins<'_> {
         if failed.is_empty() {
             let version = self.client.version();
             let version = version.trim_start_matches('v');
-            let row = format!("| {name} {version} | {} |", cells.join(" | "));
-            println!("{row}");
-            if std::env::var_os("ROADSTEAD_TABLE").is_some() {
-                table::write(BEGIN, &row);
-            }
+            println!("| {name} {version} | {} |", cells.join(" | "));
         }
         failed
     }

@@ -55,6 +55,7 @@ mod tests {
 
     use super::*;
     use crate::node::config::Draft;
+    use crate::util::generated_files::assert_generated;
 
     const PAGE_HEADER: &str = "\
 # Configuration reference
@@ -95,18 +96,10 @@ the unit that the key is named for, or a string with a unit, such as `\"200 GiB\
 
     #[test]
     fn sample_and_reference_are_up_to_date() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        for (file, text) in [
-            ("image/roadstead.toml", sample()),
-            ("docs/reference/configuration.md", page()),
-        ] {
-            let file = root.join(file);
-            if std::env::var_os("ROADSTEAD_BLESS").is_some() {
-                std::fs::write(&file, &text).unwrap();
-            }
-            let found = std::fs::read_to_string(&file).unwrap_or_default();
-            assert!(found == text, "{} is out of date", file.display());
-        }
+        assert_generated("image/roadstead.toml", "--lib config", |_| sample());
+        assert_generated("docs/reference/configuration.md", "--lib config", |_| {
+            page()
+        });
     }
 
     #[test]
