@@ -266,8 +266,14 @@ async fn check_round(seed: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verdicts_match_real_pushes_and_pulls() {
+    check_round(seed("verdicts")).await;
+}
+
+/// Runs the rounds after the first, which is the only one that every change must pass.
+#[tokio::test(flavor = "multi_thread")]
+async fn verdicts_match_in_further_layouts() {
     let first = seed("verdicts");
-    for seed in (0..rounds(3) as u64).map(|round| first.wrapping_add(round)) {
+    for seed in (1..rounds(3).max(2) as u64).map(|round| first.wrapping_add(round)) {
         check_round(seed).await;
     }
 }
