@@ -1,15 +1,21 @@
 # `just quick` and `just check` never write; `just fix` does; `just long NAME` runs the large counts.
 
+set shell := ["bash", "-cu"]
+
 default:
     @just --list
 
-# Format, clippy, unit tests and the loss of a region, for after a change
+# Check a change before a commit: rustfmt, Clippy and `cargo test`
 quick:
     .ci/quick
 
 # Everything that must hold before a change lands
 check:
     .ci/run
+
+# Run the slow and external tests of a subject: `just subject drills bucket`
+subject *SUBJECTS:
+    .ci/subject {{SUBJECTS}}
 
 # Format, and take clippy's mechanical suggestions
 fix:
@@ -30,14 +36,14 @@ image:
 dist:
     image/dist
 
-# The large counts of a check; the results go to docs/evidence/NAME.txt, to be committed
+# Run a check with its large counts; published results go to docs/evidence/NAME.txt and the docs, to be committed
 long NAME *ARGS:
     .ci/long {{NAME}} {{ARGS}}
 
 # Take a screenshot of each console page, and update those in docs/console/
 pictures:
     cargo build --locked --bins
-    ROADSTEAD_PICTURES=target/screenshots node --test --test-name-pattern='every page' cluster-tests/console/console.test.mjs
+    . .ci/selections && ROADSTEAD_PICTURES=target/screenshots node --test --test-name-pattern="$pictures" cluster-tests/console/console.test.mjs
     for file in docs/console/*.png; do cp "target/screenshots/$(basename "$file")" "$file"; done
 
 # Run the benchmarks, or only the named ones: `just bench pull push`

@@ -17,7 +17,7 @@ const MACHINES: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pages that run for every change, in execution order. A page continues with the previous page's
+/// The pages that share their clusters, in execution order. A page continues with the previous page's
 /// cluster until it reaches a `new cluster` directive.
 const CORE_PAGES: [&str; 5] = [
     "operate/regions.md",

@@ -39,7 +39,7 @@ async fn image_survives_loss_of_receiving_region() {
     lose_regions(Cluster::start_with(3, &[ALWAYS_DELTA]).await, rounds(2)).await;
 }
 
-/// The same scenario with blobs in S3 and Azure. `.ci/run --full` selects this test by name.
+/// The same scenario with blobs in S3 and Azure. `.ci/selections` selects this test by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn it_does_so_where_blobs_are_in_buckets() {
     let (s3, azure) = (TestObjectStore::s3().await, TestObjectStore::azure().await);

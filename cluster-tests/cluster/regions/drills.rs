@@ -361,7 +361,7 @@ async fn drill_fails_unless_the_shared_name_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
+#[ignore = "runs three long drills: just long drills"]
 async fn every_kind_of_drill_tells_three_shared_names_apart() {
     let cluster = cluster().await;
     for (scenario, seconds) in [

@@ -4,7 +4,7 @@
 //! healed partition, and how much a second replica slows a push. They assert the limits in
 //! `docs/reference/guarantees.md`.
 //!
-//! CI runs one round at 80 ms. `just long distance` runs five at each distance.
+//! `.ci/run --full` runs one round at 80 ms. `just long distance` runs five at each distance.
 
 mod load;
 pub mod wan;

@@ -1,7 +1,8 @@
 //! Runs every runbook in `docs/operate` on every storage layout.
 //!
 //! Each cell starts three regions, follows the documented commands for r2, and ends with
-//! `Site::verify`. CI runs the cells that are not ignored, and `just long runbooks` runs all.
+//! `Site::verify`. `.ci/run --full` runs the cells that are not ignored, and
+//! `just long runbooks` runs all.
 
 mod procedures;
 mod site;
