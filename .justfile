@@ -17,6 +17,10 @@ check:
 subject *SUBJECTS:
     .ci/subject {{SUBJECTS}}
 
+# Run or resume everything that a release needs, and commit the results: `just release-check --since COMMIT`
+release-check *ARGS:
+    .ci/release-check {{ARGS}}
+
 # Format, and take clippy's mechanical suggestions
 fix:
     cargo fmt --all
