@@ -18,6 +18,7 @@ subject *SUBJECTS:
     .ci/subject {{SUBJECTS}}
 
 # Run or resume everything that a release needs, and commit the results: `just release-check --since COMMIT`
+[no-exit-message]
 release-check *ARGS:
     .ci/release-check {{ARGS}}
 

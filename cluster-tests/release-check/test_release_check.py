@@ -135,12 +135,35 @@ class ReleaseCheck(unittest.TestCase):
         self.assertEqual(self.check(1, "power", "slow-link"), ["power", "slow-link"])
         self.assertEqual(self.check(1), ["slow-link", "power"])
 
-    def test_a_later_start_discards_earlier_results(self):
+    def test_only_results_since_the_start_count(self):
         self.check(1, "--since", "HEAD", "power")
         self.change("src/lib.rs")
         start = self.git("rev-parse", "HEAD").strip()
         self.check(1, "chaos")
         self.assertEqual(self.check(0, "--since", start), [name for name in RUNS if name != "chaos"])
+
+    def test_a_mistaken_start_loses_no_result(self):
+        start = self.git("rev-parse", "HEAD").strip()
+        self.check(0, "--since", start)
+        self.check(1, "--since", "HEAD", "power")
+        self.assertIn("before the start of this check", self.row("chaos")[-1])
+        self.assertEqual(self.check(0, "--since", start), [])
+
+    def test_a_result_of_a_rewritten_commit_does_not_count(self):
+        self.check(1, "--since", "HEAD", "power")
+        self.git("reset", "--soft", "HEAD~2")
+        self.git("commit", "--message", "squashed")
+        self.check(1, "--status")
+        self.assertEqual(self.row("power")[0], "not run")
+        self.assertIn("not in the history", self.row("power")[-1])
+
+    def test_a_damaged_state_is_refused(self):
+        self.check(1, "--since", "HEAD", "power")
+        state = (self.clone / "docs/evidence/release-check.json").read_text()
+        for damaged in (state[:-9], re.sub(r'"commit": "\w+"', '"commit": null', state)):
+            self.change("docs/evidence/release-check.json", damaged)
+            self.assertEqual(self.check(2), [])
+            self.assertIn("failed to read", self.output)
 
     def test_the_results_of_another_release_do_not_count(self):
         self.check(0, "--since", "HEAD")
