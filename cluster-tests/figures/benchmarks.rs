@@ -75,8 +75,12 @@ impl Row {
         let others = self.baselines.iter();
         let others = others.filter(|(name, _)| !columns.contains(&name.as_str()));
         let others = others.map(|(name, value)| format!("{name} {}", self.quantity(*value)));
-        let notes = (!self.notes.is_empty()).then(|| self.notes.clone());
-        Vec::from_iter(others.chain(notes)).join(", ")
+        let others = Vec::from_iter(others).join(", ");
+        // The notes describe Roadstead's result, and must not read as part of the last baseline.
+        match (others.is_empty(), self.notes.is_empty()) {
+            (false, false) => format!("{}; compared with {others}", self.notes),
+            _ => others + &self.notes,
+        }
     }
 }
 
@@ -135,6 +139,6 @@ fn baselines_are_told_from_notes() {
     assert_eq!(row.baseline("distribution 3"), 2.5);
     assert_eq!(
         row.details(&["distribution 3"]),
-        "zot 11 s, 1.5 and 1.3 s, rounds [1, 2]"
+        "1.5 and 1.3 s, rounds [1, 2]; compared with zot 11 s"
     );
 }

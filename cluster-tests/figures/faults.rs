@@ -1,5 +1,7 @@
 //! Summarizes the output of each long run that injects faults.
 
+use std::collections::BTreeSet;
+
 use crate::evidence::{Library, Run};
 use crate::markdown::{self, rows};
 
@@ -21,6 +23,14 @@ pub fn failover_seconds(distance: &Run, round_trip_ms: u32) -> String {
     distance.max(&format!(
         r"^distance: {round_trip_ms} ms, .*until pushes go on: .* max ([\d.]+) s"
     ))
+}
+
+/// Returns the longest duration that `pattern` captures, as a number and its unit.
+fn longest(run: &Run, pattern: &str) -> String {
+    let seconds = run.matches(pattern).into_iter().map(|[value, unit]| {
+        value.parse::<f64>().unwrap() / if unit == "ms" { 1000.0 } else { 1.0 }
+    });
+    format!("{:.2} s", seconds.fold(0.0, f64::max))
 }
 
 fn result(run: &Run) -> String {
@@ -97,11 +107,12 @@ fn result(run: &Run) -> String {
             sum(r"(\d+) bytes of garbage left"),
         ),
         "damage" => format!(
-            "The node repaired {} cases, {} were salvaged, and {} needed a replacement. During the outage, a node had at most {} MiB of metadata",
+            "The node repaired {} cases, {} were salvaged, and {} needed a replacement. During the outage, a node had at most {} MiB of metadata, and served a pull within {} of `kill -9`",
             sum(r"Repaired: (\d+) cases"),
             sum(r"Salvaged: (\d+) cases"),
             sum(r"NeedsReplacement: (\d+) cases"),
             max(r"(?:leader|follower) (\d+) MiB"),
+            longest(run, r"^first pull after kill -9, \w+: ([\d.]+)(ms|s)$"),
         ),
         "full-disk" => format!(
             "{} times: of {} pushes, {} failed and {} were lost",
@@ -135,8 +146,9 @@ fn result(run: &Run) -> String {
             sum(r"(\d+) answered 5xx"),
         ),
         "fuzz" => format!(
-            "{} inputs: {} crashes",
+            "{} inputs in total, for {} targets: {} crashes",
             sum(r"(\d+) runs,"),
+            BTreeSet::from_iter(run.matches::<1>(r"^(\w+) +\d+ runs,")).len(),
             sum(r"(\d+) crashes"),
         ),
         "lifecycle" => format!(

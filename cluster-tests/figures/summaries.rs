@@ -39,7 +39,7 @@ pub fn headlines(library: &Library) -> String {
         memory.quantity(memory.value)
     );
     let failover = format!(
-        "With regions 80 ms apart, pushes resume within {} s of the leader's failure",
+        "With regions 80 ms apart, pushes resumed at most {} s after the leader's failure, against a guarantee of 5 s",
         failover_seconds(&distance, 80)
     );
     let items = [
@@ -82,7 +82,7 @@ pub fn transfer_memory(rollout: &Run) -> String {
         let rows = benchmarks::rows(rollout).into_iter();
         let rows = rows.filter(|row| row.label.starts_with(label));
         let mib = rows.filter_map(|row| pattern.captures(&row.notes)?[1].parse::<u32>().ok());
-        mib.max().map(|mib| format!("{mib} MiB"))
+        mib.max().map(|mib| format!("Up to {mib} MiB"))
     };
     let mut table = vec![cells([
         "Concurrent transfers",

@@ -19,5 +19,9 @@ pub(crate) fn assert_generated(file: &str, tests: &str, generate: impl FnOnce(&s
     }
     let lines = current.split('\n').zip(expected.split('\n'));
     let line = lines.take_while(|(a, b)| a == b).count() + 1;
-    panic!("{file}:{line} differs from its source; run `ROADSTEAD_BLESS=1 cargo test {tests}`");
+    let [found, generated] = [&current, &expected].map(|it| it.lines().nth(line - 1).unwrap_or(""));
+    panic!(
+        "{file}:{line} differs from its source. If the source is right, run \
+         `ROADSTEAD_BLESS=1 cargo test {tests}`.\n    found: {found}\ngenerated: {generated}"
+    );
 }
