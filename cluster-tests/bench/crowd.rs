@@ -97,7 +97,7 @@ pub fn cold_bucket(bed: &Testbed) {
         }
         count_failures(cluster, 0, || roll_out(bed, &endpoint, &image))
     });
-    bed.report(row);
+    bed.report(row.target_no_failures());
 }
 
 /// Starts downloads that read slowly until the result is dropped.

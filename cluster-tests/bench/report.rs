@@ -75,6 +75,13 @@ impl Row {
         self
     }
 
+    /// Adds the target that no request fails, to a row that counts failures.
+    pub fn target_no_failures(mut self) -> Row {
+        let is_met = self.measured.0 == 0.0;
+        self.targets.push(("no failures".to_owned(), is_met));
+        self
+    }
+
     /// Adds the target of `ratio` times the result of the baseline `name`, or better. Add one only for a
     /// bound that a guarantee states, or that planned work must reach.
     pub fn target_ratio(mut self, ratio: f64, name: &str) -> Row {

@@ -73,7 +73,7 @@ pub fn nodes(bed: &Testbed) {
                 count_failures(cluster, 1, || roll_out(bed, &endpoint, &image))
             },
         );
-        bed.report(row);
+        bed.report(row.target_no_failures());
     }
 }
 

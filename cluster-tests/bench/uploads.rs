@@ -117,7 +117,7 @@ pub fn crowds(bed: &Testbed) {
             }));
             count_failures(cluster, 0, || bed.run(run_all(uploads)))
         });
-        bed.report(row);
+        bed.report(row.target_no_failures());
     }
 }
 
