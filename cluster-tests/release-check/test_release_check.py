@@ -172,6 +172,12 @@ class ReleaseCheck(unittest.TestCase):
         self.assertIn("belongs to release 1.0.0", self.output)
         self.assertEqual(self.check(0, "--since", "HEAD"), RUNS)
 
+    def test_a_missed_target_is_shown_beside_the_pass(self):
+        self.script("rollout", r"printf '  Pulls | 3 failed | MISSED\n Pulls  3 failed  MISSED \n Uploads  0 failed  met    \n'")
+        self.check(0, "--since", "HEAD")
+        self.assertIn("1 of its rows MISSED a target", self.row("rollout")[-1])
+        self.assertNotIn("MISSED", self.row("speed")[-1])
+
     def test_variables_cannot_weaken_a_run(self):
         self.environment |= {"ROADSTEAD_ROUNDS": "1", "ROADSTEAD_BLESS": "1", "ROADSTEAD_CRDS": "definitions"}
         self.script("power", '[ "$(env | grep ^ROADSTEAD)" = ROADSTEAD_CRDS=definitions ]')
