@@ -153,6 +153,8 @@ async fn other_referrers_do_not_hide_a_signature() {
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_verify_signatures_during_outages() {
     let mut cluster = Cluster::start(3).await;
+    // A region refuses a pin until it has listed its blobs.
+    cluster.wait_healthy(TIMEOUT).await;
     let [first, second, third] = [0, 1, 2].map(|i| cluster.client(i));
     let signer = require_signatures(&first, "team").await;
     put_policy(&first, "team", json!({"ack": "1", "copies": "1"})).await;

@@ -91,6 +91,8 @@ async fn a_blob_that_is_fetched_again_is_a_replica_and_a_pinned_one_needs_no_pul
     let origin = Cluster::start(1).await;
     let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
     let mut cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__PINS_EVERY", "300")]).await;
+    // A region refuses a pin until it has listed its blobs.
+    cluster.wait_healthy(TIMEOUT).await;
     add(&cluster, "hub", &upstream, &[]);
     let [pulled, pinned] = ["pulled", "pinned"].map(Image::small);
     for (tag, image) in [("pulled", &pulled), ("pinned", &pinned)] {

@@ -132,6 +132,8 @@ async fn completion_resumes_after_restart_and_outage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_and_holds_fetch_absent_layers_or_fail() {
     let (origin, upstream, cluster) = start_with_upstream_env(1, &[], &[NO_COMPLETION]).await;
+    // A region refuses a pin until it has listed its blobs.
+    cluster.wait_healthy(TIMEOUT).await;
     let client = cluster.client(0);
     let [_, amd, arm] = push_index(&origin, "multi").await;
     let (large, private) = (
