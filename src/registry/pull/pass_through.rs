@@ -38,7 +38,6 @@ const STREAM_BYTES: u64 = 1 << 20;
 const CONNECTION_BYTES: u64 = 256 << 10;
 /// Small, so that every response of a rollout starts within its client's timeout.
 const FIRST_SEGMENT_BYTES: u64 = 4 << 10;
-const MIN_SEGMENT_BYTES: u64 = 128 << 10;
 /// Divided by the number of downloads, this is the size of a segment.
 const ALL_SEGMENTS_BYTES: u64 = 64 << 20;
 /// How long a response that has started waits for its next turn.
@@ -139,12 +138,12 @@ impl PassThrough {
         } else {
             &TRANSFERS.remote
         };
-        let share = ALL_SEGMENTS_BYTES / TRANSFERS.downloads().max(1) as u64;
         let segment = match self.source {
             // An upstream limits the rate of requests, so its blobs are not split into segments.
             Some(Source::Upstream(_)) => None,
             None if remaining > SMALL_BYTES => Some(FIRST_SEGMENT_BYTES),
-            _ => Some(share.clamp(MIN_SEGMENT_BYTES, STREAM_BYTES).min(remaining)),
+            None => Some(remaining),
+            Some(_) => Some(segment_bytes(self.offset, TRANSFERS.downloads()).min(remaining)),
         };
         self.segment_end = segment.map(|len| self.offset + len);
         let bytes = segment.map_or(STREAM_BYTES, |len| len + CONNECTION_BYTES);
@@ -442,6 +441,16 @@ impl BlobFetcher {
     }
 }
 
+/// Returns the size of the segment at `offset`, while this node sends `downloads` responses.
+///
+/// A segment stays in memory until its client has taken it, which is after its reservation has ended.
+/// In a rollout, it must therefore fit the one small chunk for which its download was admitted. It ends
+/// with a checksum block, so that the holder reads and verifies no block twice.
+fn segment_bytes(offset: u64, downloads: usize) -> u64 {
+    let share = (ALL_SEGMENTS_BYTES / downloads.max(1) as u64).clamp(SMALL_BYTES, STREAM_BYTES);
+    share - (offset + share) % SMALL_BYTES
+}
+
 fn rest(blob: PassThrough) -> impl stream::Stream<Item = io::Result<Bytes>> + Send {
     stream::try_unfold(blob, |mut blob| async move {
         Ok(blob
@@ -450,4 +459,22 @@ fn rest(blob: PassThrough) -> impl stream::Stream<Item = io::Result<Bytes>> + Se
             .map_err(io::Error::other)?
             .map(|chunk| (chunk, blob)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_of_stalled_clients_fit_the_memory_of_their_downloads() {
+        for downloads in [0, 1, 100, 512, 513, 2000, 6144, 100_000] {
+            for offset in [0, FIRST_SEGMENT_BYTES, SMALL_BYTES - 1, 5 << 30] {
+                let len = segment_bytes(offset, downloads);
+                let budget = ALL_SEGMENTS_BYTES.max(downloads as u64 * SMALL_BYTES);
+                assert!(len * downloads as u64 <= budget, "{downloads}: {len}");
+                assert!(len > 0 && (offset + len).is_multiple_of(SMALL_BYTES));
+            }
+        }
+        assert_eq!(segment_bytes(0, 1), STREAM_BYTES);
+    }
 }
