@@ -52,7 +52,7 @@ mod waits;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -330,7 +330,7 @@ fn selected_benchmarks() -> Vec<(&'static str, Bench)> {
     }
 }
 
-fn main() {
+fn main() -> ExitCode {
     let path_from = |variable: &str| std::env::var_os(variable).map(PathBuf::from);
     let binary = node_binary();
     let benchmarks = selected_benchmarks();
@@ -351,4 +351,10 @@ fn main() {
     if let Some(path) = path_from("ROADSTEAD_CHART") {
         std::fs::write(path, chart::svg(&rows)).expect("write the chart");
     }
+    let mut status = ExitCode::SUCCESS;
+    for row in rows.iter().filter(|row| row.has_failures) {
+        eprintln!("error: {}: {}", row.label, row.measured);
+        status = ExitCode::FAILURE;
+    }
+    status
 }

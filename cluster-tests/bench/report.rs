@@ -42,6 +42,8 @@ pub struct Row {
     /// The names and results of other servers or physical limits, in the same unit.
     pub baselines: Vec<(&'static str, f64)>,
     pub is_charted: bool,
+    /// Whether requests have failed that must succeed. Unlike a missed ratio, that is never noise.
+    pub has_failures: bool,
     notes: Vec<String>,
     /// The description of each target, and whether it is met.
     targets: Vec<(String, bool)>,
@@ -54,6 +56,7 @@ impl Row {
             measured: Measurement(value, unit),
             baselines: Vec::new(),
             is_charted: false,
+            has_failures: false,
             notes: Vec::new(),
             targets: Vec::new(),
         }
@@ -78,6 +81,7 @@ impl Row {
     /// Adds the target that no request fails, to a row that counts failures.
     pub fn target_no_failures(mut self) -> Row {
         let is_met = self.measured.0 == 0.0;
+        self.has_failures = !is_met;
         self.targets.push(("no failures".to_owned(), is_met));
         self
     }

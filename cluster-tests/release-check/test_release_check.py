@@ -173,7 +173,7 @@ class ReleaseCheck(unittest.TestCase):
         self.assertEqual(self.check(0, "--since", "HEAD"), RUNS)
 
     def test_a_missed_target_is_shown_beside_the_pass(self):
-        self.script("rollout", r"printf '  Pulls | 3 failed | MISSED\n Pulls  3 failed  MISSED \n Uploads  0 failed  met    \n'")
+        self.script("rollout", r"printf '  Pulls | 3 MB/s | MISSED\n Pulls  3 MB/s  MISSED \n Uploads  0 failed  met    \n'")
         self.check(0, "--since", "HEAD")
         self.assertIn("1 of its rows MISSED a target", self.row("rollout")[-1])
         self.assertNotIn("MISSED", self.row("speed")[-1])
