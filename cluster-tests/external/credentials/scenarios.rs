@@ -179,7 +179,11 @@ fn check_hidden_from(trial: &Trial<'_>, user: &User) -> CheckResult {
     }
 }
 
-/// Strips timestamps, temporary paths, and progress output before the first log line.
+/// What `ctr` logs if its progress display is polling at the moment when a pull fails.
+const CANCELED_PROGRESS: &str =
+    r#"level=error msg="active check failed" error="context canceled" "#;
+
+/// Strips timestamps, temporary paths, and the messages of a progress display.
 fn without_noise(text: &str) -> String {
     let text = text.find("time=").map_or(text, |at| &text[at..]);
     let is_noise = |word: &&str| word.starts_with("time=") || word.contains("/tmp/");
@@ -187,6 +191,7 @@ fn without_noise(text: &str) -> String {
         .filter(|word| !is_noise(word))
         .collect::<Vec<_>>()
         .join(" ")
+        .replace(CANCELED_PROGRESS, "")
 }
 
 fn wrong_password(trial: &Trial<'_>) -> CheckResult {
