@@ -82,6 +82,16 @@ pub fn report_duration(description: &str, took: Duration, limit: Duration) {
     assert!(!is_late, "{description}: {took:?} exceeds {limit:?}");
 }
 
+/// Returns the `--for` option of a short drill that must pass. A push must end in the second half of
+/// the fault, and takes several seconds when other tests share the machine.
+pub fn short_drill() -> &'static str {
+    if is_long_run() {
+        "--for=6s"
+    } else {
+        "--for=20s"
+    }
+}
+
 /// Returns and prints `ROADSTEAD_SEED`. The default is random in a long run, and otherwise fixed.
 pub fn seed(test: &str) -> u64 {
     let seed = std::env::var("ROADSTEAD_SEED")

@@ -13,6 +13,7 @@ use crate::harness::commands::{command, expect_success, json, output_text, roads
 use crate::harness::images::run;
 use crate::harness::ports::free_port;
 use crate::harness::proxy::Proxy;
+use crate::harness::short_drill;
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,7 +24,7 @@ async fn cluster() -> Cluster {
     cluster
 }
 
-/// Runs a six-second `region-down` drill against `region`.
+/// Runs a short `region-down` drill against `region`.
 async fn run_drill(cluster: &Cluster, region: &str, extra_args: &[&str]) -> Output {
     let servers = cluster.servers();
     let args: [&[&str]; 3] = [
@@ -36,7 +37,7 @@ async fn run_drill(cluster: &Cluster, region: &str, extra_args: &[&str]) -> Outp
             "--confirm",
             region,
         ],
-        &["--for", "6s", "--server", &servers, "-o", "json"],
+        &[short_drill(), "--server", &servers, "-o", "json"],
         extra_args,
     ];
     run_async(&args.concat()).await
@@ -112,7 +113,8 @@ async fn plan_and_run_account_for_every_address() {
     let drills = cluster.client(0).json("/api/v1/drills").await.unwrap();
     assert_eq!(drills, serde_json::json!({"running": null, "reports": []}));
 
-    let report = expect_success(&drill("run leader-move --for 6s -o json", "").await);
+    let line = format!("run leader-move {} -o json", short_drill());
+    let report = expect_success(&drill(&line, "").await);
     let timeline = report["timeline"].to_string();
     assert!(timeline.contains("because r3 is a witness"), "{report}");
 }

@@ -14,6 +14,7 @@ use crate::harness::daemons::{Daemon, make_certificate};
 use crate::harness::images::{run, run_checked};
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::ports::free_port;
+use crate::harness::short_drill;
 use crate::harness::wait::eventually;
 use crate::joining::machines::Machines;
 
@@ -74,7 +75,7 @@ async fn chart_regions_start_pass_drill_and_scale_down() {
         "run",
         "region-down",
         "--region=r2",
-        "--for=6s",
+        short_drill(),
         "--confirm=r2",
     ];
     let output = machines.must(0, &[&drill[..], &connection_args].concat());

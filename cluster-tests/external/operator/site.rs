@@ -9,6 +9,7 @@ use crate::harness::commands::{output_text, run_async};
 use crate::harness::fleet::{Fleet, TIMEOUT, TOKEN};
 use crate::harness::images::run_checked;
 use crate::harness::object_stores::TestObjectStore;
+use crate::harness::short_drill;
 use crate::harness::wait::eventually;
 
 const PASSWORD: &str = "the-admin-password";
@@ -166,8 +167,10 @@ impl Site {
                 .map(|it| format!("http://{}", it.registry)),
         )
         .join(",");
-        let line =
-            format!("drill run leader-move --for 6s --server {servers} --user admin:{PASSWORD}");
+        let line = format!(
+            "drill run leader-move {} --server {servers} --user admin:{PASSWORD}",
+            short_drill()
+        );
         let output = run_async(&Vec::from_iter(line.split(' '))).await;
         assert!(output.status.success(), "{}", output_text(&output));
     }
