@@ -10,7 +10,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm # zizmor: ignore[unpinned-images]
+      image: rust:1.100-bookworm # zizmor: ignore[unpinned-images]
       # The tests mount volumes, create namespaces and run container engines, whose storage cannot be on an overlay.
       options: --privileged --init
       volumes: [/tmp]

@@ -9,7 +9,7 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    container: rust:1.95-bookworm # zizmor: ignore[unpinned-images]
+    container: rust:1.100-bookworm # zizmor: ignore[unpinned-images]
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with: {persist-credentials: false}

@@ -8,7 +8,7 @@ jobs:
   release:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    container: rust:1.95-bookworm # zizmor: ignore[unpinned-images]
+    container: rust:1.100-bookworm # zizmor: ignore[unpinned-images]
     permissions:
       contents: write # Creates the GitHub release.
       packages: write # Pushes the image and the charts.
