@@ -4,6 +4,9 @@
 //! The generated code is checked in, so ordinary builds skip the protobuf compiler. After changing
 //! a schema, run `cargo check --features generate`. It does not need `protoc`.
 
+// Cargo.toml lists this crate only so that build scripts share one build of it with Roadstead.
+use regex as _;
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/build.rs");
     if is_openraft_alpha() {

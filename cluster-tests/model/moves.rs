@@ -101,8 +101,8 @@ pub fn next(world: &World, setup: &Setup) -> Vec<Successor> {
         replicas,
         next: Vec::with_capacity(16),
     };
-    for id in 0..setup.nodes {
-        match world.nodes[id].status {
+    for (id, node) in world.nodes[..setup.nodes].iter().enumerate() {
+        match node.status {
             Status::Removed => {}
             Status::Down => moves.add_stopped_node_steps(id),
             Status::Up => moves.add_running_node_steps(id),

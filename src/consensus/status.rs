@@ -52,7 +52,7 @@ impl Metadata {
         let metrics = self.inner.node.raft_metrics();
         let membership = &metrics.membership_config;
         // Raft stops updating its metrics while it waits for a stalled volume.
-        let current = Some(&metrics).filter(|_| !self.inner.node.is_withdrawn());
+        let current = (!self.inner.node.is_withdrawn()).then_some(&metrics);
         let leader = current.and_then(|metrics| metrics.current_leader.map(NodeId));
         let has_quorum = self.leader_responded_within(WRITABLE_WINDOW);
         RaftStatus {

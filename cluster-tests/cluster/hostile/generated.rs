@@ -124,7 +124,7 @@ async fn malformed_requests_have_no_effect() {
     let warm = std::sync::OnceLock::new();
     let worker = || async {
         loop {
-            let n = left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+            let n = left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                 left.checked_sub(1)
             });
             let Ok(n) = n else { return };

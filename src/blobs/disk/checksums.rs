@@ -82,9 +82,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<(u64, Vec<u32>)> {
     let (size, crcs) = body[MAGIC.len()..]
         .split_first_chunk::<8>()
         .ok_or_else(|| corruption_error("block checksums are truncated"))?;
-    let crcs = crcs
-        .chunks_exact(4)
-        .map(|crc| crc.iter().fold(0, |value, b| (value << 8) | u32::from(*b)));
+    let (crcs, _) = crcs.as_chunks();
+    let crcs = crcs.iter().copied().map(u32::from_be_bytes);
     Ok((u64::from_be_bytes(*size), crcs.collect()))
 }
 

@@ -11,7 +11,6 @@
 
 use std::cell::{OnceCell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -393,7 +392,7 @@ impl Drill<'_> {
     }
 
     /// Adds leader changes and new failures to the timeline, and detects real failures. Never returns.
-    async fn record_cluster_events(&self) -> Infallible {
+    async fn record_cluster_events(&self) -> ! {
         let (mut leader, mut previous, mut failed_polls) =
             (None, BTreeMap::<String, bool>::new(), 0);
         loop {

@@ -93,7 +93,7 @@ impl ReplicateArgs {
             if let Err(failure) = policy.run(&client, format).await {
                 let error = failure.body().error;
                 let reason = format!("{}: {}", policy.name, error.message);
-                output::report(&Failure::other(reason, error.next), format);
+                let _exit_code = output::report(&Failure::other(reason, error.next), format);
                 failed += 1_usize;
             }
             due.extend(

@@ -1,7 +1,6 @@
 //! `roadstead credential-provider install`: writes the provider and containerd's `hosts.toml` to a
 //! node.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
@@ -238,9 +237,9 @@ async fn keep_observing(
     token: Option<&NodeToken>,
     lease: Option<&Lease>,
     installed: &Notify,
-) -> Infallible {
+) -> ! {
     let Some(lease) = lease else {
-        return std::future::pending().await;
+        std::future::pending::<!>().await
     };
     installed.notified().await;
     // Without the state of its token, the node would look like one that does not log in.

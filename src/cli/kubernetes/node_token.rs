@@ -3,7 +3,6 @@
 //! Only the Kubernetes API is needed to renew it. The regions are asked what they make of it, so that
 //! the reporter can tell whether the node's pulls would work.
 
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -192,7 +191,7 @@ impl NodeToken {
     }
 
     /// Keeps the token and its state current, and prints the changes that an operator needs.
-    pub async fn keep_current(&self, connection: &Connection) -> Infallible {
+    pub async fn keep_current(&self, connection: &Connection) -> ! {
         loop {
             let previous = self.state().unwrap_or_default();
             let state = match (connection.runtime_http(), connection.servers()) {

@@ -208,7 +208,7 @@ impl TransferOptions {
             });
             match result {
                 Err(failure) if self.schedule.repeats() => {
-                    output::report(&failure, format);
+                    let _exit_code = output::report(&failure, format);
                 }
                 result => result?,
             }

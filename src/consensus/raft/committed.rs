@@ -23,9 +23,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 fn encode(id: &pb::LogId) -> [u8; RECORD_LEN] {
     let mut bytes = [0; RECORD_LEN];
-    for (part, number) in bytes.chunks_exact_mut(8).zip([id.term, id.node, id.index]) {
-        part.copy_from_slice(&number.to_le_bytes());
-    }
+    let numbers = [id.term, id.node, id.index].map(u64::to_le_bytes);
+    bytes[..24].copy_from_slice(numbers.as_flattened());
     let crc = crc32fast::hash(&bytes[..24]);
     bytes[24..].copy_from_slice(&crc.to_le_bytes());
     bytes

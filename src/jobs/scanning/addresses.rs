@@ -47,7 +47,7 @@ impl Addresses {
     ) -> Choice {
         let stored = &scanner.registry;
         let last_good = last_good.filter(|choice| choice.down == self.down);
-        let preferred = Some(stored).filter(|_| self.down.is_empty() || self.live.contains(stored));
+        let preferred = (self.down.is_empty() || self.live.contains(stored)).then_some(stored);
         let others = self.live.iter().filter(|url| may_substitute(scanner, url));
         let ordered = last_good.map(|choice| &choice.url).into_iter();
         let mut urls = Vec::new();

@@ -127,7 +127,7 @@ impl UpstreamCache {
     /// Returns some cached tags that the upstream had at their last check, one per repository.
     fn cached_candidates(&self, upstream: &Upstream) -> Result<Vec<ImageName>, Error> {
         let (view, upstreams, mut found) = (self.node.view(), self.list(), Vec::new());
-        let start = Some(format!("{}/", upstream.prefix)).filter(|_| !upstream.prefix.is_empty());
+        let start = (!upstream.prefix.is_empty()).then(|| format!("{}/", upstream.prefix));
         for name in view.repositories(start.as_deref(), MAX_SEARCHED)? {
             let Ok(repository) = name.parse() else {
                 continue;

@@ -21,21 +21,15 @@ impl StateHash {
         let Some(bytes) = stored else {
             return Ok(StateHash::default());
         };
-        if bytes.len() != 32 {
+        let Ok(bytes) = bytes[..].try_into() else {
             return Err(invalid("invalid state hash length"));
-        }
-        let mut limbs = [0; 4];
-        for (limb, part) in limbs.iter_mut().zip(bytes.chunks_exact(8)) {
-            *limb = u64::from_le_bytes(part.try_into().map_err(invalid)?);
-        }
-        Ok(StateHash(limbs))
+        };
+        Ok(StateHash(to_limbs(bytes)))
     }
 
     pub fn as_bytes(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (part, limb) in bytes.chunks_exact_mut(8).zip(self.0) {
-            part.copy_from_slice(&limb.to_le_bytes());
-        }
+        bytes.copy_from_slice(self.0.map(u64::to_le_bytes).as_flattened());
         bytes
     }
 
@@ -73,15 +67,13 @@ fn hash_pair(key: &[u8], value: &[u8]) -> Option<[u64; 4]> {
     hasher.update((key.len() as u64).to_be_bytes());
     hasher.update(key);
     hasher.update(value);
-    let digest = hasher.finalize();
-    let mut limbs = [0; 4];
-    for (limb, part) in limbs.iter_mut().zip(digest.chunks_exact(8)) {
-        *limb = part
-            .iter()
-            .rev()
-            .fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
-    }
-    Some(limbs)
+    Some(to_limbs(hasher.finalize().into()))
+}
+
+/// Splits a little-endian 256-bit number, with the least significant limb first.
+fn to_limbs(bytes: [u8; 32]) -> [u64; 4] {
+    let (parts, _) = bytes.as_chunks();
+    std::array::from_fn(|index| u64::from_le_bytes(parts[index]))
 }
 
 #[cfg(test)]

@@ -193,7 +193,7 @@ impl Planner<'_> {
             warnings: Vec::new(),
         };
         let (new, steps) = spec.put(&mut object, old)?;
-        let mut fields = diff::<K>(old, Some(&new).filter(|_| !spec.is_removal()))?;
+        let mut fields = diff::<K>(old, (!spec.is_removal()).then_some(&new))?;
         fields.extend(object.changed_secrets);
         let action = match old {
             None if spec.is_removal() => return Ok(None),

@@ -42,8 +42,8 @@ fn find_repository(
     let cached = cache.and_then(|it| it.cache_of(&RemoteName::from_reference(&path)));
     // With the host of an upstream, the path is that upstream's name. Otherwise it is a local name,
     // or without any host, a name on Docker Hub.
-    let local = Some(canonical_name(&upstreams, &path))
-        .filter(|_| (host.is_none() || cache.is_none()) && owner(&upstreams, &path).is_some());
+    let is_local = (host.is_none() || cache.is_none()) && owner(&upstreams, &path).is_some();
+    let local = is_local.then(|| canonical_name(&upstreams, &path));
     // The literal name takes precedence over the name in a cache. The permission is checked first,
     // so that the result does not reveal which other repositories exist.
     for name in literal.iter().chain(&local).chain(&cached) {

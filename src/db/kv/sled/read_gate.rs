@@ -68,7 +68,7 @@ impl ReadGate {
         };
         match self
             .suspect_reads
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             }) {
             Ok(_) => disk_reads::run(timed),
