@@ -149,7 +149,7 @@ impl Provider {
                     kid: Some("k1".into()),
                     ..Header::new(Algorithm::HS256)
                 };
-                let secret = EncodingKey::from_secret(self.public_key.as_bytes());
+                let secret = EncodingKey::from_secret(self.public_key.as_bytes()).unwrap();
                 encode(&header, &claims, &secret).expect("sign the token")
             }
             None => {

@@ -182,7 +182,7 @@ mod tests {
         ] {
             assert!(verify(&bad, &trust, &keys, now).is_err());
         }
-        let secret = EncodingKey::from_secret(b"k");
+        let secret = EncodingKey::from_secret(b"k").unwrap();
         let header = Header {
             kid: Some("k1".to_owned()),
             ..Header::new(Algorithm::HS256)

@@ -264,7 +264,7 @@ mod tests {
         }
         // Algorithm confusion: the public key is used as an HMAC secret.
         let public = Ed25519KeyPair::from_pkcs8(&cluster_key.record.pkcs8).unwrap();
-        let secret = EncodingKey::from_secret(public.public_key().as_ref());
+        let secret = EncodingKey::from_secret(public.public_key().as_ref()).unwrap();
         let header = Header {
             kid: Some(kid.clone()),
             ..Header::new(Algorithm::HS256)

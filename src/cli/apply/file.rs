@@ -72,13 +72,16 @@ pub struct File {
 }
 
 fn yaml_options() -> Options {
-    // Otherwise the tag patterns `on` and `007` would become a boolean and a number.
     serde_saphyr::options! {
         // Many teams may share one anchor. The other limits still bound the expansion.
         budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false, max_nodes: 1_000_000, max_events: 4_000_000 },
+        // Templates often quote every value, as in `flatten: "1"`.
+        coerce_quoted_scalars: true,
+        // Otherwise tag patterns such as `on` and `007` would become booleans and numbers.
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
+        allow_numeric_underscores: false,
+        lowercase_radix_prefixes_only: true,
     }
 }
 

@@ -130,3 +130,18 @@ fn accepts_one_anchor_for_many_teams_and_a_trailing_marker() {
         .unwrap_err();
     assert!(error.contains("line 2 has a non-breaking space"), "{error}");
 }
+
+#[test]
+fn quoted_numbers_and_booleans_are_accepted() {
+    let text = "replication:\n  a: {remote: r.example, flatten: \"2\", overwrite: 'true'}\n";
+    let rule = &File::parse(text).unwrap().configuration.replication["a"];
+    assert_eq!((rule.flatten, rule.overwrite), (2, true));
+}
+
+#[test]
+fn tag_patterns_that_look_like_other_types_stay_text() {
+    for pattern in ["on", "007", "1_000", "0X1F"] {
+        let file = File::parse(&format!("policies:\n  a: {{keep: {pattern}}}\n")).unwrap();
+        assert_eq!(json!(file.configuration.policies["a"])["keep"], pattern);
+    }
+}

@@ -132,7 +132,7 @@ mod tests {
             jsonwebtoken::encode(
                 &Header::default(),
                 &json!({"exp": exp}),
-                &EncodingKey::from_secret(b"k"),
+                &EncodingKey::from_secret(b"k").unwrap(),
             )
             .unwrap()
         };

@@ -237,7 +237,7 @@ fn a_restarted_installer_keeps_only_a_valid_token_for_its_audience() {
         let issued_s = wall_ms() / 1000 - 60;
         let claims =
             serde_json::json!({"aud": audience, "iat": issued_s, "exp": issued_s + lifetime_s});
-        let key = jsonwebtoken::EncodingKey::from_secret(b"test");
+        let key = jsonwebtoken::EncodingKey::from_secret(b"test").unwrap();
         let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
         format!("Basic {}", STANDARD.encode(format!("oidc:{token}")))
     };

@@ -112,7 +112,9 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for Entries<V> {
 
 /// Parses YAML or JSON. Errors do not quote the surrounding lines, which can contain passwords.
 pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_saphyr::from_str(text).map_err(|error| {
+    // Templates often quote every value, as in `tls-verify: "false"`.
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         error
             .without_snippet()
             .render_with_formatter(&UserMessageFormatter)

@@ -281,3 +281,11 @@ proptest! {
         prop_assert_eq!(copied, expected);
     }
 }
+
+#[test]
+fn quoted_booleans_are_accepted() {
+    let text = "a.example:\n  tls-verify: \"false\"\n  images: {app: []}\n";
+    let passes = read_passes("list.yml", text).unwrap();
+    let images = [("app", "1", Some("old/app"))];
+    assert_targets(&passes, "http://a.example", &images);
+}
