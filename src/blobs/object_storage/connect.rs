@@ -171,7 +171,11 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
         ObjectStoreScheme::AmazonS3 => into_handles(s3_client_builder(address, &env)?.build()?),
         ObjectStoreScheme::GoogleCloudStorage => {
             let options = client_options(address, &env, "GOOGLE_")?;
-            let mut google = GoogleCloudStorageBuilder::from_env().with_url(url);
+            // Bulk deletion would use the JSON API even for one object. All other requests use the
+            // XML API, which may be the only one that an endpoint or a proxy serves.
+            let mut google = GoogleCloudStorageBuilder::from_env()
+                .with_url(url)
+                .with_disable_bulk_delete(true);
             if let Some(endpoint) = endpoint {
                 google = google.with_config(GoogleConfigKey::BaseUrl, endpoint);
             }
