@@ -215,6 +215,8 @@ async fn only_store_404_means_missing_object() {
     assert_eq!(bucket.size(&digest).await.unwrap(), None);
     let read = bucket.read(&digest, 0..1).await.unwrap_err();
     assert_eq!(read.kind(), io::ErrorKind::NotFound);
+    let listing = bucket.list_shard(0).await.map(drop).unwrap_err();
+    assert_eq!(listing.kind(), io::ErrorKind::HostUnreachable);
 
     for (body, expected) in [
         (&*xml("NoSuchBucket", "No such bucket"), "NoSuchBucket"),
