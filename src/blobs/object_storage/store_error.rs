@@ -14,8 +14,8 @@ use std::io;
 const STATUS_PREFIX: &str = "Server returned non-2xx status code: ";
 /// Precedes the method and the URL.
 const REQUEST_PREFIX: &str = "Error performing ";
-/// Precedes the prefix and the cause in the error of a listing.
-const LISTING_PREFIX: &str = "Error performing list request";
+/// Part of the URL of a listing in S3 and Google Cloud Storage.
+const LISTING_PARAMETER: &str = "list-type=2";
 /// Precedes the error of the parser of a response.
 const MALFORMED_PREFIX: &str = "Got invalid ";
 /// The error codes with which S3, Google and Azure report a missing object or upload.
@@ -84,7 +84,7 @@ fn parse_request(text: &str) -> Option<(&str, Option<String>)> {
 /// Distinguishes a missing object from a missing bucket, or from a proxy that has lost its route.
 fn is_missing_object(text: &str) -> bool {
     // The listing of an unused prefix succeeds. A 404 means that it did not reach the bucket.
-    if text.contains(LISTING_PREFIX) {
+    if text.contains(LISTING_PARAMETER) {
         return false;
     }
     let Some((_, body)) = parse_response(text) else {
