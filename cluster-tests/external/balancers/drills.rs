@@ -26,6 +26,8 @@ const DRILLS: [(&str, bool, bool); 7] = [
 
 /// Leaves only r1 in one backend of the manual's configuration.
 fn without_failover(config: String, backend: &str) -> String {
+    // Otherwise, writes would fail over through the backend for pulls.
+    let config = config.replace(" { nbsrv(pushes) gt 0 }", "");
     let mut is_inside = false;
     let lines = config.lines().filter(|line| {
         if let Some(name) = line.strip_prefix("backend ") {

@@ -1,6 +1,7 @@
 //! Runs HAProxy and nginx with the configurations of the manual, and tests transfers through them.
 
 mod drills;
+mod logins;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
