@@ -233,6 +233,21 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await accessible(page);
   });
 
+  testAs('admin', 'a change whose response is lost has an unknown outcome', async page => {
+    const dialog = page.getByRole('dialog'), grants = '**/api/v1/accounts/lab-ci/grants*';
+    for (const lose of [route => route.fulfill({ status: 502, body: '<h1>502 Bad Gateway</h1>' }), route => route.fulfill({ body: '{"na' })]) {
+      await page.route(grants, lose);
+      await go('access');
+      await button('Grant permissions …').click();
+      await dialog.getByLabel('Name').fill('lab-ci');
+      await dialog.getByLabel('Repositories').fill('shop/web');
+      await dialog.locator('button.main').click();
+      await dialog.getByText('The outcome is unknown').waitFor();
+      await button('Cancel').click();
+      await dialog.waitFor({ state: 'detached' });
+    }
+  });
+
   testAs('admin', 'a long audit log is shown in steps, and says when it may be incomplete', async page => {
     const rows = page.getByRole('region', { name: 'Audit log' }).locator('tbody tr'), warning = page.getByText('Older events of this period may be missing');
     const push = (_, n) => ({ at: '2026-12-01T08:00:00Z', who: 'ci', action: 'push', target: `lab/app:v${n}`, outcome: 'done' });

@@ -50,6 +50,9 @@ const TRANSIENT_STATUSES: [StatusCode; 4] = [
 /// A waiting command fails after transient errors for this long.
 const MAX_OUTAGE: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The next step after a write whose outcome is unknown.
+const CHECK_OUTCOME: &str = "check whether the change was made before you repeat the command; if a \
+    new secret was lost, rotate it";
 
 /// Repeats `request` while it fails with a transient error, until `deadline` or for at most
 /// [`MAX_OUTAGE`].
@@ -303,6 +306,7 @@ impl Client {
                 Ok(response) => {
                     let response = BufferedResponse {
                         server: server.clone(),
+                        is_write: !method.is_safe(),
                         status: response.status(),
                         body: read_body(server, response)
                             .await
@@ -311,9 +315,9 @@ impl Client {
                                 false => unknown_outcome(server, failure.message()),
                             })?,
                     };
-                    if !response.allows_failover(&method) {
+                    if !response.allows_failover() {
                         self.responder.locked().clone_from(server);
-                        if !method.is_safe() {
+                        if response.is_write {
                             response.print_effects();
                         }
                         return Ok(response);
@@ -341,7 +345,7 @@ fn unknown_outcome(server: &str, cause: &str) -> Failure {
         format!(
             "the outcome is unknown: the request was sent to {server}, but its response was lost ({cause})"
         ),
-        "check whether the change was made before you repeat the command; if a new secret was lost, rotate it",
+        CHECK_OUTCOME,
     )
 }
 
@@ -388,6 +392,8 @@ fn next_step(errors: &str) -> &'static str {
 /// A fully read response, and the server that sent it.
 struct BufferedResponse {
     server: String,
+    /// Whether the request could change anything.
+    is_write: bool,
     status: StatusCode,
     body: Bytes,
 }
@@ -395,12 +401,20 @@ struct BufferedResponse {
 impl BufferedResponse {
     /// Returns whether the server is unavailable and the request certainly had no effect. After
     /// any other 503, a write may still be applied.
-    fn allows_failover(&self, method: &Method) -> bool {
+    fn allows_failover(&self) -> bool {
         let is_stalled = || {
             let body = serde_json::from_slice::<ErrorBody>(&self.body);
             body.is_ok_and(|body| body.error.code == NODE_STALLED)
         };
-        self.status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_stalled())
+        self.status == StatusCode::SERVICE_UNAVAILABLE && (!self.is_write || is_stalled())
+    }
+
+    /// Returns whether this is a load balancer's error for a write, which a node may have received.
+    fn hides_outcome(&self) -> bool {
+        self.is_write
+            && self.status.is_server_error()
+            && TRANSIENT_STATUSES.contains(&self.status)
+            && serde_json::from_slice::<ErrorBody>(&self.body).is_err()
     }
 
     /// Prints the warnings in the `effects` of a change, if it has any.
@@ -418,6 +432,15 @@ impl BufferedResponse {
 
     /// Decodes the JSON body, or converts an error status into a failure.
     fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        if self.hides_outcome() {
+            // It is transient, so that commands whose requests are safe to repeat outlast a restart.
+            let message = format!(
+                "the outcome is unknown: {} returned {}, but a node behind this address may have \
+                 received the request",
+                self.server, self.status
+            );
+            return Err(Failure::unavailable(message, CHECK_OUTCOME));
+        }
         if !self.status.is_success() {
             return Err(status_failure(&self.server, self.status, &self.body));
         }
@@ -532,14 +555,37 @@ mod tests {
             let body = serde_json::json!({"error": {"code": code, "message": "", "next": ""}});
             let response = BufferedResponse {
                 server: String::new(),
+                is_write: !method.is_safe(),
                 status: StatusCode::from_u16(status).unwrap(),
                 body: Bytes::from(body.to_string()),
             };
-            assert_eq!(
-                response.allows_failover(&method),
-                expected,
-                "{method} {code}"
-            );
+            assert_eq!(response.allows_failover(), expected, "{method} {code}");
+        }
+    }
+
+    #[test]
+    fn a_load_balancers_error_leaves_the_outcome_of_a_write_unknown() {
+        let page = "<html><body>The server returned an invalid response.</body></html>";
+        let from_node = r#"{"error": {"code": "UNAVAILABLE", "message": "", "next": ""}}"#;
+        for (is_write, status, body, is_unknown) in [
+            (true, 502, page, true),
+            (true, 503, page, true),
+            (true, 504, "", true),
+            (true, 429, page, false),
+            (true, 503, from_node, false),
+            (false, 502, page, false),
+        ] {
+            let response = BufferedResponse {
+                server: String::new(),
+                is_write,
+                status: StatusCode::from_u16(status).unwrap(),
+                body: Bytes::from(body),
+            };
+            let failure = response.parse::<Value>().unwrap_err();
+            assert!(failure.is_transient(), "{failure:?}");
+            let ErrorBody { error } = failure.body();
+            assert_eq!(error.next == CHECK_OUTCOME, is_unknown, "{failure:?}");
+            assert!(error.message.contains(&status.to_string()), "{failure:?}");
         }
     }
 }

@@ -41,6 +41,11 @@ export async function call(method, path, body, headers = {}, timeoutMs) {
     });
     told = await answer.json();
   } catch {
+    // A node may have received the change, even if a load balancer has responded with an error.
+    if (method !== 'GET' && path !== '/session' && (!answer || answer.ok || answer.status >= 500)) {
+      throw new Problem(answer?.status ?? 0, 'The outcome is unknown, because the region\'s response did not arrive.',
+        'Check whether the change was made before you repeat it, if necessary in the console of another region.');
+    }
     if (!answer?.ok) {
       throw new Problem(answer?.status ?? 0, 'This region is not responding.',
         'Check your network connection, or open the console in another region.');
