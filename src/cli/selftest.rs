@@ -1,11 +1,12 @@
 //! `roadstead selftest`: pushes a small random image through the distribution API, pulls it from
 //! every `--server` address, compares it byte for byte, and deletes it.
 
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::TryFutureExt;
-use reqwest::{Method, RequestBuilder, Response, StatusCode, header};
+use futures_util::{StreamExt, TryFutureExt, stream};
+use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, Url, header};
 use sha2::Digest;
 
 use crate::api::types::Emptied;
@@ -15,6 +16,9 @@ use crate::cli::output::{Failure, Format, error_chain};
 use crate::cli::test_policy::{self, REPOSITORY};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause in a streamed upload, in which a proxy starts to pass the request on.
+const STREAM_PAUSE: Duration = Duration::from_millis(50);
+const BLOB_MEDIA_TYPE: &str = "application/octet-stream";
 /// Marks generated test images.
 pub(super) const ANNOTATION: &str = "roadstead.selftest";
 pub(super) const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -212,26 +216,69 @@ pub(super) async fn push_blob(
     server: &str,
     blob: &Content,
 ) -> Result<(), String> {
+    let started = start_upload(client, server).await?;
+    let base = if entry == server {
+        started.url().clone()
+    } else {
+        Url::parse(entry).map_err(|error| error.to_string())?
+    };
+    let url = upload_url(&base, &started)?;
+    finish_upload(client, url, &blob.digest, blob.bytes.clone()).await
+}
+
+/// Uploads `blob` as Docker, Podman and crane upload a layer: in a PATCH whose body takes time to
+/// arrive. A proxy cannot send such a request to another server, as it can a small, complete one.
+pub(super) async fn stream_blob(
+    client: &Client,
+    server: &str,
+    blob: &Content,
+) -> Result<(), String> {
+    let started = start_upload(client, server).await?;
+    let mut head = blob.bytes.clone();
+    let tail = head.split_off(head.len() / 2);
+    let tail = async move {
+        tokio::time::sleep(STREAM_PAUSE).await;
+        tail
+    };
+    let chunks = stream::iter([head]).chain(stream::once(tail));
+    let patch = client
+        .request(Method::PATCH, upload_url(started.url(), &started)?.as_str())
+        .header(header::CONTENT_TYPE, BLOB_MEDIA_TYPE)
+        .body(Body::wrap_stream(chunks.map(Ok::<_, Infallible>)));
+    let appended = expect_status(patch, StatusCode::ACCEPTED).await?;
+    let url = upload_url(appended.url(), &appended)?;
+    finish_upload(client, url, &blob.digest, Bytes::new()).await
+}
+
+async fn start_upload(client: &Client, server: &str) -> Result<Response, String> {
     let uploads = format!("{server}/v2/{REPOSITORY}/blobs/uploads/");
-    let post = client.request(Method::POST, &uploads);
-    let upload = expect_status(post, StatusCode::ACCEPTED).await?;
-    let location = upload
+    expect_status(client.request(Method::POST, &uploads), StatusCode::ACCEPTED).await
+}
+
+/// Returns where an upload continues after `response`. A relative location is resolved against `base`.
+fn upload_url(base: &Url, response: &Response) -> Result<Url, String> {
+    let location = response
         .headers()
         .get(header::LOCATION)
         .and_then(|value| value.to_str().ok());
     let location = location.ok_or("the upload response has no Location header")?;
-    let base = if entry == server {
-        Ok(upload.url().clone())
-    } else {
-        reqwest::Url::parse(entry)
-    };
-    let url = base.and_then(|base| base.join(location));
-    let mut url = url.map_err(|error| error.to_string())?;
-    url.query_pairs_mut().append_pair("digest", &blob.digest);
+    base.join(location).map_err(|error| error.to_string())
+}
+
+/// Sends the `rest` of an upload, and completes it.
+async fn finish_upload(
+    client: &Client,
+    mut url: Url,
+    digest: &str,
+    rest: Bytes,
+) -> Result<(), String> {
+    url.query_pairs_mut().append_pair("digest", digest);
     let put = client
         .request(Method::PUT, url.as_str())
-        .header(header::CONTENT_TYPE, "application/octet-stream")
-        .body(blob.bytes.clone());
+        .header(header::CONTENT_TYPE, BLOB_MEDIA_TYPE)
+        // The HTTP library omits a length of zero, which some load balancers require.
+        .header(header::CONTENT_LENGTH, rest.len())
+        .body(rest);
     expect_status(put, StatusCode::CREATED).await.map(drop)
 }
 

@@ -33,7 +33,7 @@ const CLIENT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 77));
 
 pub struct Balancer {
     daemon: Daemon,
-    /// Where it serves plain HTTP. Only HAProxy does.
+    /// Where it serves plain HTTP.
     pub address: SocketAddr,
     tls_address: SocketAddr,
 }
@@ -72,10 +72,16 @@ impl Balancer {
     }
 
     async fn nginx(cluster: &Cluster) -> Balancer {
-        let ((dir, root), address) = (certified_dir(), free_port(Ipv4Addr::LOCALHOST));
-        let config = documented("nginx", cluster)
-            // The guide leaves HTTP/2 off for its small window, but it must work too.
-            .replace("listen 443", &format!("listen {address} http2"))
+        Balancer::edited_nginx(cluster, |config| config).await
+    }
+
+    async fn edited_nginx(cluster: &Cluster, edit: impl Fn(String) -> String) -> Balancer {
+        let (dir, root) = certified_dir();
+        let [address, tls_address] = [(); 2].map(|()| free_port(Ipv4Addr::LOCALHOST));
+        // The guide leaves HTTP/2 off for its small window, but it must work too.
+        let listen = format!("listen {address}; listen {tls_address} http2");
+        let config = edit(documented("nginx", cluster))
+            .replace("listen 443", &listen)
             .replace("/etc/nginx/registry.crt", &format!("{root}/cert"))
             .replace("/etc/nginx/registry.key", &format!("{root}/key"));
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
@@ -85,7 +91,7 @@ impl Balancer {
         let config = format!(
             "daemon off; user root; pid {root}/pid; error_log stderr; events {{}} http {{ access_log off; {paths} {config} }}"
         );
-        Balancer::run(["nginx", "-c"], dir, &config, [address; 2]).await
+        Balancer::run(["nginx", "-c"], dir, &config, [address, tls_address]).await
     }
 
     async fn run(

@@ -146,7 +146,14 @@ impl Probe {
         let (client, url) = (&self.client, &self.server.url);
         let push = async {
             let upload = |blob| selftest::push_blob(client, url, url, blob);
-            let (layer, config) = tokio::join!(upload(&image.layer), upload(&image.config));
+            let layer = async {
+                // A load balancer that only retries failed requests cannot move a real layer.
+                match self.server.is_shared() {
+                    true => selftest::stream_blob(client, url, &image.layer).await,
+                    false => upload(&image.layer).await,
+                }
+            };
+            let (layer, config) = tokio::join!(layer, upload(&image.config));
             layer.and(config)?;
             let response = selftest::push_manifest(client, url, reference, &image.manifest).await?;
             Ok(region_of(&response).unwrap_or_default())
