@@ -1,12 +1,11 @@
 //! `roadstead selftest`: pushes a small random image through the distribution API, pulls it from
 //! every `--server` address, compares it byte for byte, and deletes it.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryFutureExt, stream};
-use reqwest::{Body, Method, RequestBuilder, Response, StatusCode, Url, header};
+use futures_util::TryFutureExt;
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
 use sha2::Digest;
 
 use crate::api::types::Emptied;
@@ -16,11 +15,9 @@ use crate::cli::output::{Failure, Format, error_chain};
 use crate::cli::test_policy::{self, REPOSITORY};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause in a streamed upload, in which a proxy starts to pass the request on.
-const STREAM_PAUSE: Duration = Duration::from_millis(50);
-const BLOB_MEDIA_TYPE: &str = "application/octet-stream";
 /// Marks generated test images.
 pub(super) const ANNOTATION: &str = "roadstead.selftest";
+pub(super) const BLOB_MEDIA_TYPE: &str = "application/octet-stream";
 pub(super) const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 pub(super) const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
 pub(super) const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
@@ -222,41 +219,18 @@ pub(super) async fn push_blob(
     } else {
         Url::parse(entry).map_err(|error| error.to_string())?
     };
-    let url = upload_url(&base, &started)?;
-    finish_upload(client, url, &blob.digest, blob.bytes.clone()).await
+    let put = finish_request(client, upload_url(&base, &started)?, &blob.digest);
+    let put = put.body(blob.bytes.clone());
+    expect_status(put, StatusCode::CREATED).await.map(drop)
 }
 
-/// Uploads `blob` as Docker, Podman and crane upload a layer: in a PATCH whose body takes time to
-/// arrive. A proxy cannot send such a request to another server, as it can a small, complete one.
-pub(super) async fn stream_blob(
-    client: &Client,
-    server: &str,
-    blob: &Content,
-) -> Result<(), String> {
-    let started = start_upload(client, server).await?;
-    let mut head = blob.bytes.clone();
-    let tail = head.split_off(head.len() / 2);
-    let tail = async move {
-        tokio::time::sleep(STREAM_PAUSE).await;
-        tail
-    };
-    let chunks = stream::iter([head]).chain(stream::once(tail));
-    let patch = client
-        .request(Method::PATCH, upload_url(started.url(), &started)?.as_str())
-        .header(header::CONTENT_TYPE, BLOB_MEDIA_TYPE)
-        .body(Body::wrap_stream(chunks.map(Ok::<_, Infallible>)));
-    let appended = expect_status(patch, StatusCode::ACCEPTED).await?;
-    let url = upload_url(appended.url(), &appended)?;
-    finish_upload(client, url, &blob.digest, Bytes::new()).await
-}
-
-async fn start_upload(client: &Client, server: &str) -> Result<Response, String> {
+pub(super) async fn start_upload(client: &Client, server: &str) -> Result<Response, String> {
     let uploads = format!("{server}/v2/{REPOSITORY}/blobs/uploads/");
     expect_status(client.request(Method::POST, &uploads), StatusCode::ACCEPTED).await
 }
 
 /// Returns where an upload continues after `response`. A relative location is resolved against `base`.
-fn upload_url(base: &Url, response: &Response) -> Result<Url, String> {
+pub(super) fn upload_url(base: &Url, response: &Response) -> Result<Url, String> {
     let location = response
         .headers()
         .get(header::LOCATION)
@@ -265,21 +239,12 @@ fn upload_url(base: &Url, response: &Response) -> Result<Url, String> {
     base.join(location).map_err(|error| error.to_string())
 }
 
-/// Sends the `rest` of an upload, and completes it.
-async fn finish_upload(
-    client: &Client,
-    mut url: Url,
-    digest: &str,
-    rest: Bytes,
-) -> Result<(), String> {
+/// Returns the request that completes the upload at `url`. Its body is the rest of the blob.
+pub(super) fn finish_request(client: &Client, mut url: Url, digest: &str) -> RequestBuilder {
     url.query_pairs_mut().append_pair("digest", digest);
-    let put = client
+    client
         .request(Method::PUT, url.as_str())
         .header(header::CONTENT_TYPE, BLOB_MEDIA_TYPE)
-        // The HTTP library omits a length of zero, which some load balancers require.
-        .header(header::CONTENT_LENGTH, rest.len())
-        .body(rest);
-    expect_status(put, StatusCode::CREATED).await.map(drop)
 }
 
 pub(super) async fn push_manifest(
@@ -288,12 +253,16 @@ pub(super) async fn push_manifest(
     reference: &str,
     manifest: &Content,
 ) -> Result<Response, String> {
+    let put = manifest_request(client, server, reference).body(manifest.bytes.clone());
+    expect_status(put, StatusCode::CREATED).await
+}
+
+/// Returns the request that pushes a manifest, without its body.
+pub(super) fn manifest_request(client: &Client, server: &str, reference: &str) -> RequestBuilder {
     let url = format!("{server}/v2/{REPOSITORY}/manifests/{reference}");
-    let put = client
+    client
         .request(Method::PUT, &url)
         .header(header::CONTENT_TYPE, MANIFEST_MEDIA_TYPE)
-        .body(manifest.bytes.clone());
-    expect_status(put, StatusCode::CREATED).await
 }
 
 /// Pulls `image` by tag or digest, and verifies its manifest and blobs against the pushed content.

@@ -106,29 +106,31 @@ async fn a_name_passes_exactly_if_it_fails_over_what_the_fault_stops() {
     }
 }
 
-/// A region that a drill has taken down responds with 503. nginx can then repeat a small request in
-/// another region, but not the upload of a layer, so real pushes fail unless it checks the region first.
+/// A region that a drill has taken down responds with 503. nginx cannot then repeat a request whose
+/// body it has started to stream, so real pushes fail without the guide's rules for uploads and manifests.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_fails_if_it_moves_small_requests_but_not_layers() {
+async fn a_name_fails_if_it_cannot_move_streamed_requests() {
     let env = [TRUSTED[0], ("ROADSTEAD_DRILLS__ENABLED", "true")];
     let cluster = Cluster::start_with(3, &env).await;
-    let without_check = |config: String| config.replace("/blobs/uploads/", "/matches-nothing/");
+    let without = |path| move |config: String| config.replace(path, "/matches-nothing/");
     let balancers = [
         Balancer::nginx(&cluster).await,
-        Balancer::edited_nginx(&cluster, without_check).await,
+        Balancer::edited_nginx(&cluster, without("/blobs/uploads/")).await,
+        Balancer::edited_nginx(&cluster, without("/manifests/")).await,
     ];
-    let [works, only_retries] = balancers
+    let [works, loses_layers, loses_manifests] = balancers
         .each_ref()
         .map(|it| format!("http://{}", it.address));
     cluster.wait_healthy(TIMEOUT).await;
-    // The limit outlasts the fault, so that one name does not end it for the other.
+    // The limit outlasts the fault, so that one name does not end it for the others.
     let line = format!(
-        "drill run region-down --for 20s --region r1 --confirm r1 --max-write-outage 2m -o json --server {works},{only_retries},{}",
+        "drill run region-down --for 20s --region r1 --confirm r1 --max-write-outage 2m -o json --server {works},{loses_layers},{loses_manifests},{}",
         cluster.servers()
     );
     let output = run_async(&Vec::from_iter(line.split(' '))).await;
     let report = json(&output);
     assert!(passes(&report, &works), "{report}");
-    assert!(!passes(&report, &only_retries), "{report}");
+    assert!(!passes(&report, &loses_layers), "{report}");
+    assert!(!passes(&report, &loses_manifests), "{report}");
     assert!(!output.status.success(), "{report}");
 }

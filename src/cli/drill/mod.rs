@@ -15,5 +15,6 @@ mod probe;
 mod report;
 mod servers;
 mod shared_name;
+mod streamed_push;
 
 pub use command::{Command, run};

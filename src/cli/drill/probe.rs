@@ -18,6 +18,7 @@ use crate::cli::connection::Client;
 use crate::cli::drill::guarantees::seconds;
 use crate::cli::drill::image_probe::{Attempt, Operation};
 use crate::cli::drill::servers::Server;
+use crate::cli::drill::streamed_push;
 use crate::cli::selftest::{Image, region_of};
 use crate::cli::test_policy::REPOSITORY;
 use crate::cli::{output, selftest};
@@ -145,17 +146,14 @@ impl Probe {
     pub async fn push(&self, reference: &str, image: &Image, limit: Duration) -> Attempt {
         let (client, url) = (&self.client, &self.server.url);
         let push = async {
-            let upload = |blob| selftest::push_blob(client, url, url, blob);
-            let layer = async {
-                // A load balancer that only retries failed requests cannot move a real layer.
-                match self.server.is_shared() {
-                    true => selftest::stream_blob(client, url, &image.layer).await,
-                    false => upload(&image.layer).await,
-                }
+            let response = if self.server.is_shared() {
+                streamed_push::push(client, url, reference, image).await?
+            } else {
+                let upload = |blob| selftest::push_blob(client, url, url, blob);
+                let (layer, config) = tokio::join!(upload(&image.layer), upload(&image.config));
+                layer.and(config)?;
+                selftest::push_manifest(client, url, reference, &image.manifest).await?
             };
-            let (layer, config) = tokio::join!(layer, upload(&image.config));
-            layer.and(config)?;
-            let response = selftest::push_manifest(client, url, reference, &image.manifest).await?;
             Ok(region_of(&response).unwrap_or_default())
         };
         self.record(Operation::Push, limit, push).await
