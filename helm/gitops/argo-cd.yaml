@@ -30,15 +30,15 @@ spec:
         elements:
           - region: eu-west
             chartRevision: REPLACE_WITH_COMMIT
-            imageTag: "0.8.0"
+            imageTag: "0.9.0"
             # After you turn recovery mode on or off, delete the region's Pods.
             # extraValues: {recovery: {enabled: true}}
           - region: us-east
             chartRevision: REPLACE_WITH_COMMIT
-            imageTag: "0.8.0"
+            imageTag: "0.9.0"
           - region: ap-south
             chartRevision: REPLACE_WITH_COMMIT
-            imageTag: "0.8.0"
+            imageTag: "0.9.0"
   syncPolicy:
     # Removing an element deletes its Application, but leaves the region running.
     preserveResourcesOnDeletion: true

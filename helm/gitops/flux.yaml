@@ -51,6 +51,6 @@ spec:
     - {kind: ConfigMap, name: roadstead-values, valuesKey: values.yaml}
   values:
     cluster: {region: eu-west}
-    image: {tag: "0.8.0"} # The tag under which you pushed the image of that commit.
+    image: {tag: "0.9.0"} # The tag under which you pushed the image of that commit.
     # After you turn recovery mode on or off, delete the region's Pods.
     # recovery: {enabled: true}

@@ -2,8 +2,8 @@ apiVersion: v2
 name: roadstead-agent
 description: Connects a Kubernetes cluster to a Roadstead registry. Reports the images in use, and prepares nodes to pull without secrets.
 type: application
-version: 0.8.0
-appVersion: "0.8.0"
+version: 0.9.0
+appVersion: "0.9.0"
 kubeVersion: ">=1.30.0-0"
 keywords: [oci, registry, credential-provider]
 annotations:

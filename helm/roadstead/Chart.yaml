@@ -2,8 +2,8 @@ apiVersion: v2
 name: roadstead
 description: A geo-replicated container registry. Each Helm release runs one region.
 type: application
-version: 0.8.0
-appVersion: "0.8.0"
+version: 0.9.0
+appVersion: "0.9.0"
 kubeVersion: ">=1.30.0-0"
 keywords: [oci, registry, raft, replication]
 annotations:

@@ -25,7 +25,7 @@ use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::of_command;
 
 const VERSIONS: RangeInclusive<u32> = 4..=COMMAND_VERSION;
-const LAST_RELEASED: u32 = 17;
+const LAST_RELEASED: u32 = 18;
 /// The highest version to which a log raises a cluster. The recorded hashes depend on this value.
 const MAX_RAISED_VERSION: u32 = 13;
 
