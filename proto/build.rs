@@ -1,5 +1,5 @@
-//! The build script. It detects the version of openraft, and regenerates the protobuf code in
-//! `proto/generated/` when the `generate` feature is enabled.
+//! The build script. It regenerates the protobuf code in `proto/generated/` when the `generate`
+//! feature is enabled.
 //!
 //! The generated code is checked in, so ordinary builds skip the protobuf compiler. After changing
 //! a schema, run `cargo check --features generate`. It does not need `protoc`.
@@ -9,17 +9,9 @@ use regex as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/build.rs");
-    if is_openraft_alpha() {
-        println!("cargo:rustc-cfg=openraft_alpha");
-    }
     #[cfg(feature = "generate")]
     generate()?;
     Ok(())
-}
-
-/// Cargo does not reveal the version of a dependency, so this tests for a setting that 0.10.0 removed.
-fn is_openraft_alpha() -> bool {
-    format!("{:?}", openraft::Config::default()).contains("send_snapshot_timeout")
 }
 
 #[cfg(feature = "generate")]

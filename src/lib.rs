@@ -33,7 +33,6 @@ pub mod auth;
 pub mod blobs;
 pub mod cli;
 pub mod cluster;
-mod compat;
 pub mod consensus;
 pub mod db;
 mod health;
@@ -46,8 +45,6 @@ pub mod state;
 pub mod transfer;
 pub mod util;
 
-#[doc(hidden)]
-pub use compat::modules::*;
 /// Runs the fuzz targets as unit tests. They refer to this crate as `roadstead`.
 #[cfg(test)]
 #[path = "../fuzz/targets/mod.rs"]

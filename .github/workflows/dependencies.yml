@@ -16,6 +16,3 @@ jobs:
       - uses: ./.github/actions/setup
       - name: Check advisories
         run: .ci/install deny && cargo deny check advisories
-      - name: Build without the lock file
-        if: ${{ !cancelled() }}
-        run: .ci/dependent

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use roadstead::consensus::open_store;
+use roadstead::consensus::snapshot::file as snapshot;
+use roadstead::consensus::{LogStore, entry_to_pb};
 use roadstead::db::kv::{Batch, Kv, Tree};
-use roadstead::metadata::log_store::LogStore;
-use roadstead::metadata::raft_types::entry_to_pb;
-use roadstead::metadata::{snapshot, state};
 use roadstead::model::proto::state::v1 as pb;
+use roadstead::state;
 
 use crate::catalog::Catalog;
 
@@ -53,7 +53,7 @@ fn apply(tree: &Tree, entries: &[pb::Entry], finished: &mut Finished) -> anyhow:
 }
 
 fn write_snapshot(tree: &Tree, dir: &Path, mut pairs: Finished) -> io::Result<()> {
-    let applied = state::applied(tree)?;
+    let applied = state::last_applied(tree)?;
     let name = snapshot::name(&applied);
     let mut header = pb::SnapshotHeader {
         format: snapshot::FORMAT,

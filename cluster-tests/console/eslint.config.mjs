@@ -1,4 +1,4 @@
-// ESLint configuration for the console, its tests and the Rust API check. Paths are relative to the repository root.
+// ESLint configuration for the console and its tests. Paths are relative to the repository root.
 
 import { readFileSync } from 'node:fs';
 import js from '@eslint/js';

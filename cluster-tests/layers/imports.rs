@@ -122,11 +122,6 @@ impl Imports {
             .collect();
         let mut edges: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
         for module in modules.keys() {
-            // Modules re-export their former items from `compat`, which points back at them.
-            if module.first().is_some_and(|top| top == "compat") {
-                edges.insert(module.clone(), BTreeSet::new());
-                continue;
-            }
             let text = fs::read_to_string(src.join(&modules[module])).expect("a source file");
             let used = paths(&code(&text)).into_iter().filter_map(|path| {
                 let target = resolve(&modules, module, &path)?;

@@ -107,17 +107,16 @@ fn modules_use_only_lower_layers() {
         let text = fs::read_to_string(&file).unwrap();
         let name = file.strip_prefix(&src).unwrap();
         let module = module(&src, &file);
-        if ["lib", "main", "compat"].contains(&module.as_str()) {
+        if ["lib", "main"].contains(&module.as_str()) {
             continue;
         }
         let mut allowed = below(&module);
         if let Some((_, only)) = RESTRICTED.iter().find(|(path, _)| name.starts_with(path)) {
             allowed.retain(|module| only.contains(module) || ["model", "util"].contains(module));
         }
-        // Any module may re-export its former items from `compat`. Everything else, including a
-        // former top-level path and a `crate::{..}` group, is a violation.
+        // A `crate::{..}` group is a violation too.
         for used in used(&text) {
-            if used != module && used != "compat" && !allowed.contains(used) {
+            if used != module && !allowed.contains(used) {
                 violations.push(format!("{} uses crate::{used}", name.display()));
             }
         }
@@ -224,8 +223,5 @@ fn required_crates_are_direct_dependencies() {
         let version = table(section)[name].get_ref().get("version").unwrap();
         version.get_ref().as_str().unwrap()
     };
-    for section in ["dependencies", "build-dependencies"] {
-        assert_eq!(version(section, "openraft"), ">=0.10.0-alpha.37, <0.11");
-    }
     assert_eq!(version("dependencies", "sled"), "=0.34.7");
 }

@@ -8,6 +8,3 @@ pub mod distribution;
 pub mod ops;
 pub mod peer;
 pub mod types;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api::*;

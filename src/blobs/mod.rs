@@ -62,6 +62,3 @@ pub(crate) use prefix_owner::claim::{RegionState, Startup, clear_unused_bucket};
 pub(crate) use prefix_owner::marker::Decision;
 pub(crate) use prefix_owner::ownership::Ownership;
 pub use store::{BadCopy, BlobStore, ByteStream};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::blobs::*;

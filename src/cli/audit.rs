@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 
-use crate::api::types::{AuditEntries, SigningKeys};
+use crate::api::types::{AuditLog, SigningKeys};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -55,7 +55,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     if args.all_nodes {
         path += "&all_nodes=true";
     }
-    let mut log: AuditEntries = client.get(&path).await?;
+    let mut log: AuditLog = client.get(&path).await?;
     if log.events.len() >= MAX_EVENTS {
         eprintln!(
             "warning: older events of this period may be missing, because a region returns only \
@@ -75,7 +75,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     Ok(())
 }
 
-fn render(log: &AuditEntries) -> String {
+fn render(log: &AuditLog) -> String {
     let time =
         |Entry { event, .. }: &Entry| event.at.get(..19).unwrap_or(&event.at).replace('T', " ");
     let index =

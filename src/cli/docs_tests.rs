@@ -175,7 +175,7 @@ fn cli_reference_is_current() {
 
 #[test]
 fn apply_schema_is_current() {
-    let schema = schemars::schema_for!(crate::api::types::Declared);
+    let schema = schemars::schema_for!(crate::api::types::Configuration);
     let text = serde_json::to_string_pretty(&schema).unwrap();
     assert_generated("docs/reference/apply.schema.json", |_| format!("{text}\n"));
 }

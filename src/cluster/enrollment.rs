@@ -16,8 +16,6 @@ use std::time::Duration;
 use secrecy::SecretBox;
 
 use crate::cluster::membership::{JoinError, other_addresses, wait_before_retry};
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster_enrollment::*;
 use crate::consensus::{Metadata, WriteError};
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1 as state;

@@ -8,8 +8,6 @@
 
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster_membership::*;
 use crate::consensus::Metadata;
 use crate::consensus::membership::identity::record_joined_cluster;
 use crate::db::kv::Kv;

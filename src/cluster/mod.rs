@@ -20,6 +20,3 @@ mod stalls;
 #[cfg(test)]
 mod tests;
 pub mod under_replicated;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::cluster::*;

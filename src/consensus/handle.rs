@@ -243,12 +243,6 @@ impl Metadata {
         }
         Ok(Ok(()))
     }
-
-    /// Returns the write path, whose outcomes include refusals. Only for the deprecated API in the
-    /// `compat` module.
-    pub(crate) fn write_path(&self) -> &Arc<WritePath> {
-        &self.inner.writes
-    }
 }
 
 /// Local resources and peer request handlers.

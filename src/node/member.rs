@@ -11,8 +11,6 @@ use crate::api::peer;
 use crate::cluster::membership;
 use crate::cluster::membership::JoinError;
 use crate::cluster::repair::Repair;
-#[doc(hidden)]
-pub use crate::compat::aliases::node_member::*;
 use crate::consensus;
 use crate::consensus::Metadata;
 use crate::consensus::membership::{identity, known_members};

@@ -28,6 +28,3 @@ pub use directory::lock_data_dir;
 pub use error::NodeError;
 pub use run::run;
 pub(crate) use run::run_extended;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::node::*;

@@ -79,7 +79,5 @@ pub use uploads::forward::answer;
 pub use uploads::service::{Chunk, Step};
 
 pub use crate::blobs::ByteStream;
-#[doc(hidden)]
-pub use crate::compat::aliases::registry::*;
 pub use crate::model::access::Action;
 pub(crate) use upstream::readings::{Reading, Requested};

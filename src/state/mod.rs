@@ -10,7 +10,10 @@ pub(crate) mod policy_keys;
 pub mod query;
 
 pub use machine::COMMAND_VERSION;
+pub use machine::applied::{last_applied, state_hash};
+pub use machine::commands::apply;
 pub use machine::deletion::deletion_plan::{DeletionPlan, Scope};
 pub use machine::deletion::guard::{Cause, Deletion, Protection};
 pub use machine::images::provenance::{Provenance, tagged_at_ms};
+pub use machine::transaction::Pending;
 pub use query::View;

@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::model::oci::{Algorithm, Digest, Digester, OCI_IMAGE};
+use crate::model::oci::{Algorithm, Digest, Hasher, OCI_IMAGE};
 use crate::transfer::error::TransferError;
 use crate::transfer::files::Files;
 
@@ -58,7 +58,7 @@ async fn identify_layer(
         }
         _ => return Ok((diff_id, "")),
     };
-    let mut hasher = Digester::new(Algorithm::Sha256);
+    let mut hasher = Hasher::new(Algorithm::Sha256);
     hasher.update(&first);
     while let Some(chunk) = chunks.try_next().await.map_err(unreadable)? {
         hasher.update(&chunk);

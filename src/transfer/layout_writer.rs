@@ -10,7 +10,7 @@ use tokio::fs;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Mutex;
 
-use crate::model::oci::{Digest, Digester, Manifest, RepositoryName};
+use crate::model::oci::{Digest, Hasher, Manifest, RepositoryName};
 use crate::net::remote::FetchedManifest;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::Bytestream;
@@ -45,7 +45,7 @@ async fn write_atomically(
     let temporary = dir.join(format!(".{}", rand::random::<u64>()));
     let write = async {
         let mut file = fs::File::create(&temporary).await?;
-        let mut hasher = expected.map(|digest| Digester::new(digest.algorithm()));
+        let mut hasher = expected.map(|digest| Hasher::new(digest.algorithm()));
         while let Some(chunk) = bytes.next().await {
             let chunk = chunk?;
             if let Some(hasher) = &mut hasher {
@@ -53,7 +53,7 @@ async fn write_atomically(
             }
             file.write_all(&chunk).await?;
         }
-        if hasher.map(Digester::finish).as_ref() != expected {
+        if hasher.map(Hasher::finish).as_ref() != expected {
             return Err(io::Error::other(
                 "the received data does not match its digest",
             ));

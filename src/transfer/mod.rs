@@ -61,6 +61,3 @@ pub use selector::{ImageSelector, NameFilter, Pattern, Rule};
 pub use source::Source;
 pub use stored_rule::{StoredRule, parse_cron, parse_remote};
 pub use target::Target;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::transfer::*;

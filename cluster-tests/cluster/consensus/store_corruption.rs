@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use roadstead::consensus::StateMachine;
 use roadstead::db::kv::{Batch, Kv};
-use roadstead::metadata::state_machine::StateMachine;
 use roadstead::state::keys;
 use roadstead::state::machine::StateHash;
 use roadstead::util::telemetry::Metrics;

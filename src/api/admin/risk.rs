@@ -14,7 +14,7 @@ use crate::api::admin::call::{
     unpullable_in_use,
 };
 use crate::api::types::{
-    AwaitedImages, Impact, RegionLoss, RegionRisk, RiskReport, StoreLoss, UnmetPush,
+    AwaitedImages, Impact, RegionLoss, RegionRisk, Risk, StoreLoss, UnmetPush,
 };
 use crate::health::Outage;
 use crate::model::topology::{NodeId, RegionName, Role};
@@ -25,7 +25,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/risk", show, Access::GlobalAdmin("risk"))
             .summary("List the tags that could not be pulled if a region were lost now")
-            .response::<RiskReport>()
+            .response::<Risk>()
             .query_param(
                 "lose",
                 "Region to assume lost (default: each region in turn)",
@@ -45,7 +45,7 @@ struct RiskQuery {
     lose: Option<String>,
 }
 
-async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<RiskReport> {
+async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<Risk> {
     let RiskQuery { lose } = parse_query(query, HINT)?;
     let lose: Option<RegionName> = parse_optional(lose, HINT)?;
     let read = api.metadata.read(|view| view.nodes()).await?;
@@ -146,7 +146,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         let mut regions = Vec::from_iter(losses);
         if let Some(loss) = regions.pop_if(|_| lose.is_some()) {
             let now = Some(now);
-            return Ok(RiskReport::One(RegionLoss { now, ..loss }));
+            return Ok(Risk::One(RegionLoss { now, ..loss }));
         }
         let pushes = view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?;
         let stores = stores
@@ -157,7 +157,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
                 regions,
                 impact,
             });
-        Ok(RiskReport::All {
+        Ok(Risk::All {
             shared_stores: stores.collect(),
             regions,
             unmet_pushes: pushes.into_iter().filter_map(describe_push).collect(),

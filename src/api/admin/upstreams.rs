@@ -18,7 +18,7 @@ use crate::api::types::{
     Allowance, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
     UpstreamRequest, UpstreamTest, UpstreamTestReport,
 };
-use crate::api::types::{DeclaredUpstream, WithEffects};
+use crate::api::types::{UpstreamSpec, WithEffects};
 use crate::model::oci::ImageName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::{EcrApi, RemoteName, StepResult, Upstream, parse_address};
@@ -162,7 +162,7 @@ async fn set(
         api.metadata.view().upstream(&name)?,
         change.request.pins.clone(),
     );
-    let mut edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
+    let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
     update_field(&mut edit.spec.cache_running, change.cache_running);
     update_field(&mut edit.spec.platforms, change.platforms);
     apply_request(&mut edit, change.request, change.acr)?;
@@ -179,7 +179,7 @@ async fn set(
         }
         if !images.is_empty() {
             // Do not overwrite changes that were made while waiting for the upstream.
-            let mut edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
+            let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
             if find(&api, &name)?.settings.pins != before.settings.pins {
                 return Err(ApiError::conflict(
                     "another request changed the pins",
@@ -208,7 +208,7 @@ async fn set(
 
 /// Applies the fields that `request` and `acr` set.
 fn apply_request(
-    edit: &mut Edit<DeclaredUpstream>,
+    edit: &mut Edit<UpstreamSpec>,
     request: UpstreamRequest,
     acr: Option<bool>,
 ) -> Result<(), ApiError> {
@@ -220,7 +220,7 @@ fn apply_request(
     );
     let spec = &mut edit.spec;
     let host = |text: &str| parse_address(text).ok().map(|(_, host)| host);
-    let server = |spec: &DeclaredUpstream| host(spec.address.as_ref().unwrap_or(&spec.registry));
+    let server = |spec: &UpstreamSpec| host(spec.address.as_ref().unwrap_or(&spec.registry));
     let before = server(spec);
     if let Some(registry) = request.registry {
         // Repeating the same registry name must not reset a custom address.
@@ -280,7 +280,7 @@ async fn remove(
     Path(name): Path<String>,
 ) -> ApiResult<WithEffects<UpstreamRemoved>> {
     let prefix = find(&api, &name)?.prefix;
-    let edit = Edit::<DeclaredUpstream>::open(&api, &caller, &name, None)?;
+    let edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
     let (_, effects) = edit.remove(&api, &caller).await?;
     respond(UpstreamRemoved { name, prefix }, effects)
 }

@@ -97,8 +97,7 @@ pub(crate) struct NewLimitedAccount {
 
 /// The accounts visible to the caller. Response of `GET /api/v1/accounts`.
 #[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Accounts")]
-pub(crate) struct LimitedAccounts {
+pub(crate) struct Accounts {
     pub accounts: Vec<LimitedAccount>,
 }
 
@@ -256,8 +255,7 @@ pub struct Session {
 
 /// The audit log of one region.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "AuditLog")]
-pub(crate) struct AuditEntries {
+pub(crate) struct AuditLog {
     pub region: String,
     pub events: Vec<crate::util::audit::Entry>,
     /// The regions whose entries are merged. Only with `all_nodes`.

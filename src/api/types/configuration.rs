@@ -42,19 +42,18 @@ macro_rules! sparse_structs {
 
 sparse_structs! {
     /// The configuration of a Roadstead cluster. Each section maps names to settings.
-    #[schemars(rename = "Configuration")]
-    pub(crate) struct Declared {
+    pub(crate) struct Configuration {
         groups: BTreeMap<String, GroupSpec>,
-        users: BTreeMap<String, DeclaredUser>,
-        robots: BTreeMap<String, DeclaredRobot>,
+        users: BTreeMap<String, UserSpec>,
+        robots: BTreeMap<String, RobotSpec>,
         /// CI identities.
         ci: BTreeMap<String, CiSpec>,
         /// Policies, keyed by repository prefix. The prefix `*` applies to the whole registry.
         policies: BTreeMap<String, PolicySpec>,
-        upstreams: BTreeMap<String, DeclaredUpstream>,
+        upstreams: BTreeMap<String, UpstreamSpec>,
         webhooks: BTreeMap<String, WebhookSpec>,
         scanners: BTreeMap<String, ScannerSpec>,
-        providers: BTreeMap<String, DeclaredProvider>,
+        providers: BTreeMap<String, ProviderSpec>,
         replication: BTreeMap<String, ReplicationSpec>,
         signers: BTreeMap<String, SignerSpec>,
         /// Blocks, keyed by manifest digest. They are never pruned.
@@ -116,8 +115,7 @@ sparse_structs! {
     }
 
     /// A user account.
-    #[schemars(rename = "UserSpec")]
-    pub(crate) struct DeclaredUser {
+    pub(crate) struct UserSpec {
         /// The user's password. Required for a new user.
         password: Option<SecretRef>,
         groups: Vec<String>,
@@ -131,8 +129,7 @@ sparse_structs! {
     }
 
     /// A robot account.
-    #[schemars(rename = "RobotSpec")]
-    pub(crate) struct DeclaredRobot {
+    pub(crate) struct RobotSpec {
         /// The account's secret. Its value must be `rst_` followed by at least 32 random characters.
         secret: Option<SecretRef>,
         /// Grants such as `team/*:pull,push` or `prod/*:pull until 2040-01-01T00:00:00Z`.
@@ -152,8 +149,7 @@ sparse_structs! {
 
     /// An upstream registry of the pull-through cache.
     #[schemars(extend("required" = ["registry"]))]
-    #[schemars(rename = "UpstreamSpec")]
-    pub(crate) struct DeclaredUpstream {
+    pub(crate) struct UpstreamSpec {
         /// The registry name used in image references, such as `docker.io`.
         registry: String,
         /// The URL to fetch images from, such as a mirror. Defaults to the address of `registry`.
@@ -235,8 +231,7 @@ sparse_structs! {
     }
 
     /// An identity provider. Requires either `issuer` and `client_id`, or `ldap`.
-    #[schemars(rename = "ProviderSpec")]
-    pub(crate) struct DeclaredProvider {
+    pub(crate) struct ProviderSpec {
         /// The display name shown to users.
         title: String,
         /// The OpenID Connect issuer URL.
@@ -381,7 +376,7 @@ macro_rules! impl_secrets {
     };
 }
 
-impl_secrets!(Declared);
+impl_secrets!(Configuration);
 
 pub(crate) use {impl_secrets, sparse_structs};
 
@@ -485,9 +480,8 @@ impl<'de> Deserialize<'de> for SecretRef {
 /// Request body of `POST /api/v1/configuration` and `POST /api/v1/configuration/plan`.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "ConfigurationRequest")]
-pub(crate) struct ApplyRequest {
-    pub configuration: Declared,
+pub(crate) struct ConfigurationRequest {
+    pub configuration: Configuration,
     /// The value of each referenced secret, by `env:NAME` or `file:PATH`.
     #[serde(default)]
     pub secrets: BTreeMap<String, String>,

@@ -57,6 +57,4 @@ pub use upstreams::*;
 pub use verify::*;
 pub use webhooks::*;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::api_types::*;
 pub use crate::health::types::*;

@@ -164,8 +164,7 @@ pub struct DeviceAnswer {
 
 /// The identity providers.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Providers")]
-pub(crate) struct LimitedProviders {
+pub(crate) struct Providers {
     pub providers: Vec<Provider>,
     /// The networks from which the users of a provider may log in, for each provider that has a rule.
     #[serde(default)]

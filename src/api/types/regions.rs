@@ -203,8 +203,7 @@ pub struct PreferredLeader {
 
 /// Response of `GET /api/v1/regions`.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Regions")]
-pub(crate) struct RegionList {
+pub(crate) struct Regions {
     pub regions: Vec<RegionMember>,
     #[serde(default)]
     pub pending_joins: Vec<PendingJoin>,

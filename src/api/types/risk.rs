@@ -12,8 +12,7 @@ use crate::health::types::Blocked;
 /// Without `lose`, each region is evaluated separately.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-#[schemars(rename = "Risk")]
-pub(crate) enum RiskReport {
+pub(crate) enum Risk {
     All {
         regions: Vec<RegionLoss>,
         /// Up to 100 pushes that were accepted with fewer regions than required and are still under-replicated.

@@ -8,7 +8,7 @@ use std::io;
 use std::io::Read;
 use std::path::Path;
 
-use crate::model::oci::{Algorithm, Digest, Digester};
+use crate::model::oci::{Algorithm, Digest, Hasher};
 
 pub const BLOCK_BYTES: usize = 64 << 10;
 const MAGIC: &[u8; 8] = b"RSBLOCK1";
@@ -89,9 +89,9 @@ pub fn decode(bytes: &[u8]) -> io::Result<(u64, Vec<u32>)> {
 
 /// Reads `file` from its current position to the end. Returns the hash state, the block checksums
 /// and the number of bytes read.
-pub fn hash_file(mut file: &File, algorithm: Algorithm) -> io::Result<(Digester, Checksums, u64)> {
+pub fn hash_file(mut file: &File, algorithm: Algorithm) -> io::Result<(Hasher, Checksums, u64)> {
     let mut checksums = Checksums::default();
-    let mut hasher = Digester::new(algorithm);
+    let mut hasher = Hasher::new(algorithm);
     let mut buffer = vec![0; BLOCK_BYTES];
     let mut size = 0;
     loop {

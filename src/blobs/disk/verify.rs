@@ -28,7 +28,7 @@ use crate::blobs::disk_cache::fill;
 use crate::blobs::disk_cache::repair::ObjectState;
 use crate::blobs::object_storage::bucket::Bucket;
 use crate::blobs::store::BlobStore;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 use crate::util::atomic_file::{self, OnSyncFailure};
 use crate::util::tasks::blocking;
 use crate::util::volume::Volume;
@@ -47,7 +47,7 @@ pub struct Verification {
     digest: Digest,
     source: Source,
     inode: u64,
-    hasher: Digester,
+    hasher: Hasher,
     checksums: Checksums,
     bytes_read: u64,
 }
@@ -76,7 +76,7 @@ impl Verification {
             digest: digest.clone(),
             inode: file.metadata()?.ino(),
             source: Source::Disk(OpenFile::new(file, volume)),
-            hasher: Digester::new(digest.algorithm()),
+            hasher: Hasher::new(digest.algorithm()),
             checksums: Checksums::default(),
             bytes_read: 0,
         }))

@@ -22,7 +22,7 @@ use crate::blobs::disk_cache::reader::Reader;
 use crate::blobs::error::ReadError;
 use crate::blobs::object_storage::bucket::{Bucket, MIN_PART_BYTES};
 use crate::blobs::store::{BlobStore, ByteStream};
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::tasks::blocking;
@@ -119,7 +119,7 @@ impl BlobStore {
             Some(checksums) => checksums.to_vec(),
             None => {
                 let (mut hasher, mut sums) =
-                    (Digester::new(digest.algorithm()), Checksums::default());
+                    (Hasher::new(digest.algorithm()), Checksums::default());
                 for chunk in split_range(0..size, MIN_FETCH_BYTES) {
                     let bytes = bucket.read(digest, chunk.clone()).await?;
                     hasher.update(&bytes);

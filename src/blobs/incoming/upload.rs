@@ -24,7 +24,7 @@ use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::disk::space::SpaceManager;
 use crate::blobs::incoming::upload_reader::{Progress, UploadReader};
 use crate::model::fault::Fault;
-use crate::model::oci::{Algorithm, Digest, Digester};
+use crate::model::oci::{Algorithm, Digest, Hasher};
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
 use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
@@ -84,14 +84,14 @@ struct WriterState {
 
 /// The running digest and block checksums of an upload.
 pub(in crate::blobs) struct Hashers {
-    hasher: Digester,
+    hasher: Hasher,
     checksums: Checksums,
 }
 
 impl Hashers {
     pub fn new(algorithm: Algorithm) -> Hashers {
         Hashers {
-            hasher: Digester::new(algorithm),
+            hasher: Hasher::new(algorithm),
             checksums: Checksums::default(),
         }
     }

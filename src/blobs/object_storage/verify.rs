@@ -5,7 +5,7 @@ use std::io;
 use crate::blobs::disk::checksums::Checksums;
 use crate::blobs::disk_cache::failure::unreachable;
 use crate::blobs::object_storage::bucket::Bucket;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 
 const READ_BYTES: u64 = 4 << 20;
 
@@ -15,7 +15,7 @@ pub(in crate::blobs) async fn verify_object(
     digest: &Digest,
     size: u64,
 ) -> io::Result<Option<Vec<u8>>> {
-    let (mut hasher, mut sums) = (Digester::new(digest.algorithm()), Checksums::default());
+    let (mut hasher, mut sums) = (Hasher::new(digest.algorithm()), Checksums::default());
     for start in (0..size).step_by(READ_BYTES as usize) {
         let bytes = bucket
             .read(digest, start..size.min(start + READ_BYTES))

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use reqwest::Method;
 
-use crate::api::types::{LimitedAccounts, Made, NewAccount, NewLimitedAccount};
+use crate::api::types::{Accounts, Made, NewAccount, NewLimitedAccount};
 use crate::auth::is_bcrypt;
 use crate::cli::accounts::arguments::NewAccountArgs;
 use crate::cli::accounts::session::{Session, account_path, new_account};
@@ -73,7 +73,7 @@ pub async fn import(
             "specify a file created by `htpasswd`",
         ));
     }
-    let existing: LimitedAccounts = session.get("/api/v1/accounts").await?;
+    let existing: Accounts = session.get("/api/v1/accounts").await?;
     for user in users.iter_mut().filter(|user| user.state == STATUS_NEW) {
         let mut accounts = existing.accounts.iter();
         if accounts.any(|it| it.account.name == user.name) {

@@ -10,8 +10,7 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{
-    AccountNetworks, Changed, LdapRequest, LimitedProviders, Provider, ProviderRequest,
-    ProviderTest,
+    AccountNetworks, Changed, LdapRequest, Provider, ProviderRequest, ProviderTest, Providers,
 };
 use crate::cli::accounts::ci::parse_claims;
 use crate::cli::accounts::session::{Session, path_segment};
@@ -234,7 +233,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Add { name, settings } => {
             let path = provider_path(&name)?;
             let request = settings.into_request()?;
-            let list: LimitedProviders = session.get("/api/v1/providers").await?;
+            let list: Providers = session.get("/api/v1/providers").await?;
             let before = list.providers.iter().find(|provider| provider.name == name);
             let added: Provider = session.send(Method::PUT, &path, &request).await?;
             // The provider is saved even if it is unreachable, so a failed test is not an error.
@@ -263,7 +262,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 .await
         }
         Command::List => {
-            let list: LimitedProviders = session.get("/api/v1/providers").await?;
+            let list: Providers = session.get("/api/v1/providers").await?;
             session.show_with(&list, |list| match list.providers.as_slice() {
                 [] => "no identity providers, so users log in with passwords only; to add one, see `roadstead sso add --help`\n".to_owned(),
                 _ => render(list),
@@ -330,7 +329,7 @@ fn render_test(test_result: &ProviderTest) -> String {
     text
 }
 
-fn render(LimitedProviders { providers, from }: &LimitedProviders) -> String {
+fn render(Providers { providers, from }: &Providers) -> String {
     let mappings = |provider: &Provider| {
         let groups = provider.groups.iter();
         let groups = groups.map(|(from, to)| format!("{from}={}", to.join(",")));

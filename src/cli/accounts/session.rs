@@ -14,8 +14,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::types::{
-    self, Account, AccountNetworks, Changed, GrantOf, LimitedAccount, LimitedAccounts, Made,
-    NewAccount, NewLimitedAccount, Rotation,
+    self, Account, AccountNetworks, Accounts, Changed, GrantOf, LimitedAccount, Made, NewAccount,
+    NewLimitedAccount, Rotation,
 };
 use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::connection::{Client, Connection, docker_config};
@@ -279,7 +279,7 @@ impl Session {
     /// Prints the accounts of one kind: `user`, `token` (robot account), `key` (access key) or `ci`
     /// (CI identity).
     pub async fn list(&self, kind: &str) -> Result<(), Failure> {
-        let mut list: LimitedAccounts = self.get("/api/v1/accounts").await?;
+        let mut list: Accounts = self.get("/api/v1/accounts").await?;
         list.accounts.retain(|row| row.account.kind == kind);
         self.format.show(&list, |list| render(list, kind))
     }
@@ -316,7 +316,7 @@ fn noun_and_command(kind: &str) -> (&'static str, &'static str) {
     }
 }
 
-fn render(list: &LimitedAccounts, kind: &str) -> String {
+fn render(list: &Accounts, kind: &str) -> String {
     if list.accounts.is_empty() {
         return EMPTY_LIST.to_owned();
     }

@@ -7,7 +7,8 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::api::types::{
-    ApplyRequest, ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
+    ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
+    ConfigurationRequest,
 };
 use crate::api::types::{FileContent, MAX_CONFIGURATION_BYTES};
 use crate::cli::apply::coverage;
@@ -78,7 +79,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
     };
     let directory = args.file.parent().unwrap_or(Path::new(""));
     let secrets = file.read_secrets(directory);
-    let mut request = ApplyRequest {
+    let mut request = ConfigurationRequest {
         configuration: file.configuration.clone(),
         secrets: secrets.map_err(|problems| reject(&problems))?,
         prune: args.prune,

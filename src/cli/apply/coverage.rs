@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::api::types::{ConfigurationPlan, Declared};
+use crate::api::types::{Configuration, ConfigurationPlan};
 use crate::cli::connection::Client;
 use crate::cli::names::describe_declared;
 
@@ -14,7 +14,7 @@ const MAX_NAMES: usize = 100;
 /// Adds a warning to each change whose name looks like a mistake, and returns the lines for the other names.
 pub async fn describe(
     client: &Client,
-    declared: &Declared,
+    declared: &Configuration,
     plan: &mut ConfigurationPlan,
 ) -> String {
     let (declared, mut notes) = (

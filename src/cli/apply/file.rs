@@ -10,7 +10,7 @@ use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error, Options, Spanned, UserMessageFormatter};
 
-use crate::api::types::{ConfigurationProblem, Declared, SecretRef};
+use crate::api::types::{Configuration, ConfigurationProblem, SecretRef};
 use crate::util::input_file;
 use crate::util::terminal::non_breaking_space_hint;
 
@@ -67,7 +67,7 @@ impl<'de> Visitor<'de> for Keys {
 
 /// A parsed configuration file.
 pub struct File {
-    pub configuration: Declared,
+    pub configuration: Configuration,
     keys: Keys,
 }
 
@@ -105,7 +105,7 @@ impl File {
         // A template that joins documents leaves an empty one at the end.
         let trimmed = text.trim_end().strip_suffix("\n---");
         let text = trimmed.map_or(text.clone(), |text| format!("{text}\n"));
-        let parsed = serde_saphyr::from_str_with_options::<Declared>(&text, yaml_options());
+        let parsed = serde_saphyr::from_str_with_options::<Configuration>(&text, yaml_options());
         let configuration = parsed
             .map_err(|error| explain(error.without_snippet()) + &non_breaking_space_hint(&text))?;
         let keys = serde_saphyr::from_str_with_options::<Keys>(&text, yaml_options());
@@ -117,7 +117,7 @@ impl File {
 
     /// Returns whether the file has no section, not even an empty one.
     pub fn is_blank(&self) -> bool {
-        self.keys.0.is_empty() && self.configuration == Declared::default()
+        self.keys.0.is_empty() && self.configuration == Configuration::default()
     }
 
     /// Formats a problem with the line of the innermost key of its path that the file has.

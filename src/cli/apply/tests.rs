@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::api::types::{ConfigurationProblem, Declared};
+use crate::api::types::{Configuration, ConfigurationProblem};
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
 
@@ -20,7 +20,7 @@ fn example() -> &'static str {
 fn documented_example_has_every_section_and_matches_the_schema() {
     let configuration = json!(File::parse(example()).unwrap().configuration);
     assert_eq!(configuration.as_object().unwrap().len(), 9);
-    let schema = json!(schemars::schema_for!(Declared));
+    let schema = json!(schemars::schema_for!(Configuration));
     let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
     compiler.add_resource("apply.json", schema).unwrap();
     let schema = compiler.compile("apply.json", &mut schemas).unwrap();

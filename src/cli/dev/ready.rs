@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use secrecy::ExposeSecret;
 use serde::de::DeserializeOwned;
 
-use crate::api::types::{LimitedAccounts, PlaceRequest, Placed, Probe, State, Status};
+use crate::api::types::{Accounts, PlaceRequest, Placed, Probe, State, Status};
 use crate::auth::ADMIN;
 use crate::cli::dev::directory::Admin;
 use crate::cli::dev::plan::{Plan, Region};
@@ -160,8 +160,7 @@ async fn wait_for(client: &reqwest::Client, region: &Region, is_ready: impl Fn(&
 async fn wait_for_admin(client: &reqwest::Client, region: &Region) {
     let url = format!("{}/api/v1/accounts", region.url());
     loop {
-        let response =
-            try_request::<LimitedAccounts>(client.get(&url).timeout(REQUEST_TIMEOUT)).await;
+        let response = try_request::<Accounts>(client.get(&url).timeout(REQUEST_TIMEOUT)).await;
         let accounts = response.map(|list| list.accounts).unwrap_or_default();
         if accounts.iter().any(|it| it.account.name == ADMIN) {
             return;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 
-use crate::api::types::{DrillCheck, RegionList};
+use crate::api::types::{DrillCheck, Regions};
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, error_chain};
 use crate::cli::selftest::region_of;
@@ -72,11 +72,11 @@ impl Addresses {
             ));
         }
         let responding = client.filter_servers(|url| servers.iter().any(|it| it.url == url));
-        let list: RegionList = responding.get("/api/v1/regions").await?;
+        let list: Regions = responding.get("/api/v1/regions").await?;
         Ok(Addresses::classify(servers, &silent, &list))
     }
 
-    fn classify(servers: Vec<Server>, silent: &[(&str, String)], list: &RegionList) -> Addresses {
+    fn classify(servers: Vec<Server>, silent: &[(&str, String)], list: &Regions) -> Addresses {
         let regions = || list.regions.iter().map(|member| &member.region);
         let region = |name: &str| regions().find(|it| it.name == name);
         let node_count = |name: &str| region(name).map_or(0, |it| it.nodes.len());

@@ -11,7 +11,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::api::types::{
-    Changed, GrantOf, Groups, LimitedAccounts, Made, NewAccount, NewGroup, Policies, PolicyChange,
+    Accounts, Changed, GrantOf, Groups, Made, NewAccount, NewGroup, Policies, PolicyChange,
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
@@ -129,7 +129,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 
 /// Marks the steps whose account, group or policy already exists, so that local changes are kept.
 async fn skip_existing(client: &Client, steps: &mut [Step]) -> Result<(), Failure> {
-    let accounts: LimitedAccounts = client.get("/api/v1/accounts").await?;
+    let accounts: Accounts = client.get("/api/v1/accounts").await?;
     let groups: Groups = client.get("/api/v1/groups").await?;
     let policies: Policies = client.get("/api/v1/policies").await?;
     for step in steps {

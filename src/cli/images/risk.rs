@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::types::{
-    AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, RiskReport, UnmetPush,
+    AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, Risk, UnmetPush,
 };
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
@@ -42,7 +42,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
         Some(region) => format!("/api/v1/risk?lose={region}"),
         None => "/api/v1/risk".to_owned(),
     };
-    let report: RiskReport = client.get(&path).await?;
+    let report: Risk = client.get(&path).await?;
     format.show(&report, render)
 }
 
@@ -115,8 +115,8 @@ pub(super) fn render_awaited(awaited: &AwaitedImages) -> String {
 /// Returns the pulls and pushes that fail now.
 pub async fn current_impact(client: &Client) -> Result<Impact, Failure> {
     Ok(match client.get("/api/v1/risk").await? {
-        RiskReport::All { now, .. } => now,
-        RiskReport::One(_) => Impact::default(),
+        Risk::All { now, .. } => now,
+        Risk::One(_) => Impact::default(),
     })
 }
 
@@ -147,10 +147,10 @@ fn render_blocked(when: &str, blocked: &Blocked) -> String {
         .collect()
 }
 
-fn render(risk: &RiskReport) -> String {
+fn render(risk: &Risk) -> String {
     let (losses, now) = match risk {
-        RiskReport::All { regions, now, .. } => (regions.as_slice(), Some(now)),
-        RiskReport::One(region) => (std::slice::from_ref(region), region.now.as_ref()),
+        Risk::All { regions, now, .. } => (regions.as_slice(), Some(now)),
+        Risk::One(region) => (std::slice::from_ref(region), region.now.as_ref()),
     };
     let regions = &Vec::from_iter(losses.iter().map(|loss| loss.risk.clone()));
     let tags = |region: &RegionRisk| {
@@ -164,12 +164,12 @@ fn render(risk: &RiskReport) -> String {
         .column("BYTES", |region| output::bytes(region.single_copy_bytes))
         .render();
     let is_at_risk = |region: &&RegionRisk| !region.unpullable_tags.is_empty() || region.truncated;
-    if let RiskReport::One(RegionLoss { risk: region, .. }) = risk
+    if let Risk::One(RegionLoss { risk: region, .. }) = risk
         && is_at_risk(&region)
     {
         text += &format!("\n{}\n", region.unpullable_tags.join("\n"));
     }
-    if let RiskReport::All { unmet_pushes, .. } = risk
+    if let Risk::All { unmet_pushes, .. } = risk
         && !unmet_pushes.is_empty()
     {
         text += "\npushes that were accepted while too few regions could store them, and are still under-replicated:\n";
@@ -193,20 +193,20 @@ fn render(risk: &RiskReport) -> String {
             "to make the tags below pullable, restore a region that stores them, or import them"
                 .to_owned()
         }
-        (_, None) if matches!(risk, RiskReport::One(loss) if !loss.unavailable.is_empty()) => {
+        (_, None) if matches!(risk, Risk::One(loss) if !loss.unavailable.is_empty()) => {
             "losing this region makes no further tag unpullable".to_owned()
         }
         (_, None) if stops_pulls => {
             "every tag is stored in another region, but some pulls would fail".to_owned()
         }
         (_, None) => "all tags remain pullable if any one listed region is lost".to_owned(),
-        (RiskReport::All { .. }, Some(region)) => {
+        (Risk::All { .. }, Some(region)) => {
             format!(
                 "to list the affected tags: roadstead risk --lose {}",
                 region.lose
             )
         }
-        (RiskReport::One(_), Some(_)) => {
+        (Risk::One(_), Some(_)) => {
             "to replicate one image to another region: roadstead image pin IMAGE --regions REGION; \
              for a whole prefix, raise `copies`, which `roadstead policy show REPOSITORY` shows"
                 .to_owned()
@@ -228,7 +228,7 @@ fn render(risk: &RiskReport) -> String {
         });
         text += &render_blocked(&format!("without {}", loss.risk.lose), &blocked);
     }
-    if let RiskReport::All { shared_stores, .. } = risk {
+    if let Risk::All { shared_stores, .. } = risk {
         for loss in shared_stores {
             let (store, regions) = (&loss.store, loss.regions.join(", "));
             let impact = render_impact("without that store", &loss.impact, 0);
@@ -248,7 +248,7 @@ fn render(risk: &RiskReport) -> String {
     text.extend(
         losses
             .iter()
-            .map(|loss| render_in_use(loss, matches!(risk, RiskReport::One(_)))),
+            .map(|loss| render_in_use(loss, matches!(risk, Risk::One(_)))),
     );
     text + &output::staleness_warning(staleness_ms)
 }
@@ -290,22 +290,22 @@ mod tests {
 
     #[test]
     fn lists_tags_for_one_region_and_counts_for_all() {
-        let one: RiskReport = serde_json::from_value(region("r1", &["a/b:v1"])).unwrap();
+        let one: Risk = serde_json::from_value(region("r1", &["a/b:v1"])).unwrap();
         let text = render(&one);
         assert!(
             text.contains("\na/b:v1\n") && text.contains("image pin"),
             "{text}"
         );
         let all = json!({"regions": [region("r1", &["a/b:v1"]), region("r2", &[])]});
-        let mut all: RiskReport = serde_json::from_value(all).unwrap();
-        assert!(matches!(all, RiskReport::All { .. }));
+        let mut all: Risk = serde_json::from_value(all).unwrap();
+        assert!(matches!(all, Risk::All { .. }));
         let text = render(&all);
         assert!(!text.contains("a/b:v1"), "{text}");
         assert!(
             text.ends_with("to list the affected tags: roadstead risk --lose r1\n"),
             "{text}"
         );
-        if let RiskReport::All { unmet_pushes, .. } = &mut all {
+        if let Risk::All { unmet_pushes, .. } = &mut all {
             unmet_pushes.push(UnmetPush {
                 repository: "a/b".to_owned(),
                 digest: "sha256:0".to_owned(),

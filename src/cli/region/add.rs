@@ -14,7 +14,7 @@ use reqwest::Method;
 
 use crate::api::types::{
     CanceledJoin, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
-    RegionList,
+    Regions,
 };
 use crate::cli::connection::Client;
 use crate::cli::images::risk::{current_impact, render_images};
@@ -195,7 +195,7 @@ pub async fn cancel(
     client: &Client,
     format: Format,
 ) -> Result<(), Failure> {
-    let list: RegionList = client.get("/api/v1/regions").await?;
+    let list: Regions = client.get("/api/v1/regions").await?;
     if list.awaited.contains(&region.to_string()) {
         output::eprint(&format!(
             "warning: this ends the wait for {region}, so pushes that needed it are acknowledged with fewer replicas\n"

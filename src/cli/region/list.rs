@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::types::{Drain, Node, RegionList, RegionMember, State, StoreOperation, StoreState};
+use crate::api::types::{Drain, Node, RegionMember, Regions, State, StoreOperation, StoreState};
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format};
 use crate::cli::region::move_blobs;
@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
-    let regions: RegionList = client.get("/api/v1/regions").await?;
+    let regions: Regions = client.get("/api/v1/regions").await?;
     format.show(&regions, |regions| {
         let header = [
             "REGION",
@@ -64,7 +64,7 @@ pub async fn show(client: &Client, region: &RegionName, format: Format) -> Resul
     let mut remote = BTreeMap::new();
     if member.region.role == Role::Learner && format == Format::Table {
         remote = client
-            .get::<RegionList>("/api/v1/regions")
+            .get::<Regions>("/api/v1/regions")
             .await?
             .remote_regions;
     }

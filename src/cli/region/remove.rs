@@ -13,9 +13,7 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{
-    Drain, DrainRequest, RegionChanged, RegionList, Removal, RiskReport, State,
-};
+use crate::api::types::{Drain, DrainRequest, RegionChanged, Regions, Removal, Risk, State};
 use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
 use crate::cli::output::{Failure, Format, Progress};
@@ -90,7 +88,7 @@ pub(super) async fn lost_tags(
     // Earlier releases report no risk for a witness.
     Ok(
         match client.find(&format!("/api/v1/risk?lose={region}")).await? {
-            Some(RiskReport::One(loss)) => loss.risk.unpullable_tags,
+            Some(Risk::One(loss)) => loss.risk.unpullable_tags,
             _ => Vec::new(),
         },
     )
@@ -254,7 +252,7 @@ async fn is_removed(
 
 /// Returns whether `members` shows that `region` has left. An empty list proves nothing, because it
 /// comes from a node that has not joined the cluster.
-fn is_absent(members: &RegionList, region: &RegionName) -> bool {
+fn is_absent(members: &Regions, region: &RegionName) -> bool {
     let mut names = members.regions.iter().map(|member| &member.region.name);
     !members.regions.is_empty() && names.all(|name| name != region.as_str())
 }
@@ -392,7 +390,7 @@ mod tests {
             removing: false,
         };
         let regions = crate::api::admin::sample_status().regions.into_iter();
-        let mut members = RegionList {
+        let mut members = Regions {
             regions: regions.map(member).collect(),
             ..Default::default()
         };

@@ -15,7 +15,6 @@ pub(crate) mod network;
 pub(super) mod server;
 pub(super) mod timing;
 pub(crate) mod types;
-pub(super) mod version;
 #[cfg(test)]
 mod vote_tests;
 pub(super) mod watch;

@@ -31,13 +31,13 @@ use crate::consensus::raft::types::{
     AppendOutcome, LogId, SnapshotOf, TypeConfig, Vote, applied_to_pb, entry_to_pb, log_id_from_pb,
     log_id_to_pb, vote_from_pb, vote_to_pb,
 };
-use crate::consensus::raft::version::{self, AppendResponse, append_response};
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Channel, PeerError, Peers};
 
+type AppendResponse = openraft::raft::AppendResult<TypeConfig>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 
 /// The timeout of an append, excluding the time needed to transmit it.
@@ -151,19 +151,18 @@ impl Link {
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let requested_vote = request.vote;
-        let transfer = version::transfer(&request);
+        let transfer_from = request.leadership_transfer_from;
         let request = pb::VoteRequest {
             vote: Some(vote_to_pb(&request.vote)),
             last_log: request.last_log_id.as_ref().map(log_id_to_pb),
-            leadership_transfer: transfer.is_some(),
+            leadership_transfer: transfer_from.is_some(),
         };
         let timeout = option.hard_ttl();
         let pending_vote = (!is_pre_vote).then(|| self.follower.begin_vote_request());
         let response = if is_pre_vote {
             self.peers.pre_vote(self.target, request, timeout).await
         } else {
-            let from = transfer.and_then(|transfer| transfer.from);
-            let from = from.as_ref().map(vote_to_pb);
+            let from = transfer_from.as_ref().map(vote_to_pb);
             self.peers
                 .request_vote(self.target, request, from, timeout)
                 .await
@@ -208,7 +207,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             && let Some(predicted) =
                 log_matching::predict_response(&request, &synced, |id| self.log.contains(id))
         {
-            return Ok(append_response(predicted));
+            return Ok(predicted.map_err(Into::into));
         }
         if !is_heartbeat && !self.wait_until_responsive().await {
             return Err(network_error(
@@ -256,7 +255,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             follower.record_synced(&request.vote, matching);
             follower.record_acknowledged(matching, request.leader_commit);
         }
-        Ok(append_response(outcome))
+        Ok(outcome.map_err(Into::into))
     }
 
     async fn vote(

@@ -7,20 +7,17 @@
 use std::io;
 use std::sync::Arc;
 
-use openraft::RaftState;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest};
 use tonic::Status;
 
 use crate::consensus::leader::leadership::{APPLIED_POLL_TIMEOUT, Leader};
 use crate::consensus::node::RaftNode;
-use crate::consensus::raft::core_state::inspect;
 use crate::consensus::raft::early_commit::commit_offered;
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::types::{
-    TypeConfig, Vote, entry_from_pb, log_id_from_pb, log_id_to_pb, required_vote, vote_from_pb,
-    vote_to_pb,
+    AppendOutcome, TypeConfig, entry_from_pb, log_id_from_pb, log_id_to_pb, required_vote,
+    vote_from_pb, vote_to_pb,
 };
-use crate::consensus::raft::version;
 use crate::consensus::raft::watch::exit_with_lost_log;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1::{Blank, LogId as LogIdRecord, Vote as VoteRecord};
@@ -73,8 +70,8 @@ impl RaftServer {
             entries,
             leader_commit: request.committed.as_ref().map(log_id_from_pb),
         };
-        let outcome = version::append(&self.node.raft, request).await;
-        let outcome = outcome.map_err(internal_error)?;
+        let outcome = self.node.raft.append_entries(request).await;
+        let outcome: AppendOutcome = outcome.map_err(internal_error)?.map_err(Into::into);
         if !matches!(outcome, Err(StreamAppendError::HigherVote(_))) {
             let mut inherited = self.leader.inherited_leases();
             inherited.record_support(self.node.clock.now());
@@ -107,7 +104,7 @@ impl RaftServer {
     }
 
     /// Handles a vote or pre-vote request. For a leadership transfer, `transfer_from` is the vote of
-    /// the leader that authorized it, unless the candidate's release does not send that.
+    /// the leader that authorized it.
     pub async fn serve_vote(
         &self,
         request: pb::VoteRequest,
@@ -119,13 +116,7 @@ impl RaftServer {
         let last_log = request.last_log.as_ref().map(log_id_from_pb);
         let mut vote_request = VoteRequest::<TypeConfig>::new(vote, last_log);
         if request.leadership_transfer {
-            let from = match &transfer_from {
-                Some(from) => Some(vote_from_pb(from)),
-                None => self.vote_in_term_before(vote).await,
-            };
-            if let Some(from) = from {
-                version::authorize_transfer(&mut vote_request, from);
-            }
+            vote_request.leadership_transfer_from = transfer_from.as_ref().map(vote_from_pb);
         } else if !self.wait_for_vote_hold().await {
             let metrics = self.node.raft_metrics();
             return Ok(pb::VoteResponse {
@@ -148,14 +139,6 @@ impl RaftServer {
             last_log: response.last_log_id.as_ref().map(log_id_to_pb),
             synced: is_granted.then(|| self.last_synced()).flatten(),
         })
-    }
-
-    /// Returns this node's vote if `candidate` campaigns for the next term, as the target of a
-    /// transfer does. A delayed request thus cannot override the lease of a later term's leader.
-    async fn vote_in_term_before(&self, candidate: Vote) -> Option<Vote> {
-        let read = |state: &RaftState<TypeConfig>| *state.vote_ref();
-        let own = inspect(&self.node.raft, read).await?;
-        (own.leader_id.term + 1 == candidate.leader_id.term).then_some(own)
     }
 
     /// Waits out the period after its last contact with a leader in which this node withholds its

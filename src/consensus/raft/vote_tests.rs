@@ -60,13 +60,6 @@ async fn grants_transfer(term: u64, from: Option<pb::Vote>) -> bool {
 #[tokio::test]
 async fn transfer_overrides_only_the_lease_of_the_authorizing_leader() {
     assert!(grants_transfer(6, Some(LEADER)).await);
-    // The alpha cannot tell the leaders of one term apart.
-    let is_granted = grants_transfer(6, Some(vote(5, 0, true))).await;
-    assert_eq!(is_granted, cfg!(openraft_alpha));
-}
-
-#[tokio::test]
-async fn transfer_from_an_earlier_release_must_follow_the_current_term() {
-    assert!(grants_transfer(6, None).await);
-    assert!(!grants_transfer(5, None).await, "authorized in term 4");
+    assert!(!grants_transfer(6, Some(vote(5, 0, true))).await);
+    assert!(!grants_transfer(6, None).await);
 }

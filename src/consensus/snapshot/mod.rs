@@ -4,7 +4,7 @@
 pub(crate) mod backup;
 pub(super) mod content;
 pub(crate) mod fetch;
-pub(crate) mod file;
+pub mod file;
 pub(super) mod free_space;
 pub(super) mod indexed;
 pub(super) mod progress;

@@ -67,7 +67,7 @@ fn to_hex(hash: &[u8]) -> Arc<str> {
 impl Digest {
     /// Computes the digest of `bytes`.
     pub fn of(algorithm: Algorithm, bytes: &[u8]) -> Digest {
-        let mut hasher = Digester::new(algorithm);
+        let mut hasher = Hasher::new(algorithm);
         hasher.update(bytes);
         hasher.finish()
     }
@@ -164,11 +164,11 @@ pub fn has_unsupported_algorithm(text: &str) -> bool {
 
 /// Computes a [`Digest`] incrementally. On a CPU without SHA extensions, aws-lc is about twice as fast as sha2.
 #[derive(Clone)]
-pub(crate) struct Digester(Algorithm, Context);
+pub(crate) struct Hasher(Algorithm, Context);
 
-impl Digester {
-    pub fn new(algorithm: Algorithm) -> Digester {
-        Digester(
+impl Hasher {
+    pub fn new(algorithm: Algorithm) -> Hasher {
+        Hasher(
             algorithm,
             Context::new(match algorithm {
                 Algorithm::Sha256 => &SHA256,

@@ -8,7 +8,7 @@ mod manifest;
 mod name;
 
 pub use attached::{attached_tags, referrers_tag, signature_tag, subject_of_tag};
-pub(crate) use digest::Digester;
+pub(crate) use digest::Hasher;
 pub use digest::{Algorithm, AlgorithmInvalid, Digest, DigestInvalid};
 pub use image::{
     ImageName, ImageNameInvalid, Platforms, children_for_present_platforms, children_of, made_ms,
@@ -17,6 +17,3 @@ pub use image::{
 pub(crate) use manifest::{ARCHIVE_HEADER_LEN, Inspection, Kind, has_rootfs, is_archive};
 pub use manifest::{Descriptor, Manifest, ManifestInvalid, OCI_IMAGE, OCI_INDEX};
 pub use name::{NameInvalid, Reference, ReferenceInvalid, RepositoryName, Tag, TagInvalid};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::model_oci::*;

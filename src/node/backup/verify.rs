@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::blobs::has_digest;
 use crate::consensus::offline::backup;
 use crate::consensus::offline::backup::Contents;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 use crate::node::backup::error::Error;
 use crate::node::backup::generations::Generation;
 use crate::node::backup::inventory::Referenced;
@@ -164,7 +164,7 @@ async fn read_blob(store: &Store, blob: &Referenced) -> io::Result<BlobState> {
         Some(_) => {}
     }
     let mut chunks = store.read(&blob_key(&blob.digest), blob.size).await?;
-    let mut hasher = Digester::new(blob.digest.algorithm());
+    let mut hasher = Hasher::new(blob.digest.algorithm());
     while let Some(chunk) = chunks.try_next().await? {
         hasher.update(&chunk);
     }

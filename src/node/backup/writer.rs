@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::blobs::file_tree::Chunks;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 use crate::node::backup::directory::TempFile;
 use crate::node::backup::error::Error;
 use crate::node::backup::generations::{Generation, list_generations, next_id};
@@ -213,7 +213,7 @@ impl<'a> Writer<'a> {
         chunks: Chunks<'_>,
     ) -> Result<bool, Error> {
         let is_mismatch = &AtomicBool::new(false);
-        let start = (chunks, Digester::new(digest.algorithm()));
+        let start = (chunks, Hasher::new(digest.algorithm()));
         let verified = stream::try_unfold(start, |(mut chunks, mut hasher)| async move {
             if let Some(chunk) = chunks.try_next().await? {
                 hasher.update(&chunk);

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::blobs::ByteStream;
 use crate::model::oci::{
-    ARCHIVE_HEADER_LEN, Descriptor, Digest, Digester, Inspection, Kind, Manifest, has_rootfs,
+    ARCHIVE_HEADER_LEN, Descriptor, Digest, Hasher, Inspection, Kind, Manifest, has_rootfs,
     is_archive,
 };
 use crate::model::proto::state::v1 as pb;
@@ -46,7 +46,7 @@ async fn read_head(
 ) -> Result<Vec<u8>, Error> {
     let unreadable =
         |reason: String| Error::Unavailable(format!("failed to read blob {digest}: {reason}"));
-    let (mut head, mut hasher) = (Vec::new(), Digester::new(digest.algorithm()));
+    let (mut head, mut hasher) = (Vec::new(), Hasher::new(digest.algorithm()));
     while (must_verify || head.len() < len)
         && let Some(chunk) = body.next().await
     {

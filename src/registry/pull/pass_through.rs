@@ -20,7 +20,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 
 use crate::blobs::ByteStream;
-use crate::model::oci::{Digest, Digester};
+use crate::model::oci::{Digest, Hasher};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::pull::fetch::Scope;
@@ -54,7 +54,7 @@ struct PassThrough {
     /// The offset at which receiving stops.
     end: u64,
     /// The hash of all bytes received so far, if the whole blob is being verified.
-    hasher: Option<Digester>,
+    hasher: Option<Hasher>,
     /// The tail of the blob, which is withheld until the digest is verified.
     held_back: BytesMut,
     bytes: Option<ByteStream>,
@@ -89,13 +89,13 @@ impl PassThrough {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        prefix_hash: Option<Digester>,
+        prefix_hash: Option<Hasher>,
         scope: Scope<'_>,
     ) -> PassThrough {
         let reads_entire_blob = range == (0..size) || size <= HELD_BACK_BYTES;
         let (offset, end, hasher) = match prefix_hash {
             Some(hasher) => (range.start, size, Some(hasher)),
-            None if reads_entire_blob => (0, size, Some(Digester::new(digest.algorithm()))),
+            None if reads_entire_blob => (0, size, Some(Hasher::new(digest.algorithm()))),
             None => (range.start, range.end, None),
         };
         PassThrough {
@@ -328,7 +328,7 @@ impl PassThrough {
         }
         self.bytes = None;
         self.held_back.clear();
-        self.hasher = Some(Digester::new(self.digest.algorithm()));
+        self.hasher = Some(Hasher::new(self.digest.algorithm()));
         self.offset = 0;
         self.made_progress = false;
         Ok(())
@@ -365,8 +365,8 @@ impl BlobFetcher {
             let prefix_hash = if range == (0..size) {
                 let hash = fetch.growing.feed_prefix(
                     offset,
-                    Digester::new(digest.algorithm()),
-                    Digester::update,
+                    Hasher::new(digest.algorithm()),
+                    Hasher::update,
                 );
                 let is_from_peer = matches!(*fetch.source.borrow(), Some(Source::Peer(_)));
                 match hash.await {
@@ -403,7 +403,7 @@ impl BlobFetcher {
         digest: &Digest,
         range: Range<u64>,
         size: u64,
-        (prefix_hash, scope): (Option<Digester>, Scope<'_>),
+        (prefix_hash, scope): (Option<Hasher>, Scope<'_>),
         mut budget: Budget,
     ) -> Result<(Source, ByteStream), Error> {
         let queueing = budget;

@@ -6,7 +6,6 @@
 mod fields;
 mod jobs;
 pub(crate) mod log;
-mod log_filter;
 mod loops;
 mod scanners;
 mod store;
@@ -153,11 +152,10 @@ pub struct VolumeName {
 const LIBRARY_LEVELS: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat::worker=off,\
     sled=warn,hyper=warn,h2=warn,tower=warn,reqwest=warn,rustls=warn,rustls_platform_verifier=off";
 
-/// Builds the filter for `level`, which is either one level or a list of directives. Directives may
-/// name the modules of earlier releases.
+/// Builds the filter for `level`, which is either one level or a list of directives.
 fn log_filter(level: &str) -> EnvFilter {
     if level.contains('=') {
-        EnvFilter::new(log_filter::translate(level))
+        EnvFilter::new(level)
     } else {
         EnvFilter::new(format!("{level},{LIBRARY_LEVELS}"))
     }

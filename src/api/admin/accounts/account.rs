@@ -20,8 +20,8 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Qu
 use crate::api::admin::configuration::{ci_session, parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
-    Changed, Ci, CreatedAccount, LimitedAccount, LimitedAccounts, Made, NewExpiry,
-    NewLimitedAccount, NewPassword, ProviderOfAccount, Rotation,
+    Accounts, Changed, Ci, CreatedAccount, LimitedAccount, Made, NewExpiry, NewLimitedAccount,
+    NewPassword, ProviderOfAccount, Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
@@ -50,7 +50,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/accounts", list, Access::Authenticated)
             .summary("List accounts")
-            .response::<LimitedAccounts>(),
+            .response::<Accounts>(),
         Route::get(ACCOUNT_PATH, show, Access::Authenticated)
             .summary("Get an account")
             .response::<LimitedAccount>()
@@ -169,12 +169,12 @@ fn describe_account(
     }))
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<LimitedAccounts> {
+async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Accounts> {
     let mut accounts = Vec::new();
     for account in api.metadata.view().accounts()? {
         accounts.extend(describe_account(&api, &caller, &account)?);
     }
-    Ok(Json(LimitedAccounts { accounts }))
+    Ok(Json(Accounts { accounts }))
 }
 
 async fn create(

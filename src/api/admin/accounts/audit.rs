@@ -16,7 +16,7 @@ use crate::api::admin::accounts::records::HINT;
 use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_query,
 };
-use crate::api::types::AuditEntries;
+use crate::api::types::AuditLog;
 use crate::auth::audit_query::AuditQuery;
 use crate::auth::audit_scope::AuditScope;
 use crate::model::topology::NodeId;
@@ -32,7 +32,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/audit", read, ACCESS)
             .summary("Get the audit log of the region that serves the request")
-            .response::<AuditEntries>()
+            .response::<AuditLog>()
             .query_param(
                 "since_seconds",
                 "Maximum age of the events, in seconds (default: one day)",
@@ -76,7 +76,7 @@ async fn read(
     State(api): State<Api>,
     caller: Caller,
     options: QueryParams<Options>,
-) -> ApiResult<AuditEntries> {
+) -> ApiResult<AuditLog> {
     let scope = authorize(&api, &caller)?;
     let options = parse_query(options, HINT)?;
     let scope = match scope {
@@ -94,7 +94,7 @@ async fn read(
         since_seconds: options.since_seconds.unwrap_or(24 * 3600),
         scope,
     };
-    let mut log = AuditEntries {
+    let mut log = AuditLog {
         region: api.metadata.identity().region().to_string(),
         events: Vec::new(),
         regions: None,
@@ -126,7 +126,7 @@ async fn read_node(
 async fn merge_all_nodes(
     api: &Api,
     query: &AuditQuery,
-    log: &mut AuditEntries,
+    log: &mut AuditLog,
 ) -> Result<(), ApiError> {
     let nodes = api.metadata.view().nodes()?;
     let responses = join_all(nodes.iter().map(|node| read_node(api, node.id, query))).await;

@@ -14,8 +14,8 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::types;
-use crate::api::types::{Changed, Ldap, LimitedProviders, ProviderRequest, ProviderTest};
-use crate::api::types::{DeclaredProvider, WithEffects};
+use crate::api::types::{Changed, Ldap, ProviderRequest, ProviderTest, Providers};
+use crate::api::types::{ProviderSpec, WithEffects};
 use crate::model::access::Provider;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -34,7 +34,7 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("provider-list"),
         )
         .summary("List identity providers")
-        .response::<LimitedProviders>(),
+        .response::<Providers>(),
         Route::get(PROVIDER_PATH, show, Access::GlobalAdmin("provider-show"))
             .summary("Get an identity provider")
             .response::<types::Provider>()
@@ -126,7 +126,7 @@ fn describe_stored(view: &View, name: &str) -> ApiResult<types::Provider> {
     Ok(Json(describe_provider(provider, &users_by_provider(view)?)))
 }
 
-async fn list(State(api): State<Api>) -> ApiResult<LimitedProviders> {
+async fn list(State(api): State<Api>) -> ApiResult<Providers> {
     let view = api.metadata.view();
     let user_counts = users_by_provider(&view)?;
     let stored = view.providers()?.into_iter();
@@ -137,7 +137,7 @@ async fn list(State(api): State<Api>) -> ApiResult<LimitedProviders> {
     let from = rules
         .filter_map(|(name, rule)| Some((keys::provider_of_rule(&name)?.to_owned(), rule.items())))
         .collect();
-    Ok(Json(LimitedProviders { providers, from }))
+    Ok(Json(Providers { providers, from }))
 }
 
 async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Provider> {
@@ -151,7 +151,7 @@ async fn set(
     Body(request): Body<ProviderRequest>,
 ) -> ApiResult<WithEffects<types::Provider>> {
     let view = api.metadata.view();
-    let mut edit = Edit::<DeclaredProvider>::open(&api, &caller, &name, None)?;
+    let mut edit = Edit::<ProviderSpec>::open(&api, &caller, &name, None)?;
     let old_issuer = edit.old.as_ref().map(|old| old.0.issuer.clone());
     apply_request(&mut edit, request);
     let checked = edit.check(&api, HINT).await?;
@@ -182,7 +182,7 @@ fn audit_detail(settings: &pb::ProviderRecord) -> String {
 }
 
 /// Applies the fields that `request` sets.
-fn apply_request(edit: &mut Edit<DeclaredProvider>, request: ProviderRequest) {
+fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
     // A secret is dropped with the client that it belongs to.
     let becomes_ldap = request.ldap.is_some() && edit.spec.ldap.is_none();
     let has_new_client = request

@@ -8,7 +8,7 @@ use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Place
 use crate::api::admin::configuration::values::{
     format_grants, format_time, parse_grants, parse_networks, parse_time, sorted,
 };
-use crate::api::types::{DeclaredRobot, DeclaredUser, GroupSpec};
+use crate::api::types::{GroupSpec, RobotSpec, UserSpec};
 use crate::auth::{
     SECRET_PREFIX, check_supplied_secret, hash_password, new_secret, secret_hash, verify_password,
 };
@@ -240,7 +240,7 @@ pub fn remove_account(context: &Context, name: String) -> Step {
     Step::RemoveAccount(pb::RemoveAccount { name, authority })
 }
 
-impl Kind for DeclaredUser {
+impl Kind for UserSpec {
     const SECTION: &'static str = "users";
     const AUDIT_ACTIONS: [&'static str; 3] = ["user-add", "user-update", "account-remove"];
     type Record = Stored;
@@ -269,8 +269,8 @@ impl Kind for DeclaredUser {
             record, networks, ..
         }: &Stored,
         placeholders: &Placeholders,
-    ) -> DeclaredUser {
-        DeclaredUser {
+    ) -> UserSpec {
+        UserSpec {
             password: placeholders.reference("PASSWORD", true),
             groups: sorted(record.groups.clone()),
             grants: format_grants(&record.grants),
@@ -325,7 +325,7 @@ impl Kind for DeclaredUser {
     }
 }
 
-impl Kind for DeclaredRobot {
+impl Kind for RobotSpec {
     const SECTION: &'static str = "robots";
     const AUDIT_ACTIONS: [&'static str; 3] = ["token-add", "token-update", "account-remove"];
     type Record = Stored;
@@ -347,8 +347,8 @@ impl Kind for DeclaredRobot {
             record, networks, ..
         }: &Stored,
         placeholders: &Placeholders,
-    ) -> DeclaredRobot {
-        DeclaredRobot {
+    ) -> RobotSpec {
+        RobotSpec {
             secret: placeholders.reference("SECRET", true),
             grants: format_grants(&record.grants),
             expires: format_time(record.expires_at_ms),

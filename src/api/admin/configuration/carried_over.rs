@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::api::admin::configuration::kind::{Context, Kind, Placeholders, is_prunable};
-use crate::api::types::{Declared, DeclaredUpstream, PolicySpec};
+use crate::api::types::{Configuration, PolicySpec, UpstreamSpec};
 use crate::model::access::networks::Networks;
 use crate::model::policy::{Key, Prefix, ancestors};
 use crate::state::keys;
@@ -14,14 +14,14 @@ use crate::state::query::access::extent::Extent;
 
 /// Keeps pins, private visibility and exceptions to `anonymous-from`.
 /// Also accepts the prefixes that `policy set` does, such as `team/*`.
-pub fn carry_over(context: &Context, declared: &mut Declared) -> io::Result<()> {
-    for (name, record) in DeclaredUpstream::stored(&context.view)? {
+pub fn carry_over(context: &Context, declared: &mut Configuration) -> io::Result<()> {
+    for (name, record) in UpstreamSpec::stored(&context.view)? {
         if let Some(spec) = declared
             .upstreams
             .get_mut(&name)
             .filter(|spec| spec.pins.is_empty())
         {
-            spec.pins = DeclaredUpstream::describe(&record, &Placeholders::Omitted).pins;
+            spec.pins = UpstreamSpec::describe(&record, &Placeholders::Omitted).pins;
         }
     }
     let policies = &mut declared.policies;

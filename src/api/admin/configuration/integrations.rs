@@ -10,7 +10,7 @@ use crate::api::admin::configuration::values::{
     format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
 };
 use crate::api::types::{
-    DeclaredUpstream, FieldChange, ScannerSpec, UpstreamPin, WebhookSpec, may_contain_token,
+    FieldChange, ScannerSpec, UpstreamPin, UpstreamSpec, WebhookSpec, may_contain_token,
 };
 use crate::model::origin::{is_same_origin, origin};
 use crate::model::policy::{ALL, Prefix};
@@ -67,7 +67,7 @@ pub(crate) struct StoredUpstream {
     pub acr: bool,
 }
 
-impl Kind for DeclaredUpstream {
+impl Kind for UpstreamSpec {
     const SECTION: &'static str = "upstreams";
     const AUDIT_ACTIONS: [&'static str; 3] = ["upstream-set", "upstream-set", "upstream-remove"];
     type Record = StoredUpstream;
@@ -89,7 +89,7 @@ impl Kind for DeclaredUpstream {
         keys::upstream(name)
     }
 
-    fn describe(stored: &Self::Record, placeholders: &Placeholders) -> DeclaredUpstream {
+    fn describe(stored: &Self::Record, placeholders: &Placeholders) -> UpstreamSpec {
         let StoredUpstream {
             record,
             running,
@@ -103,7 +103,7 @@ impl Kind for DeclaredUpstream {
             platforms: pin.platforms,
         };
         let ecr = record.ecr.clone().unwrap_or_default();
-        DeclaredUpstream {
+        UpstreamSpec {
             registry: record.host,
             address: (!is_default_address).then_some(record.address),
             prefix: Some(record.prefix),

@@ -17,8 +17,8 @@ use crate::api::admin::configuration::kind::{
 };
 use crate::api::admin::configuration::policies::delegated_prefixes;
 use crate::api::types::{
-    ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem, Declared,
-    FieldChange, GroupSpec,
+    Configuration, ConfigurationAction, ConfigurationChange, ConfigurationPlan,
+    ConfigurationProblem, FieldChange, GroupSpec,
 };
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
@@ -51,8 +51,8 @@ fn dump_section<K: Kind>(view: &View) -> io::Result<BTreeMap<String, K>> {
 }
 
 /// Returns the current configuration, with placeholders for its secrets.
-pub fn dump(view: &View) -> io::Result<Declared> {
-    let mut configuration = Declared {
+pub fn dump(view: &View) -> io::Result<Configuration> {
+    let mut configuration = Configuration {
         groups: dump_section(view)?,
         users: dump_section(view)?,
         robots: dump_section(view)?,
@@ -261,7 +261,7 @@ impl Planner<'_> {
 }
 
 /// Plans the changes that make the state match `configuration`. Hashes passwords, so it blocks.
-pub fn plan(context: &Context, mut configuration: Declared) -> io::Result<Planned> {
+pub fn plan(context: &Context, mut configuration: Configuration) -> io::Result<Planned> {
     carry_over(context, &mut configuration)?;
     let mut groups: BTreeSet<String> = configuration.groups.keys().cloned().collect();
     for (name, _) in GroupSpec::stored(&context.view)? {

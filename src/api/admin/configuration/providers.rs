@@ -8,7 +8,7 @@ use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Place
 use crate::api::admin::configuration::values::{
     format_duration, or_default, parse_ca, parse_duration,
 };
-use crate::api::types::{DeclaredProvider, LdapSpec};
+use crate::api::types::{LdapSpec, ProviderSpec};
 use crate::model::access::Provider;
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
@@ -67,7 +67,7 @@ fn ldap_record(
 /// A provider, and the networks to which its users are limited.
 type Stored = (pb::ProviderRecord, Option<Networks>);
 
-impl Kind for DeclaredProvider {
+impl Kind for ProviderSpec {
     const SECTION: &'static str = "providers";
     const AUDIT_ACTIONS: [&'static str; 3] = ["provider-set", "provider-set", "provider-remove"];
     type Record = Stored;
@@ -88,13 +88,13 @@ impl Kind for DeclaredProvider {
         keys::provider(name)
     }
 
-    fn describe((record, networks): &Stored, placeholders: &Placeholders) -> DeclaredProvider {
+    fn describe((record, networks): &Stored, placeholders: &Placeholders) -> ProviderSpec {
         let record = record.clone();
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for mapping in record.groups {
             groups.entry(mapping.theirs).or_default().push(mapping.ours);
         }
-        DeclaredProvider {
+        ProviderSpec {
             from: networks.as_ref().map(Networks::items),
             title: record.title,
             // The issuer of an LDAP directory is derived from the provider's name.

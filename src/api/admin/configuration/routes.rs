@@ -9,7 +9,8 @@ use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
 use crate::api::admin::effects::{Transition, blocks};
 use crate::api::types::{
-    ApplyRequest, ConfigurationChange, ConfigurationPlan, ConfigurationProblem, Declared,
+    Configuration, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
+    ConfigurationRequest,
 };
 use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
 use crate::model::proto::state::v1::command::Body as Command;
@@ -30,7 +31,7 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("configuration-show"),
         )
         .summary("Get the configuration, with placeholders for secrets")
-        .response::<Declared>()
+        .response::<Configuration>()
         .query_param("ci", "`true` to include the CI identities")
         .query_param("signers", "`true` to include the keyless signers")
         .query_param("blocks", "`true` to include the blocked digests"),
@@ -41,12 +42,12 @@ pub fn routes() -> Vec<Route> {
         )
         .summary("Validate a configuration and list the changes that it would make")
         .response::<ConfigurationPlan>()
-        .body::<ApplyRequest>()
+        .body::<ConfigurationRequest>()
         .errors(&[409]),
         Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin(APPLY_ACTION))
             .summary("Apply a configuration in one transaction")
             .response::<ConfigurationPlan>()
-            .body::<ApplyRequest>()
+            .body::<ConfigurationRequest>()
             .errors(&[409]),
     ]
 }
@@ -61,7 +62,7 @@ async fn catch_up(api: &Api) -> Result<bool, ApiError> {
 async fn show(
     State(api): State<Api>,
     query: QueryParams<Vec<(String, String)>>,
-) -> ApiResult<Declared> {
+) -> ApiResult<Configuration> {
     let query = parse_query(query, "see `roadstead dump --help`")?;
     let wants = |section: &str| {
         query
@@ -85,7 +86,8 @@ async fn plan_request(
 ) -> Result<(Planned, Option<String>), ApiError> {
     let (parts, body) = request.into_parts();
     let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
-    let Body(request) = Body::<ApplyRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
+    let Body(request) =
+        Body::<ConfigurationRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
     // The plan must see `admin`, which the file may declare too.
     api.await_first_account().await?;
     if !catch_up(api).await? {

@@ -13,7 +13,7 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, gather};
 use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
 use crate::api::admin::regions::removal::{Obstacle, plan_removal};
-use crate::api::types::{Drain, Force, Region, RegionList, RegionMember, Removal, Status};
+use crate::api::types::{Drain, Force, Region, RegionMember, Regions, Removal, Status};
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
 
@@ -25,7 +25,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/regions", list, Access::Authenticated)
             .summary("List regions and their pending changes")
-            .response::<RegionList>(),
+            .response::<Regions>(),
         Route::get(REGION_PATH, show, Access::Authenticated)
             .summary("Get a region")
             .response::<RegionMember>()
@@ -40,7 +40,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
+async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Regions> {
     let inputs = gather(&api, caller.is_global_admin()).await?;
     let status = inputs.evaluate();
     let nodes = api.metadata.view().nodes()?;
@@ -60,7 +60,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<RegionList> {
             urls.extend(status.registry_urls.iter().cloned());
         }
     }
-    Ok(Json(RegionList {
+    Ok(Json(Regions {
         regions,
         registry_urls,
         witness_urls,
