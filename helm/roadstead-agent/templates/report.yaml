@@ -75,7 +75,6 @@ spec:
                 {{- with $report.tokenSecret }}
                 - {name: ROADSTEAD_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: token}}}
                 {{- end }}
-                # An older image ignores these variables, but would reject the flags.
                 {{- with $report.extraResources }}
                 - {name: ROADSTEAD_REPORT_RESOURCES, value: {{ join "," . | quote }}}
                 {{- end }}

@@ -23,8 +23,6 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $full }}], verbs: [get]}
   # Finds the release's StatefulSet under an earlier name.
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
-  # Only the image of release 0.5.0 needs this.
-  - {apiGroups: [apps], resources: [controllerrevisions], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -79,12 +77,12 @@ a rejected update is a new revision.
 {{- $full := include "roadstead.fullname" $root }}
 {{- $server := include "roadstead.server" $root }}
 {{- if and (eq $values.cluster.role "witness") (not $values.jobs.server) }}{{ $server = first $values.registry.externalUrls }}{{ end }}
-{{- $turn := dict "is_end" false "network" (include "roadstead.networkRevision" $root) "region" $values.cluster.region "namespace" $root.Release.Namespace "stateful_set" $full "revision" (include "roadstead.podRevision" $root) "uses_installer" (not (empty $values.cluster.adminTokenSecret)) }}
+{{- $turn := dict "network" (include "roadstead.networkRevision" $root) "region" $values.cluster.region "namespace" $root.Release.Namespace "stateful_set" $full "revision" (include "roadstead.podRevision" $root) "uses_installer" (not (empty $values.cluster.adminTokenSecret)) }}
 {{- $_ := merge $turn (dict "instance" $root.Release.Name "chart" $root.Chart.Name) }}
-{{- /* Only the hook knows the running revision, so it decides whether the value applies. The image of 0.6.0 obeys `is_end` instead. */}}
+{{- /* Only the hook knows the running revision, so it decides whether the value applies. */}}
 {{- $skip := $values.restarts.skipTurn | default "" | toString }}
 {{- if regexMatch (printf `^%s@(.+\.\.)?%.8s-%.8s(\.[0-9]+)?$` $turn.region $turn.revision $turn.network) $skip }}
-{{- $_ := mergeOverwrite $turn (dict "skip" $skip "is_end" true) }}
+{{- $_ := set $turn "skip" $skip }}
 {{- end }}
 {{- $env := list
   (dict "name" "RESTART_TURN" "value" (toJson $turn))
