@@ -198,8 +198,8 @@ pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Fa
         profile: Profile::Local,
         snapshot_rate: 0,
     };
-    let member = Member::start(place, parts).await?;
-    tasks.spawn(listen(member.router(None), tasks.clone()));
+    let member = Member::start_simulated(place, parts).await?;
+    tasks.spawn(listen(member.router(None, None), tasks.clone()));
     tasks.spawn(record_applied(world.clone(), member.metadata().applied()));
     member.enter().await?;
     let (job_queue, mut jobs) = mpsc::unbounded_channel::<Job>();

@@ -3,11 +3,11 @@
 //! `X-Forwarded-*` headers are ignored unless the connection comes from a trusted proxy.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use http::HeaderMap;
 use http::request::Parts;
 
+use crate::model::access::networks::Networks;
 use crate::model::topology::{Client, Secure};
 
 const MAX_AUTHORITY_BYTES: usize = 255;
@@ -18,8 +18,8 @@ pub struct ReverseProxies {
     /// The registry's public URLs, without a trailing slash. If empty, the URL is derived from each
     /// request.
     pub external_urls: Vec<String>,
-    /// Returns whether an address belongs to a trusted proxy.
-    pub is_proxy: Arc<dyn Fn(IpAddr) -> bool + Send + Sync>,
+    /// The addresses of the trusted proxies.
+    pub trusted: Networks,
 }
 
 /// The client address of a request and the URL it was sent to, accounting for trusted proxies.
@@ -62,7 +62,7 @@ fn parse_address(entry: &str) -> Option<IpAddr> {
 impl ReverseProxies {
     pub fn request_origin(&self, request: &Parts) -> RequestOrigin {
         let direct = request.extensions.get().map(|Client(address)| address.ip());
-        let is_behind_proxy = direct.is_some_and(|ip| (self.is_proxy)(ip.to_canonical()));
+        let is_behind_proxy = direct.is_some_and(|ip| self.trusted.contains(ip.to_canonical()));
         let (inner_proxies, client) = direct.map(|ip| self.follow(&request.headers, ip)).unzip();
         // The outermost trusted proxy added its value before those of the proxies behind it.
         let forwarded = |name| {
@@ -84,7 +84,7 @@ impl ReverseProxies {
     pub(crate) fn follow(&self, headers: &HeaderMap, direct: IpAddr) -> (usize, IpAddr) {
         let (mut inner_proxies, mut client) = (0, direct.to_canonical());
         for (position, entry) in values_from_last(headers, "x-forwarded-for").enumerate() {
-            match parse_address(entry).filter(|_| (self.is_proxy)(client)) {
+            match parse_address(entry).filter(|_| self.trusted.contains(client)) {
                 Some(address) => (inner_proxies, client) = (position, address),
                 None => break,
             }
@@ -133,7 +133,7 @@ mod tests {
     fn request_from(external_urls: &[&str], from: &str, headers: &[(&str, &str)]) -> RequestOrigin {
         let proxies = ReverseProxies {
             external_urls: external_urls.iter().map(|url| (*url).to_owned()).collect(),
-            is_proxy: Arc::new(|ip| ip == "10.0.0.1".parse::<IpAddr>().unwrap()),
+            trusted: Networks::parse(vec!["10.0.0.1".to_owned()]).unwrap(),
         };
         let mut request = Request::builder().uri("/v2/");
         for (name, value) in headers {

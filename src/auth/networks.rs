@@ -14,7 +14,7 @@ impl Login {
     /// Returns the address that network rules match. That of a trusted proxy stands for any of its
     /// clients, so it matches no rule.
     pub(crate) fn rule_address(&self, client: Option<IpAddr>) -> Option<IpAddr> {
-        client.filter(|client| !(self.inner.proxies.is_proxy)(*client))
+        client.filter(|client| !self.inner.proxies.trusted.contains(*client))
     }
 
     /// Fails unless `client` may use the principal's account, and records the use.
@@ -87,14 +87,9 @@ impl Login {
             .with_detail(detail)
     }
 
-    /// Records the networks behind `ReverseProxies::is_proxy`.
-    pub(crate) fn set_trusted_proxies(&self, networks: Networks) {
-        let _ = self.inner.trusted_proxies.set(networks);
-    }
-
     /// Warns if `rule` contains the address of a proxy that this node trusts.
     pub(crate) fn proxy_warning(&self, rule: &Networks) -> Option<String> {
-        let proxies = self.inner.trusted_proxies.get()?.intersection(rule);
+        let proxies = self.inner.proxies.trusted.intersection(rule);
         (!proxies.is_empty()).then(|| {
             format!(
                 "the rule contains trusted proxies ({}): clients with these addresses match no \

@@ -51,7 +51,6 @@ impl Login {
             metadata,
             audit,
             proxies: front,
-            trusted_proxies: Default::default(),
             has_accounts,
             passwords: Passwords::new(tasks.clone()),
             throttle: Throttle::default(),

@@ -1,7 +1,6 @@
 //! The [`Login`] service and the state that its authentication methods share.
 
 use std::io;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::auth::error::Denied;
@@ -15,7 +14,6 @@ use crate::auth::request_limit::{RequestLimits, RequestPermit};
 use crate::auth::throttle::Throttle;
 use crate::auth::token_cache::TokenCache;
 use crate::consensus::Metadata;
-use crate::model::access::networks::Networks;
 use crate::model::access::{AccountName, Principal};
 use crate::state::View;
 use crate::util::audit::Audit;
@@ -34,7 +32,6 @@ pub(super) struct Inner {
     pub metadata: Metadata,
     pub audit: Audit,
     pub proxies: ReverseProxies,
-    pub trusted_proxies: OnceLock<Networks>,
     /// Whether authentication is enabled. If `false`, every client has full access.
     pub has_accounts: bool,
     pub passwords: Passwords,

@@ -336,7 +336,7 @@ async fn scrub(store: &BlobStore, digest: &Digest) -> VerificationResult {
         let (next, read) = verification.next().await.unwrap();
         verification = next;
         if read == 0 {
-            return store.finish_verification(verification).await.unwrap();
+            return store.finish_verification(verification).await.unwrap().0;
         }
     }
 }
@@ -383,14 +383,14 @@ async fn scrub_ignores_replaced_or_deleted_file() {
     let (verification, len) = verification.next().await.unwrap();
     assert_eq!(len, 100_000);
     put(&store, Algorithm::Sha256, &bytes).await;
-    let replaced = store.finish_verification(verification).await.unwrap();
+    let replaced = store.finish_verification(verification).await.unwrap().0;
     assert_eq!(replaced, VerificationResult::Gone);
     assert!(read(&store, &digest, 0..100_000).await.unwrap() == bytes);
     let verification = store.start_verification(&digest).await.unwrap().unwrap();
     let (verification, _) = verification.next().await.unwrap();
     std::fs::remove_file(files::checksums_path(&path)).unwrap();
     assert!(store.delete(&digest).await.unwrap());
-    let deleted = store.finish_verification(verification).await.unwrap();
+    let deleted = store.finish_verification(verification).await.unwrap().0;
     assert_eq!(deleted, VerificationResult::Gone);
     assert!(!files::checksums_path(&path).exists(), "orphaned checksums");
     assert!(store.start_verification(&digest).await.unwrap().is_none());

@@ -62,22 +62,21 @@ pub fn run(command: Command, format: Format) -> Result<(), Failure> {
 /// an unreadable certificate, fail the command only if it `is_strict`, and are otherwise notes.
 fn check(file: &Path, is_strict: bool, format: Format) -> Result<(), Failure> {
     let (draft, mut notes) = draft(Some(file))?.with_placeholders();
-    let extended = draft.extended.clone();
     let config = validate(draft, file)?;
     let mut warnings = Vec::from_iter(certificate_warning(&config));
     // Placeholders would look like mistakes.
     if notes.is_empty() {
         notes = startup_problems(&config);
-        warnings.extend(likely_mistakes(&config, &extended));
+        warnings.extend(likely_mistakes(&config));
     }
     notes.extend(certificate_problems(&config));
-    if let (Some(file), Some(region)) = (&extended.join_secret, &config.region) {
+    if let (Some(file), Some(region)) = (&config.join_secret, &config.region) {
         notes.extend(join_secret_material(file, region).err());
     }
-    if let Some(Err(error)) = extended.admin_token.as_deref().map(read_supplied_secret) {
+    if let Some(Err(error)) = config.admin_token.as_deref().map(read_supplied_secret) {
         notes.push(format!("cluster.admin_token_file: {error}"));
     }
-    if let Err(error) = Keyring::open(extended.secrets_key_file.as_deref()) {
+    if let Err(error) = Keyring::open(config.secrets_key_file.as_deref()) {
         notes.push(format!("secrets.key_file: {error}"));
     }
     if is_strict {
@@ -220,13 +219,6 @@ fn validate(draft: Draft, path: &Path) -> Result<Config, Failure> {
 /// Loads and validates a node's configuration from `path` and the environment.
 pub fn read(path: &Path) -> Result<Config, Failure> {
     validate(draft(Some(path))?, path)
-}
-
-/// Like [`read`], and also returns `secrets.key_file`.
-pub fn read_with_key_file(path: &Path) -> Result<(Config, Option<PathBuf>), Failure> {
-    let draft = draft(Some(path))?;
-    let key_file = draft.extended.secrets_key_file.clone();
-    Ok((validate(draft, path)?, key_file))
 }
 
 /// Converts configuration problems into a failure that lists one problem per line.

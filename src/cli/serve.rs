@@ -17,7 +17,7 @@ use crate::cli::restart::restart;
 use crate::model::topology::{RegionName, Role};
 use crate::node;
 use crate::node::config::{
-    Config, Draft, Extended, JoinTokenSource, Problem, Profile, likely_mistakes, startup_problems,
+    Config, Draft, JoinTokenSource, Problem, Profile, likely_mistakes, startup_problems,
 };
 use crate::util::traces::Traces;
 use crate::util::{input_file, log_writer, telemetry};
@@ -87,7 +87,7 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<(), Failure> {
-    let (config, extended) = configure(args, std::env::vars_os())?;
+    let config = configure(args, std::env::vars_os())?;
     refuse_foreign_directory(&config.data_dir)?;
     harden_process();
     let traces = config.traces.as_deref();
@@ -101,7 +101,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
     })?;
     telemetry::log_to_stderr(&config.log.level, config.log.json, traces.as_ref())
         .map_err(|error| Failure::failed("start the logging thread", &error))?;
-    for mistake in likely_mistakes(&config, &extended) {
+    for mistake in likely_mistakes(&config) {
         tracing::warn!("{mistake}");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -109,7 +109,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
         .build();
     let runtime = runtime.map_err(|error| Failure::failed("start the runtime", &error))?;
     let started_at = Instant::now();
-    let result = runtime.block_on(node::run_extended(config.clone(), extended));
+    let result = runtime.block_on(node::run(config.clone()));
     let repairable = result.as_ref().err().filter(|error| error.needs_restart());
     if let Some(error) = repairable {
         tracing::warn!(%error, "restarting to repair the metadata store; check the disk");
@@ -206,7 +206,7 @@ fn harden_process() {
 fn configure(
     args: Args,
     environment: impl Iterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
-) -> Result<(Config, Extended), Failure> {
+) -> Result<Config, Failure> {
     let source = args
         .config
         .as_ref()
@@ -229,7 +229,6 @@ fn configure(
     if !problems.is_empty() {
         return Err(invalid_config(&problems));
     }
-    let extended = draft.extended.clone();
     let mut config = draft
         .check(&source)
         .map_err(|problems| invalid_config(&problems))?;
@@ -242,7 +241,7 @@ fn configure(
             "nodes on different machines need certificates to authenticate each other; see docs/install/tls.md",
         ));
     }
-    Ok((config, extended))
+    Ok(config)
 }
 
 impl Args {
@@ -324,7 +323,7 @@ mod tests {
     #[test]
     fn only_an_error_in_the_peer_key_advises_moving_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (config, _) = configure(args(dir.path()), std::iter::empty()).unwrap();
+        let config = configure(args(dir.path()), std::iter::empty()).unwrap();
         std::fs::create_dir(dir.path().join("peer")).unwrap();
         std::fs::write(dir.path().join("peer/key.pem"), "").unwrap();
         for (file, is_advised) in [("peer/key.pem", true), ("registry.key", false)] {
@@ -360,7 +359,7 @@ mod tests {
             ..args(&dir.path().join("data"))
         };
         let environment = variables.into_iter().map(|(k, v)| (k.into(), v.into()));
-        let (config, _) = configure(args, environment).unwrap();
+        let config = configure(args, environment).unwrap();
         assert_eq!(
             // How the node enters the cluster: by bootstrapping or by joining.
             config.entrance,

@@ -284,7 +284,7 @@ mod tests {
             key: dir.path().join("key.pem"),
         };
         let first = issue(&files, 3);
-        let tls = ListenerTls::open(files.clone(), &tasks).unwrap();
+        let tls = ListenerTls::open(files.clone(), Default::default(), &tasks).unwrap();
         start_registry_certificate(tls, &metrics, &tasks);
         assert!(is_exported(&first));
 

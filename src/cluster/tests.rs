@@ -27,7 +27,7 @@ impl SingleNode {
         let identity = identity::load_or_create(&kv, region, Role::Voter, address);
         let identity = identity.await.unwrap();
         let peers = Peers::new(identity.clone(), Connector::tcp(None), None, None, &tasks).unwrap();
-        let metadata = Metadata::start(Parts {
+        let metadata = Metadata::open_and_start(Parts {
             kv,
             snapshots: snapshots.path().to_owned(),
             snapshot_rate: 0,
@@ -37,6 +37,8 @@ impl SingleNode {
             timing: Profile::Local.timing(),
             metrics: Metrics::new(),
             tasks,
+            tuning: Default::default(),
+            keyring: Default::default(),
         });
         let metadata = metadata.await.unwrap();
         let bootstrapped = tokio::time::timeout(START_TIMEOUT, metadata.bootstrap()).await;

@@ -53,7 +53,7 @@ pub use raft::log_store::LogStore;
 pub use raft::timing::{Profile, Timing};
 pub use raft::types::entry_to_pb;
 pub use read::Read;
-pub use start::Parts;
+pub(crate) use start::Parts;
 pub use state_machine::handle::AppliedEvent;
 pub use state_machine::machine::StateMachine;
 pub use status::RaftStatus;

@@ -34,7 +34,7 @@ use crate::consensus::raft::timing::Timing;
 use crate::consensus::raft::watch::watch_raft;
 use crate::consensus::read::ReadPath;
 use crate::consensus::repair;
-use crate::consensus::repair::{MissingSnapshot, Opened, Stores};
+use crate::consensus::repair::{Opened, Stores};
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::scrub::scrub_snapshot;
 use crate::consensus::snapshot::send::SnapshotSender;
@@ -66,7 +66,7 @@ const FAILURE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLAY_BUFFER_BYTES: usize = 160 << 20;
 
 /// The dependencies and settings that [`Metadata::start`] needs.
-pub struct Parts {
+pub(crate) struct Parts {
     pub kv: Kv,
     /// The snapshot directory, `DATA_DIR/meta/snapshots`.
     pub snapshots: PathBuf,
@@ -78,17 +78,12 @@ pub struct Parts {
     pub timing: Timing,
     pub metrics: Metrics,
     pub tasks: Tasks,
+    pub tuning: Arc<Tuning>,
+    /// The keys of the cluster's secrets.
+    pub keyring: Keyring,
 }
 
 impl Metadata {
-    /// Opens the log and the state machine, and starts Raft and its background loops. Does not wait
-    /// for a leader. A new node stays idle until it bootstraps or joins a cluster.
-    pub async fn start(parts: Parts) -> Result<Metadata, StartError> {
-        let opened = Metadata::open_stores(&parts.kv, &parts.snapshots, &parts.tasks).await?;
-        let stores = opened.map_err(MissingSnapshot::into_error)?;
-        Metadata::start_with(parts, stores, Arc::default(), Keyring::default()).await
-    }
-
     /// Opens and repairs the log and the state. That can be slow, so on disk it runs on a blocking
     /// thread and does not stall `/livez`.
     pub(crate) async fn open_stores(
@@ -111,12 +106,19 @@ impl Metadata {
         opened.map_err(io::Error::other)?
     }
 
-    /// Like [`Self::start`], but with open stores, and with the given timers, limits and keys.
-    pub(crate) async fn start_with(
+    /// Opens the stores and starts a node that has no peer to fetch a missing snapshot from.
+    #[cfg(test)]
+    pub(crate) async fn open_and_start(parts: Parts) -> Result<Metadata, StartError> {
+        let opened = Metadata::open_stores(&parts.kv, &parts.snapshots, &parts.tasks).await?;
+        let stores = opened.map_err(repair::MissingSnapshot::into_error)?;
+        Metadata::start(parts, stores).await
+    }
+
+    /// Starts Raft and its background loops. Does not wait for a leader. A new node stays idle
+    /// until it bootstraps or joins a cluster.
+    pub(crate) async fn start(
         parts: Parts,
         Stores { log, state }: Stores,
-        tuning: Arc<Tuning>,
-        keyring: Keyring,
     ) -> Result<Metadata, StartError> {
         let Parts {
             kv,
@@ -128,6 +130,8 @@ impl Metadata {
             timing,
             metrics,
             tasks,
+            tuning,
+            keyring,
         } = parts;
         let timing = (tuning.election_timeout).map_or(timing, Timing::for_election_timeout);
         let raft_config =
@@ -450,8 +454,10 @@ pub(super) mod tests {
             },
             metrics: Metrics::new(),
             tasks: tasks.clone(),
+            tuning: Default::default(),
+            keyring: Default::default(),
         };
-        Metadata::start(parts).await.unwrap()
+        Metadata::open_and_start(parts).await.unwrap()
     }
 
     pub async fn stop(metadata: Metadata, tasks: &Tasks) {

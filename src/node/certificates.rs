@@ -98,19 +98,7 @@ impl Certificates {
     ///
     /// A bootstrapping node chooses the cluster ID here, because its certificate contains the ID.
     /// It creates the CA before it records itself as the founder.
-    pub async fn prepare(
-        self,
-        identity: &Identity,
-        kv: &Kv,
-        join_mode: &JoinMode,
-        tasks: &Tasks,
-    ) -> Result<Prepared, NodeError> {
-        self.prepare_with(identity, kv, join_mode, tasks, &Tuning::default())
-            .await
-    }
-
-    /// Like [`Self::prepare`], but with the certificate lifetime of `tuning`.
-    pub(super) async fn prepare_with(
+    pub(super) async fn prepare(
         self,
         identity: &Identity,
         kv: &Kv,

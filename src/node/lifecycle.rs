@@ -32,7 +32,7 @@ use crate::net::peers::introduction::Introducer;
 use crate::net::server;
 use crate::net::server::{Limits, Server};
 use crate::node::certificates::Certificates;
-use crate::node::config::{Config, Extended, JoinMode};
+use crate::node::config::{Config, JoinMode};
 use crate::node::directory::{check_founder, lock_data_dir, open_blobs, open_store};
 use crate::node::error::NodeError;
 use crate::node::listeners::{Listeners, serve_peers, serve_registry};
@@ -82,15 +82,6 @@ struct Servers {
 impl Node {
     /// Starts all components and listeners. The node may not be a cluster member yet.
     pub async fn start(config: Config, tasks: Tasks) -> Result<Node, NodeError> {
-        Node::start_extended(config, Extended::default(), tasks).await
-    }
-
-    /// Like [`Self::start`], with the settings that `Config` lacks.
-    pub(super) async fn start_extended(
-        config: Config,
-        extended: Extended,
-        tasks: Tasks,
-    ) -> Result<Node, NodeError> {
         let tuning = Arc::new(Tuning::load());
         // Opening a store writes to its volume before the store's own monitor runs.
         let (health, startup) = (Health::default(), Tasks::new());
@@ -106,7 +97,7 @@ impl Node {
                 "the blob volume is stalled, so this node cannot start",
             ),
         ]);
-        let keyring = Keyring::open(extended.secrets_key_file.as_deref());
+        let keyring = Keyring::open(config.secrets_key_file.as_deref());
         let keyring = keyring.map_err(|error| NodeError::State(error.into()))?;
         let lock = lock_data_dir(&config.data_dir)?;
         if let Err(error) = backup::delete_leftovers(&config.data_dir) {
@@ -132,7 +123,7 @@ impl Node {
         let kv = open_store(&config, keyring.has_file(), &tasks).await?;
         let source = Some(config.peer_listen.ip()).filter(|ip| !ip.is_unspecified());
         let connector = Connector::tcp(source);
-        let config = if extended.nodes.is_empty() {
+        let config = if config.listed_nodes.is_empty() {
             let config = first_node::resolve(config, &kv).await?;
             bootstrap_guard::check_no_existing_cluster(
                 &config,
@@ -145,10 +136,7 @@ impl Node {
             config
         } else {
             let network = (&listeners.peer, &connector);
-            Box::pin(rendezvous::resolve(
-                config, &extended, &kv, network, &health,
-            ))
-            .await?
+            Box::pin(rendezvous::resolve(config, &kv, network, &health)).await?
         };
         if let Err(error) = Box::pin(check_founder(&config, &kv, &tasks)).await {
             // `backup restore` needs the data directory as it was.
@@ -171,14 +159,14 @@ impl Node {
         };
         // Load the certificate before waiting for peers, so that a bad file fails immediately.
         let registry_tls = match &config.registry_tls {
-            Some(files) => Some(ListenerTls::open_for(
+            Some(files) => Some(ListenerTls::open(
                 files.clone(),
                 config.client_names(),
                 &tasks,
             )?),
             None => None,
         };
-        let member = Member::start_with(member_config, parts, tuning, keyring).await;
+        let member = Member::start(member_config, parts, tuning, keyring).await;
         // If the store is corrupt, report that instead, because it tells the operator what to do.
         let member = match member.map_err(|error| kv.corruption().map_or(error, NodeError::Store)) {
             Err(error @ NodeError::Metadata(StartError::Kv(_))) if kv.was_closed_cleanly() => {
@@ -201,8 +189,7 @@ impl Node {
         latency::start(metadata.clone(), peers.clone(), config.profile, &tasks);
         rivals::start_watching_old_cluster(metadata, Connector::tcp(source), &tasks);
         rivals::start_claiming_addresses(metadata, &tasks);
-        if let Some(trust) =
-            rendezvous::trust(&config, &extended).filter(|_| !extended.nodes.is_empty())
+        if let Some(trust) = rendezvous::trust(&config).filter(|_| !config.listed_nodes.is_empty())
         {
             member.identity().set_listed();
             let introducer = Introducer {
@@ -210,24 +197,23 @@ impl Node {
                 trust,
             };
             let connector = Connector::tcp(source);
-            rivals::start_watching_listed(metadata, &extended, introducer, connector, &tasks);
+            rivals::start_watching_listed(metadata, &config, introducer, connector, &tasks);
         }
-        declared::start_reporting(&extended, configured_role, metadata, &tasks);
+        declared::start_reporting(&config, configured_role, metadata, &tasks);
         let identity = member.identity();
 
         let serve = async {
             let audit = Audit::open(&config.data_dir.join("audit"), identity.region().as_str());
             let audit = audit.map_err(NodeError::Audit)?;
-            if extended.log_audit == Some(true) {
+            if config.log.audit {
                 audit.copy_to_log_stream();
             }
             let is_joining = matches!(config.entrance, JoinMode::Join(_));
             join_audit::start(metadata, is_joining, &audit, &tasks).map_err(NodeError::State)?;
             let login = start_login(&config, &member, &audit, &tasks);
-            login.set_trusted_proxies(config.trusted_proxies.clone());
             login.start_watching_issuers(&metrics);
             login.start_watching_providers();
-            if let Some(file) = extended.admin_token.clone() {
+            if let Some(file) = config.admin_token.clone() {
                 let nodes = metadata.view().nodes().map_err(NodeError::State)?;
                 let start = match nodes.iter().any(|node| node.id == identity.node()) {
                     false if is_joining => Start::Joining,
@@ -241,9 +227,10 @@ impl Node {
             // A witness serves no registry. The stored role overrides the configured one.
             let (listener, registry) = if identity.role().serves_registry() {
                 let listener = server::bind("registry", config.registry_listen).await?;
+                let urls = registry_urls(&config, listener.local_addr().ok());
+                let tls = registry_tls.clone();
                 let registry =
-                    start_registry(&config, &member, &metrics, &health, &audit, &tasks).await?;
-                registry.set_urls(registry_urls(&config, listener.local_addr().ok()));
+                    start_registry(&config, &member, urls, tls, &metrics, &health, &audit).await?;
                 (Some(listener), Some(registry))
             } else {
                 metadata.findings().latest().report.witness_urls = registry_urls(&config, None);
@@ -275,7 +262,7 @@ impl Node {
                 // Limits the number of long-running metadata queries.
                 walks: Walks::default(),
             };
-            if extended.usage_metrics == Some(true) {
+            if config.usage_metrics {
                 gauges::start_usage(metadata.clone(), &metrics, &tasks);
             }
             let reporter = metadata.clone();
@@ -287,7 +274,7 @@ impl Node {
                 .findings()
                 .latest()
                 .report
-                .is_exempt_from_address_checks = extended.check_addresses == Some(false);
+                .is_exempt_from_address_checks = !config.check_addresses;
             crate::health::start(&api.health_sources()).map_err(NodeError::State)?;
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
             let (registry_server, local_routes) = match (listener, &registry) {
@@ -295,16 +282,9 @@ impl Node {
                     let routes = distribution::router(registry.clone(), login, metrics.http());
                     let local_routes = admin::router(api.clone(), routes.clone());
                     if let Some(tls) = &registry_tls {
-                        registry.set_tls(tls.clone());
                         gauges::start_registry_certificate(tls.clone(), &metrics, &tasks);
                     }
-                    let server = serve_registry(
-                        (&config, extended.idle_timeout),
-                        listener,
-                        registry_tls,
-                        routes,
-                        api,
-                    )?;
+                    let server = serve_registry(&config, listener, registry_tls, routes, api)?;
                     (Some(server), local_routes)
                 }
                 _ => (None, admin::routes(api)),
@@ -314,13 +294,8 @@ impl Node {
                 // Some file systems do not support sockets. The node can serve without one.
                 tracing::warn!(%error, socket = %socket.display(), "failed to open the local admin socket; commands cannot reach this node with `--data-dir`, and replication rules fail on it");
             }
-            let router = member.router_with(registry.clone(), Some(audit.clone()));
-            let peer = serve_peers(
-                listeners.peer,
-                &member,
-                rendezvous::trust(&config, &extended),
-                router,
-            )?;
+            let router = member.router(registry.clone(), Some(audit.clone()));
+            let peer = serve_peers(listeners.peer, &member, rendezvous::trust(&config), router)?;
             for server in registry_server.iter().chain([&peer, &ops]) {
                 metrics.loop_panics.include(server.loop_panics());
             }
@@ -568,13 +543,12 @@ fn start_login(config: &Config, member: &Member, audit: &Audit, tasks: &Tasks) -
             "authentication is disabled (--no-auth); anyone who can reach the registry has full access"
         );
     }
-    let proxies = config.trusted_proxies.clone();
     Login::start(auth::Parts {
         metadata: member.metadata().clone(),
         audit: audit.clone(),
         front: ReverseProxies {
             external_urls: config.external_urls.clone(),
-            is_proxy: Arc::new(move |ip| proxies.contains(ip)),
+            trusted: config.trusted_proxies.clone(),
         },
         tasks: tasks.clone(),
         has_accounts: config.accounts,
@@ -586,11 +560,13 @@ fn start_login(config: &Config, member: &Member, audit: &Audit, tasks: &Tasks) -
 async fn start_registry(
     config: &Config,
     member: &Member,
+    urls: Vec<String>,
+    tls: Option<ListenerTls>,
     metrics: &Metrics,
     health: &Health,
     audit: &Audit,
-    tasks: &Tasks,
 ) -> Result<Registry, NodeError> {
+    let tasks = member.tasks();
     let (blobs, bad_copies) = open_blobs(config, member.metadata(), metrics, health, tasks).await?;
     let registry = Registry::start(registry::Parts {
         metadata: member.metadata().clone(),
@@ -606,6 +582,8 @@ async fn start_registry(
         cache_bytes: config.cache_max,
         prefetch: config.prefetch,
         delta_mode: config.delta_mode,
+        urls,
+        tls,
         has_accounts: config.accounts,
     });
     let registry = registry.map_err(NodeError::State)?;

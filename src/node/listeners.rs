@@ -1,7 +1,7 @@
 //! Binds and serves a node's listeners: the registry for clients, the peer listener for other
 //! nodes, and the ops listener for monitoring.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, any};
@@ -22,10 +22,6 @@ use crate::node::config::Config;
 use crate::node::error::NodeError;
 use crate::node::member::Member;
 
-/// A load balancer returns 502 if the node closes a connection just as it reuses it. Google's keeps
-/// connections for 600 seconds.
-const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
-
 /// The sockets that are bound before any state is written, so that a bad address has no effect.
 pub struct Listeners {
     pub peer: TcpListener,
@@ -43,7 +39,7 @@ impl Listeners {
 
 /// Serves the registry API, the admin API and the console.
 pub fn serve_registry(
-    (config, idle_timeout): (&Config, Option<Duration>),
+    config: &Config,
     listener: TcpListener,
     tls: Option<ListenerTls>,
     registry: MethodRouter,
@@ -52,9 +48,10 @@ pub fn serve_registry(
     // A failover drill simulates an outage of this region, during which clients get a 503.
     let isolation = api.peers.isolation().clone();
     let proxies = api.login.proxies().clone();
+    let trusted = proxies.trusted.clone();
     let frontend = Frontend {
-        idle_timeout: idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT),
-        is_proxy: proxies.is_proxy.clone(),
+        idle_timeout: config.idle_timeout,
+        is_proxy: Arc::new(move |ip| trusted.contains(ip)),
         client_of: Box::new(move |headers, proxy| proxies.follow(headers, proxy).1),
     };
     let pages = console::router().map_err(NodeError::State)?;

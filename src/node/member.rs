@@ -77,17 +77,16 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts the member, which may not be part of its cluster yet. A joining node waits here until
-    /// a node of that cluster responds.
-    pub async fn start(config: MemberConfig, parts: Parts) -> Result<Member, NodeError> {
+    /// Starts a member of a simulated cluster, whose secrets are not encrypted.
+    pub async fn start_simulated(config: MemberConfig, parts: Parts) -> Result<Member, NodeError> {
         let tuning = Tuning::load();
         tuning.log_overrides(false);
-        Member::start_with(config, parts, Arc::new(tuning), Keyring::default()).await
+        Member::start(config, parts, Arc::new(tuning), Keyring::default()).await
     }
 
-    /// Like [`Self::start`], but with the given timers and limits instead of those that the
-    /// environment selects, and with the keys of the secrets.
-    pub(super) async fn start_with(
+    /// Starts the member, which may not be part of its cluster yet. A joining node waits here until
+    /// a node of that cluster responds.
+    pub(super) async fn start(
         config: MemberConfig,
         parts: Parts,
         tuning: Arc<Tuning>,
@@ -126,7 +125,7 @@ impl Member {
                 &tuning,
             )?;
         }
-        let prepared = certificates.prepare_with(&identity, &kv, &config.entrance, &tasks, &tuning);
+        let prepared = certificates.prepare(&identity, &kv, &config.entrance, &tasks, &tuning);
         let mut prepared = prepared.await?;
         let tls = prepared.tls.clone();
         let peers = Peers::new(identity.clone(), connector, source, tls.clone(), &tasks)?;
@@ -157,8 +156,10 @@ impl Member {
             timing: config.profile.timing(),
             metrics,
             tasks: tasks.clone(),
+            tuning,
+            keyring,
         };
-        let metadata = Metadata::start_with(parts, stores, tuning, keyring).await?;
+        let metadata = Metadata::start(parts, stores).await?;
         prepared.start_renewal(&metadata, &tasks)?;
         Ok(Member {
             join_mode: config.entrance,
@@ -184,6 +185,10 @@ impl Member {
         &self.peers
     }
 
+    pub(super) fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
     /// Returns the state of replica repair, which runs while this node is the leader.
     pub fn repair(&self) -> &Repair {
         &self.repair
@@ -195,19 +200,11 @@ impl Member {
     }
 
     /// Returns the routes of the peer listener. Blob routes are included only with a `registry`.
-    pub fn router(&self, registry: Option<Registry>) -> axum::Router {
-        self.router_with(registry, None)
-    }
-
-    /// Like [`Self::router`], and lets other members read `audit`.
-    pub(crate) fn router_with(
-        &self,
-        registry: Option<Registry>,
-        audit: Option<Audit>,
-    ) -> axum::Router {
+    /// Other members can read `audit`.
+    pub fn router(&self, registry: Option<Registry>, audit: Option<Audit>) -> axum::Router {
         let (metadata, peers) = (self.metadata.clone(), self.peers.clone());
         let profile = self.profile.as_str().to_owned();
-        peer::router_with(
+        peer::router(
             metadata,
             peers,
             registry,

@@ -27,4 +27,3 @@ mod waiting;
 pub use directory::lock_data_dir;
 pub use error::NodeError;
 pub use run::run;
-pub(crate) use run::run_extended;

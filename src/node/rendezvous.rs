@@ -27,7 +27,7 @@ use crate::net::peers::Connector;
 use crate::net::peers::introduction::{ANY_NODE, Answer, Candidate, Introducer, Question, Trust};
 use crate::node::backup::recover::Rejoin;
 use crate::node::bootstrap_guard::starts_with_tls;
-use crate::node::config::{Config, Extended, JoinMode, JoinTokenSource, ListedNode};
+use crate::node::config::{Config, JoinMode, JoinTokenSource, ListedNode};
 use crate::node::declared::reread_nodes;
 use crate::node::error::NodeError;
 use crate::node::waiting::WaitingSocket;
@@ -45,16 +45,15 @@ const MAX_CONNECTIONS: usize = 256;
 const CALLED: &str = "a running cluster expects an earlier node at this address";
 
 /// Returns what authenticates this node's introductions, if anything does.
-pub(super) fn trust(config: &Config, extended: &Extended) -> Option<Trust> {
+pub(super) fn trust(config: &Config) -> Option<Trust> {
     let certificates = config.peer_tls.clone().map(Trust::Certificates);
-    certificates.or(extended.join_secret.clone().map(Trust::JoinSecret))
+    certificates.or(config.join_secret.clone().map(Trust::JoinSecret))
 }
 
 /// Returns the configuration with which a listed node bootstraps or joins. A node without data
 /// waits here until it may, and reports the reason through `health`.
 pub(super) async fn resolve(
     mut config: Config,
-    extended: &Extended,
     kv: &Kv,
     (listener, connector): (&TcpListener, &Connector),
     health: &Health,
@@ -73,7 +72,7 @@ pub(super) async fn resolve(
         .region
         .clone()
         .ok_or(identity::IdentityError::RegionMissing)?;
-    let trust = trust(&config, extended).ok_or(NodeError::NoCertificate)?;
+    let trust = trust(&config).ok_or(NodeError::NoCertificate)?;
     let listen = listener.local_addr().map_err(NodeError::Serve)?;
     let room = WaitingRoom {
         address: config.peer_advertise.clone().unwrap_or(listen.to_string()),
@@ -82,12 +81,12 @@ pub(super) async fn resolve(
         rejoin: Rejoin::read(&config.data_dir).map_err(NodeError::State)?,
         has_bucket: matches!(config.store, Some(Backend::Bucket(_))),
         connector,
-        nodes: Mutex::new(extended.nodes.clone()),
+        nodes: Mutex::new(config.listed_nodes.clone()),
         called_at: Mutex::default(),
     };
     let socket = WaitingSocket::open(&config.data_dir, health);
     let entry = tokio::select! {
-        entry = room.wait(extended, health) => entry,
+        entry = room.wait(&config, health) => entry,
         () = room.listen(listener) => unreachable!("the stream of connections has no end"),
     };
     drop(socket);
@@ -199,13 +198,13 @@ impl WaitingRoom<'_> {
     }
 
     /// Repeats rounds until the node can enter a cluster.
-    async fn wait(&self, extended: &Extended, health: &Health) -> Entry {
+    async fn wait(&self, config: &Config, health: &Health) -> Entry {
         let started_at = Instant::now();
         let mut logged = (String::new(), started_at);
         loop {
             let round = async {
                 // A corrected list needs no restart.
-                *self.nodes.locked() = reread_nodes(extended)?;
+                *self.nodes.locked() = reread_nodes(config)?;
                 self.round().await
             };
             match round.await {

@@ -15,7 +15,7 @@ use crate::model::lineage::Decisions;
 use crate::net::certs::probe_certificate;
 use crate::net::peers::Connector;
 use crate::net::peers::introduction::{Answer, Introducer, Question};
-use crate::node::config::{Extended, ListedNode};
+use crate::node::config::{Config, ListedNode};
 use crate::node::declared::reread_nodes;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
@@ -59,18 +59,18 @@ async fn claim_once(metadata: &Metadata, saved: &mut Decisions) -> io::Result<()
 /// claim, this needs neither a common CA nor a common address.
 pub(super) fn start_watching_listed(
     metadata: &Metadata,
-    extended: &Extended,
+    config: &Config,
     introducer: Introducer,
     connector: Connector,
     tasks: &Tasks,
 ) {
     let watch = Loop::restarting(tasks, "listed-nodes").starting_now();
-    let state = (metadata.clone(), extended.clone(), introducer, connector);
+    let state = (metadata.clone(), config.clone(), introducer, connector);
     watch.every(
         COMPARE_INTERVAL,
         state,
-        |(metadata, extended, introducer, connector)| {
-            ask_listed(metadata, extended, introducer, connector)
+        |(metadata, config, introducer, connector)| {
+            ask_listed(metadata, config, introducer, connector)
                 .map(Ok)
                 .boxed()
         },
@@ -79,12 +79,12 @@ pub(super) fn start_watching_listed(
 
 async fn ask_listed(
     metadata: &Metadata,
-    extended: &Extended,
+    config: &Config,
     introducer: &Introducer,
     connector: &Connector,
 ) {
     let peers = metadata.peers();
-    let mut listed = reread_nodes(extended).unwrap_or_else(|_| extended.nodes.clone());
+    let mut listed = reread_nodes(config).unwrap_or_else(|_| config.listed_nodes.clone());
     listed.retain(|node| {
         node.address != metadata.identity().peer_address() && !peers.reaches(&node.address)
     });

@@ -6,23 +6,18 @@ use std::io;
 use futures_util::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::node::config::{Config, Extended};
+use crate::node::config::Config;
 use crate::node::error::NodeError;
 use crate::node::lifecycle::{Node, stop_tasks};
 use crate::util::tasks::Tasks;
 
 /// Runs a node until the process receives SIGTERM or SIGINT, or a fatal error occurs.
 pub async fn run(config: Config) -> Result<(), NodeError> {
-    run_extended(config, Extended::default()).await
-}
-
-/// Like [`run`], with the settings that `Config` lacks.
-pub(crate) async fn run_extended(config: Config, extended: Extended) -> Result<(), NodeError> {
     let shutdown = stop_signal().map_err(NodeError::Serve)?;
     let mut shutdown = std::pin::pin!(shutdown);
     let tasks = Tasks::new();
     let started = tokio::select! {
-        started = Node::start_extended(config, extended, tasks.clone()) => started,
+        started = Node::start(config, tasks.clone()) => started,
         () = &mut shutdown => {
             stop_tasks(&tasks).await;
             return Ok(());

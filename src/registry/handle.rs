@@ -74,8 +74,8 @@ pub(super) struct Inner {
     pub audit: Audit,
     /// If false, every client may do everything.
     pub has_accounts: bool,
-    pub urls: OnceLock<Vec<String>>,
-    pub tls: OnceLock<ListenerTls>,
+    pub urls: Vec<String>,
+    pub tls: Option<ListenerTls>,
     /// Set once the node is stopping, to the time from which it starts no more transfers.
     pub closes_at: OnceLock<tokio::time::Instant>,
 }
@@ -123,12 +123,7 @@ impl Registry {
 
     /// Returns the URLs at which clients reach this node.
     pub(crate) fn urls(&self) -> Vec<String> {
-        self.inner.urls.get().cloned().unwrap_or_default()
-    }
-
-    /// Sets the result of [`Self::urls`]. Later calls have no effect.
-    pub(crate) fn set_urls(&self, urls: Vec<String>) {
-        self.inner.urls.get_or_init(|| urls);
+        self.inner.urls.clone()
     }
 
     /// Returns whether this node has recently refused a signature that needs a newer root than `signer` has.
@@ -138,12 +133,7 @@ impl Registry {
 
     /// Returns the TLS configuration of the listener for clients, if it has one.
     pub(crate) fn tls(&self) -> Option<&ListenerTls> {
-        self.inner.tls.get()
-    }
-
-    /// Sets the result of [`Self::tls`]. Later calls have no effect.
-    pub(crate) fn set_tls(&self, tls: ListenerTls) {
-        self.inner.tls.get_or_init(|| tls);
+        self.inner.tls.as_ref()
     }
 
     /// Returns the handle to the replicated state.

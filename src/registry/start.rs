@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
 use crate::model::topology::DeltaMode;
+use crate::net::certs::ListenerTls;
 use crate::net::peers::Peers;
 use crate::registry::admission::cache::AdmissionCaches;
 use crate::registry::background;
@@ -68,6 +69,10 @@ pub struct Parts {
     pub delta_mode: DeltaMode,
     /// If false, every client may do everything.
     pub has_accounts: bool,
+    /// The URLs at which clients reach this node.
+    pub urls: Vec<String>,
+    /// The TLS configuration of the listener for clients.
+    pub tls: Option<ListenerTls>,
 }
 
 impl Registry {
@@ -186,8 +191,8 @@ impl Registry {
             has_accounts: parts.has_accounts,
             diverts_pushes: Default::default(),
             is_nearly_full: Default::default(),
-            urls: OnceLock::new(),
-            tls: OnceLock::new(),
+            urls: parts.urls,
+            tls: parts.tls,
             closes_at: OnceLock::new(),
         });
 

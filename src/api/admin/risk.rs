@@ -101,7 +101,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             .iter()
             .zip(unpullable_in_use(view, &serving, &losses)?)
         {
-            let risk = view.risk_while(&serving, &outage.nodes, MAX_TAGS)?;
+            let risk = view.risk(&serving, &outage.nodes, MAX_TAGS)?;
             let impact = Impact {
                 incomplete_images: BTreeMap::new(),
                 awaited: None,

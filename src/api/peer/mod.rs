@@ -18,4 +18,3 @@ mod uploads;
 
 pub use connection::serve_connection;
 pub use router::router;
-pub(crate) use router::router_with;

@@ -19,19 +19,8 @@ use crate::util::audit::Audit;
 const MAX_MESSAGE_SIZE: usize = 32 << 20;
 
 /// Returns the peer listener's router. `registry` is `None` on a witness and in the simulation,
-/// which store no blobs.
+/// which store no blobs. Other members can read `audit`.
 pub fn router(
-    metadata: Metadata,
-    peers: Peers,
-    registry: Option<Registry>,
-    repair: Repair,
-    raft_profile: String,
-) -> axum::Router {
-    router_with(metadata, peers, registry, None, repair, raft_profile)
-}
-
-/// Like [`router`], and lets other members read `audit`.
-pub(crate) fn router_with(
     metadata: Metadata,
     peers: Peers,
     registry: Option<Registry>,

@@ -54,7 +54,7 @@ async fn node(region: &str, role: Role, seeds: &[String]) -> Node {
             .await
             .unwrap();
     }
-    let metadata = Metadata::start(Parts {
+    let metadata = Metadata::open_and_start(Parts {
         kv: kv.clone(),
         snapshots: dir.path().to_owned(),
         snapshot_rate: 0,
@@ -68,11 +68,14 @@ async fn node(region: &str, role: Role, seeds: &[String]) -> Node {
         },
         metrics: Metrics::new(),
         tasks: tasks.clone(),
+        tuning: Default::default(),
+        keyring: Default::default(),
     });
     let metadata = metadata.await.unwrap();
     let routes = router(
         metadata.clone(),
         peers.clone(),
+        None,
         None,
         Repair::default(),
         PROFILE.to_owned(),

@@ -162,17 +162,9 @@ impl BlobStore {
         }
     }
 
-    /// Evaluates a verification that has read its whole blob.
-    pub async fn finish_verification(
-        &self,
-        verification: Verification,
-    ) -> io::Result<VerificationResult> {
-        Ok(self.finish_verification_with_failure(verification).await?.0)
-    }
-
-    /// Like [`Self::finish_verification`], and also returns the failure that was found. An object
-    /// that was restored from the cache is `Good` despite its failure.
-    pub(crate) async fn finish_verification_with_failure(
+    /// Evaluates a verification that has read its whole blob, and also returns the failure that was
+    /// found. An object that was restored from the cache is `Good` despite its failure.
+    pub(crate) async fn finish_verification(
         &self,
         verification: Verification,
     ) -> io::Result<(VerificationResult, Option<Failure>)> {

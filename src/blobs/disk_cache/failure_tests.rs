@@ -55,7 +55,7 @@ async fn scrub(region: &Region, digest: &Digest) -> (VerificationResult, Option<
         let (next, len) = verification.next().await.unwrap();
         verification = next;
         if len == 0 {
-            let finished = region.store.finish_verification_with_failure(verification);
+            let finished = region.store.finish_verification(verification);
             return finished.await.unwrap();
         }
     }

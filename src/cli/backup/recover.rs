@@ -172,7 +172,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             }
             let data_dir = existing_data_dir(connection.data_dir)?;
             let confirm = &mut recover::confirmed;
-            let applied = recover::apply_with_role(&plan, &data_dir, confirm);
+            let applied = recover::apply(&plan, &data_dir, confirm);
             let (applied, role) = with_data_dir(&data_dir, applied).await?;
             let report = AppliedReport { applied, role };
             format.show(&report, |report| render_applied(report, &data_dir))

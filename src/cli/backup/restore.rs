@@ -68,7 +68,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let mut blob_dir = None;
     if let Some(path) = &args.config {
-        let (config, key_file) = config::read_with_key_file(path)?;
+        let config = config::read(path)?;
         if !config.role.stores_blobs() {
             return Err(Failure::refused(
                 format!("a {} stores no blobs", config.role),
@@ -79,7 +79,8 @@ pub async fn run(
             .filter(|it| !it.ip().is_unspecified())
             .map(|it| it.to_string());
         args.peer_advertise = args.peer_advertise.or(config.peer_advertise).or(listen);
-        (args.region, args.key_file) = (args.region.or(config.region), args.key_file.or(key_file));
+        args.region = args.region.or(config.region);
+        args.key_file = args.key_file.or(config.secrets_key_file);
         data_dir.get_or_insert(config.data_dir);
         if let Some(Backend::Directory(dir)) = config.store {
             blob_dir = Some(dir);
@@ -126,15 +127,13 @@ pub async fn run(
     let is_key_lost = matches!(keys, Keys::Lost);
     let mut progress = Progress::new("backup restore");
     let options = backup::Restore {
-        backup: args.location.location.as_ref(),
         data_dir: &data_dir,
         region,
         peer,
     };
-    let restored =
-        backup::restore_generation(&store, &generation, options, keys, |blobs, bytes| {
-            progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
-        });
+    let restored = backup::restore(&store, &generation, options, keys, |blobs, bytes| {
+        progress.update(&format!("{blobs} blobs ({})", output::bytes(bytes)));
+    });
     let restored = with_data_dir(&data_dir, async {
         if let Some(dir) = &blob_dir {
             backup::use_blob_dir(&data_dir, dir)?;

@@ -99,9 +99,8 @@ impl RecycleBinExpiry {
         }
         let days = view.policy(&repository.into())?.bin_days.value;
         let (now_ms, day_ms) = (view.log_time_ms()?, self.metadata.tuning().day_ms);
-        let is_expired = |image: &&Binned| {
-            days::remaining_ms_with(image.record.at_ms, days, now_ms, day_ms) == 0
-        };
+        let is_expired =
+            |image: &&Binned| days::remaining_ms(image.record.at_ms, days, now_ms, day_ms) == 0;
         let expired: Vec<&Binned> = images.iter().filter(is_expired).collect();
         // With 0, the purge would count as a user's and include reported images.
         purge_entries(&self.metadata, repository, &expired, days.max(1)).await

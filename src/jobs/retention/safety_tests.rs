@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, advance};
 
-use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::plan::{due_tags, needs_confirmation};
 use crate::jobs::retention::plan_tests::{DAY_MS, State, digest, put, set_policy};
@@ -21,6 +20,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::machine::COMMAND_VERSION;
 use crate::state::machine::extension::Extension;
+use crate::util::tuning::Tuning;
 
 impl State {
     fn import(&mut self, n: u8, tag: &str, built_day: u64, day: u64) {
@@ -267,7 +267,7 @@ async fn delays_rule_after_every_change() {
     });
     let (mut state, delay) = (
         State::new(),
-        RuleDelay::new(days::check_interval(), |set| set.keep),
+        RuleDelay::new(Tuning::default().retention_interval, |set| set.keep),
     );
     let view = state.view();
     let runs_in = |name: &str| delay.has_elapsed(&view, &name.parse().unwrap()).unwrap();
@@ -290,7 +290,7 @@ async fn delays_rule_after_every_change() {
         advance(Duration::from_secs(1)).await;
         assert!(runs_in("team/app") && delay.any_ended_since(before));
     }
-    let restarted = RuleDelay::new(days::check_interval(), |set| set.keep);
+    let restarted = RuleDelay::new(Tuning::default().retention_interval, |set| set.keep);
     restarted.observe(&view).unwrap();
     let other = "other".parse().unwrap();
     assert!(!restarted.has_elapsed(&view, &other).unwrap());
@@ -298,7 +298,7 @@ async fn delays_rule_after_every_change() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_does_not_shorten_delay() {
-    let restarted = RuleDelay::new(days::check_interval(), |set| set.bin_days);
+    let restarted = RuleDelay::new(Tuning::default().retention_interval, |set| set.bin_days);
     advance(Duration::from_secs(3599)).await;
     assert!(restarted.may_have_missed_unset());
     advance(Duration::from_secs(1)).await;

@@ -32,12 +32,7 @@ const ACTOR: &str = "roadstead";
 
 /// Returns the log time until the manifest expires: 0 if it is due, or `None` if `days` is 0 and it
 /// never expires. A `since_ms` of 0 means that the period has not started yet.
-pub fn remaining_ms(untagged: &Untagged, days: u32, now_ms: u64) -> Option<u64> {
-    remaining_ms_with(untagged, days, now_ms, days::day_ms())
-}
-
-/// Like [`remaining_ms`], for days that last `day_ms`.
-pub(crate) fn remaining_ms_with(
+pub(crate) fn remaining_ms(
     untagged: &Untagged,
     days: u32,
     now_ms: u64,
@@ -47,7 +42,7 @@ pub(crate) fn remaining_ms_with(
         0 => now_ms,
         since_ms => since_ms,
     };
-    (days > 0).then(|| days::remaining_ms_with(since_ms, days, now_ms, day_ms))
+    (days > 0).then(|| days::remaining_ms(since_ms, days, now_ms, day_ms))
 }
 
 /// Starts the `untagged-expiry` job.
@@ -145,12 +140,12 @@ impl UntaggedExpiry {
         let horizon_ms = milliseconds(metadata.tuning().inventory_interval);
         if found
             .iter()
-            .any(|untagged| remaining_ms_with(untagged, days, now_ms, day_ms) <= Some(horizon_ms))
+            .any(|untagged| remaining_ms(untagged, days, now_ms, day_ms) <= Some(horizon_ms))
         {
             self.repositories.revisit(repository.clone());
         }
         let is_due = |untagged: &&Untagged| {
-            untagged.since_ms == 0 || remaining_ms_with(untagged, days, now_ms, day_ms) == Some(0)
+            untagged.since_ms == 0 || remaining_ms(untagged, days, now_ms, day_ms) == Some(0)
         };
         let due: Vec<&Untagged> = found.iter().filter(is_due).collect();
         expire(metadata, repository, days, &due, ACTOR, |event| {
@@ -239,7 +234,7 @@ pub(crate) fn plan(
     );
     let mut planned = Vec::new();
     for manifest in view.untagged(repository)? {
-        let left_ms = remaining_ms_with(&manifest, days, now_ms, day_ms);
+        let left_ms = remaining_ms(&manifest, days, now_ms, day_ms);
         let expires = left_ms.is_some()
             && view
                 .check_delete(
@@ -269,13 +264,22 @@ mod tests {
             expired: false,
         };
         assert_eq!(
-            remaining_ms(&found(1000), 0, u64::MAX),
+            remaining_ms(&found(1000), 0, u64::MAX, DAY_MS),
             None,
             "expiry is disabled"
         );
-        assert_eq!(remaining_ms(&found(0), 2, 5000), Some(2 * DAY_MS));
-        assert_eq!(remaining_ms(&found(1000), 2, 5000), Some(2 * DAY_MS - 4000));
-        assert_eq!(remaining_ms(&found(1000), 2, 999 + 2 * DAY_MS), Some(1));
-        assert_eq!(remaining_ms(&found(1000), 2, 1000 + 2 * DAY_MS), Some(0));
+        assert_eq!(remaining_ms(&found(0), 2, 5000, DAY_MS), Some(2 * DAY_MS));
+        assert_eq!(
+            remaining_ms(&found(1000), 2, 5000, DAY_MS),
+            Some(2 * DAY_MS - 4000)
+        );
+        assert_eq!(
+            remaining_ms(&found(1000), 2, 999 + 2 * DAY_MS, DAY_MS),
+            Some(1)
+        );
+        assert_eq!(
+            remaining_ms(&found(1000), 2, 1000 + 2 * DAY_MS, DAY_MS),
+            Some(0)
+        );
     }
 }

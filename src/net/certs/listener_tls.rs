@@ -61,12 +61,8 @@ impl ResolvesServerCert for CertResolver {
 
 impl ListenerTls {
     /// Loads the certificate and starts watching its files.
-    pub fn open(files: CertFiles, tasks: &Tasks) -> Result<ListenerTls, FileError> {
-        ListenerTls::open_for(files, ClientNames::default(), tasks)
-    }
-
-    /// Like [`Self::open`], and checks each certificate against `names`.
-    pub(crate) fn open_for(
+    /// Checks each certificate against `names`.
+    pub(crate) fn open(
         files: CertFiles,
         names: ClientNames,
         tasks: &Tasks,

@@ -33,8 +33,8 @@ pub(crate) use location::{parse_location, refuse_backup_as_data_dir, refuse_blob
 pub use manifest::{BLOB_LIST_FILE, BLOBS_DIR, Count, MANIFEST_FILE, Manifest, Snapshot};
 pub(crate) use ownership::give_to_owner;
 pub(crate) use prune::Pruned;
-pub(crate) use restore::{Keys, restore_generation, use_blob_dir};
-pub use restore::{Restore, Restored, restore};
+pub(crate) use restore::{Keys, restore, use_blob_dir};
+pub use restore::{Restore, Restored};
 pub use snapshot::{checksum, list_blobs};
 pub(crate) use store::Store;
 pub(crate) use verify::verify_generation;

@@ -25,7 +25,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1::RecordBackup;
 use crate::model::topology::{Node, NodeId, RegionName, Role};
 use crate::node::backup::error::Error;
-use crate::node::backup::generations::{Generation, list_generations, select_generation};
+use crate::node::backup::generations::{Generation, list_generations};
 use crate::node::backup::images::ImageList;
 use crate::node::backup::inventory::Referenced;
 use crate::node::backup::layout::blob_key;
@@ -46,7 +46,6 @@ const LOCK_FILE: &str = "lock";
 
 /// The parameters of a restore.
 pub struct Restore<'a> {
-    pub backup: &'a Path,
     pub data_dir: &'a Path,
     pub region: RegionName,
     /// The peer address at which other regions will reach the node.
@@ -68,24 +67,6 @@ pub struct Restored {
     /// The digests of corrupt blobs, which were skipped.
     pub bad: Vec<String>,
     pub images: ImageList,
-}
-
-/// Restores the newest generation in the directory `params.backup`.
-///
-/// `progress` receives the number and size of the restored blobs. The caller must hold the data
-/// directory lock.
-pub async fn restore(
-    params: Restore<'_>,
-    progress: impl FnMut(u64, u64),
-) -> Result<Restored, Error> {
-    let store = Store::in_directory(params.backup);
-    let generation = select_generation(&store, None).await?;
-    let keys = Keys::Available(Keyring::default());
-    Ok(
-        restore_generation(&store, &generation, params, keys, progress)
-            .await?
-            .0,
-    )
 }
 
 /// The keys for the secrets in a backup.
@@ -115,9 +96,11 @@ impl Keys {
     }
 }
 
-/// Restores a generation from `store`, like [`restore`]. Ignores `params.backup`. Also returns the
-/// credentials that were discarded.
-pub(crate) async fn restore_generation(
+/// Restores a generation from `store`. Also returns the credentials that were discarded.
+///
+/// `progress` receives the number and size of the restored blobs. The caller must hold the data
+/// directory lock.
+pub(crate) async fn restore(
     store: &Store,
     generation: &Generation,
     params: Restore<'_>,

@@ -29,7 +29,7 @@ use crate::node::backup::prune::partition;
 use crate::node::backup::store::Store;
 use crate::node::backup::verify::{Verified, verify, verify_generation};
 use crate::node::backup::writer::{Draft, Writer};
-use crate::node::backup::{Error, Restore, restore};
+use crate::node::backup::{Error, Keys, Restore, restore};
 use crate::util::clock::Clock;
 
 /// Returns two empty backup locations: a directory and an in-memory bucket.
@@ -428,12 +428,15 @@ async fn a_directory_can_be_restored_from_any_task() {
     let (backup, data_dir) = (source.path(""), dir.path().join("data"));
     fs::create_dir(&data_dir).unwrap();
     let params = Restore {
-        backup: &backup,
         data_dir: &data_dir,
         region: "r1".parse().unwrap(),
         peer: "127.0.0.1:1".to_owned(),
     };
+    let store = Store::in_directory(&backup);
+    let generation = select_generation(&store, None).await.unwrap();
+    let keys = Keys::Available(Default::default());
     // `boxed` requires `Send`.
-    let restored = restore(params, |_, _| {}).boxed().await.unwrap();
+    let restoring = restore(&store, &generation, params, keys, |_, _| {}).boxed();
+    let (restored, _) = restoring.await.unwrap();
     assert_eq!(restored.blobs, Manifest::load(&backup).unwrap().blobs.blobs);
 }

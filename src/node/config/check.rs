@@ -18,6 +18,9 @@ const DEFAULT_REPAIR_RATE: u64 = 100 << 20;
 /// systemd and the Helm chart allow 90 seconds to stop. The rest is left for shutdown work that
 /// follows the in-flight requests.
 const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A load balancer returns 502 if the node closes a connection just as it reuses it. Google's keeps
+/// connections for 600 seconds.
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 const DEFAULT_MAX_DRILL_DURATION: Duration = Duration::from_secs(600);
 /// Bytes per second. A light load for any disk, which still covers 20 TB in two weeks.
 const DEFAULT_SCRUB_RATE: u64 = 16 << 20;
@@ -29,12 +32,12 @@ impl Draft {
 
     /// Returns whether a node without data can create or join a cluster.
     fn has_entrance(&self) -> bool {
-        self.has_own_entrance() || !self.extended.nodes.is_empty()
+        self.has_own_entrance() || !self.listed_nodes.is_empty()
     }
 
     /// Returns `peer.advertise`, or else the region's only address in `cluster.regions`.
     fn advertised(&self) -> Option<String> {
-        let mut listed = self.extended.nodes.iter();
+        let mut listed = self.listed_nodes.iter();
         let mut next = || listed.find(|node| Some(&node.region) == self.region.as_ref());
         let only = next().filter(|_| next().is_none());
         self.peer_advertise
@@ -44,10 +47,7 @@ impl Draft {
 
     /// Returns a message for each setting that conflicts with a list of regions.
     fn declaration_problems(&self) -> Vec<String> {
-        let (is_listed, has_secret) = (
-            !self.extended.nodes.is_empty(),
-            self.extended.join_secret.is_some(),
-        );
+        let (is_listed, has_secret) = (!self.listed_nodes.is_empty(), self.join_secret.is_some());
         let is_manual = self.has_own_entrance()
             || self.force_new_cluster == Some(true)
             || self.join_token.is_some();
@@ -151,7 +151,7 @@ impl Draft {
         problems.extend(self.port_conflicts());
         let peer_advertise = self.advertised();
         let mut join = self.join.unwrap_or_default();
-        join.extend(self.extended.nodes.iter().map(|node| node.address.clone()));
+        join.extend(self.listed_nodes.iter().map(|node| node.address.clone()));
         let bootstrap = self.bootstrap.unwrap_or(false);
         let has_state = self.data_dir.as_deref().is_some_and(holds_state);
         let peer_listen = self.peer_listen.unwrap_or(loopback(5010));
@@ -218,17 +218,23 @@ impl Draft {
             trusted_proxies: self.trusted_proxies.unwrap_or_default(),
             auth_max_stale: self.auth_max_stale,
             connections_per_address: self.connections_per_address,
+            idle_timeout: self.idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT),
+            check_addresses: self.check_addresses.unwrap_or(true),
             peer_listen,
             peer_advertise,
             peer_tls,
             // The join secret is exchanged for a token before one is needed.
             join_token: self.join_token.or_else(|| {
-                let secret = self
-                    .extended
-                    .join_secret
-                    .filter(|_| !self.extended.nodes.is_empty());
+                let secret = self.join_secret.clone();
+                let secret = secret.filter(|_| !self.listed_nodes.is_empty());
                 secret.map(JoinTokenSource::File)
             }),
+            listed_nodes: self.listed_nodes,
+            listed_nodes_file: self.listed_nodes_file,
+            join_secret: self.join_secret,
+            admin_token: self.admin_token,
+            secrets_key_file: self.secrets_key_file,
+            usage_metrics: self.usage_metrics.unwrap_or(false),
             ops_listen: self.ops_listen.unwrap_or(loopback(5020)),
             profile: self.profile.unwrap_or(Profile::Continental),
             snapshot_rate: self.snapshot_rate.unwrap_or(50 << 20),
@@ -252,6 +258,7 @@ impl Draft {
             log: Log {
                 level: self.log_level.unwrap_or_else(|| "info".to_owned()),
                 json: self.log_json.unwrap_or(false),
+                audit: self.log_audit.unwrap_or(false),
             },
             traces: self.traces,
         })

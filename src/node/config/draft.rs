@@ -12,20 +12,23 @@ use crate::blobs::Backend;
 use crate::consensus::Profile;
 use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
-use crate::node::config::extended::Extended;
-use crate::node::config::node::JoinTokenSource;
+use crate::node::config::node::{JoinTokenSource, ListedNode};
 
 /// The settings collected so far. `None` means unset; [`Draft::check`] applies the defaults.
 #[derive(Clone, Debug, Default)]
 pub struct Draft {
     /// The raw value and source of each key that was set, by section and name.
     pub(super) sources: BTreeMap<(&'static str, &'static str), SourcedValue>,
-    pub(crate) extended: Extended,
     pub data_dir: Option<PathBuf>,
     pub region: Option<RegionName>,
     pub role: Option<Role>,
     pub bootstrap: Option<bool>,
     pub join: Option<Vec<String>>,
+    pub listed_nodes: Vec<ListedNode>,
+    pub listed_nodes_file: Option<PathBuf>,
+    pub join_secret: Option<PathBuf>,
+    pub admin_token: Option<PathBuf>,
+    pub secrets_key_file: Option<PathBuf>,
     pub force_new_cluster: Option<bool>,
     /// Whether to reuse the blobs that a removed node left behind.
     pub adopt_blobs: Option<bool>,
@@ -38,6 +41,8 @@ pub struct Draft {
     pub trusted_proxies: Option<Networks>,
     pub auth_max_stale: Option<Duration>,
     pub connections_per_address: Option<usize>,
+    pub idle_timeout: Option<Duration>,
+    pub check_addresses: Option<bool>,
     pub peer_listen: Option<SocketAddr>,
     pub peer_advertise: Option<String>,
     pub peer_ca: Option<PathBuf>,
@@ -45,6 +50,7 @@ pub struct Draft {
     pub peer_key: Option<PathBuf>,
     pub join_token: Option<JoinTokenSource>,
     pub ops_listen: Option<SocketAddr>,
+    pub usage_metrics: Option<bool>,
     /// The Raft timing profile.
     pub profile: Option<Profile>,
     /// Bytes per second.
@@ -69,6 +75,7 @@ pub struct Draft {
     pub drills_max: Option<Duration>,
     pub log_level: Option<String>,
     pub log_json: Option<bool>,
+    pub log_audit: Option<bool>,
     /// The URL of the OpenTelemetry collector.
     pub traces: Option<String>,
 }

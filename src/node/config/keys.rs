@@ -8,7 +8,6 @@ use crate::model::access::networks::Networks;
 use crate::model::spelling::nearest;
 use crate::model::topology::RegionName;
 use crate::node::config::draft::Draft;
-use crate::node::config::extended::listed_nodes;
 use crate::node::config::values::*;
 
 const SECONDS_PER_DAY: u64 = 24 * 3600;
@@ -159,7 +158,7 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| {
             list(v)
                 .and_then(listed_nodes)
-                .map(|nodes| d.extended.nodes = nodes)
+                .map(|nodes| d.listed_nodes = nodes)
         },
     ),
     key(
@@ -168,7 +167,7 @@ pub(super) const KEYS: &[Key] = &[
         example("\"/etc/roadstead/join-secret\""),
         "File with a random secret of at least 32 characters that all nodes share. It admits new \
          regions without a join token. The file is read at each use.",
-        |d, v| put(&mut d.extended.join_secret, path(v)),
+        |d, v| put(&mut d.join_secret, path(v)),
     ),
     key(
         "cluster",
@@ -177,7 +176,7 @@ pub(super) const KEYS: &[Key] = &[
         "File with the secret of the robot account `installer`, which the node creates with the \
          permission `*:admin`. When the file changes, the account's secret is replaced. Use the \
          same secret on all nodes.",
-        |d, v| put(&mut d.extended.admin_token, path(v)),
+        |d, v| put(&mut d.admin_token, path(v)),
     ),
     key(
         "registry",
@@ -201,7 +200,7 @@ pub(super) const KEYS: &[Key] = &[
         default("true"),
         "Let other regions check the addresses of this node. Set this to false if they are closed to \
          the other regions on purpose.",
-        |d, v| put(&mut d.extended.check_addresses, boolean(v)),
+        |d, v| put(&mut d.check_addresses, boolean(v)),
     ),
     key(
         "registry",
@@ -243,12 +242,7 @@ pub(super) const KEYS: &[Key] = &[
         default("620"),
         "Time after which an idle client connection is closed. It must be longer than the time for \
          which a load balancer keeps its connections to the node.",
-        |d, v| {
-            put(
-                &mut d.extended.idle_timeout,
-                seconds(v, 10, SECONDS_PER_DAY),
-            )
-        },
+        |d, v| put(&mut d.idle_timeout, seconds(v, 10, SECONDS_PER_DAY)),
     ),
     key(
         "registry",
@@ -306,7 +300,7 @@ pub(super) const KEYS: &[Key] = &[
         "usage_metrics",
         default("false"),
         "Export the storage usage of each top-level prefix. Anyone who can reach the listener then sees their names.",
-        |d, v| put(&mut d.extended.usage_metrics, boolean(v)),
+        |d, v| put(&mut d.usage_metrics, boolean(v)),
     ),
     key(
         "raft",
@@ -399,7 +393,7 @@ pub(super) const KEYS: &[Key] = &[
         "File with the keys that encrypt stored secrets, one per line, each from `openssl rand \
          -base64 32`. Use the same keys on all nodes. The file is reloaded when it changes. A new \
          cluster is encrypted from the start; otherwise, run `roadstead secrets encrypt`.",
-        |d, v| put(&mut d.extended.secrets_key_file, path(v)),
+        |d, v| put(&mut d.secrets_key_file, path(v)),
     ),
     key(
         "meta",
@@ -428,7 +422,7 @@ pub(super) const KEYS: &[Key] = &[
         default("false"),
         "Also write each audit entry to the log, as a line of JSON, so that a log collector keeps \
          it when this node is lost. Everyone who can read the log can then read these entries.",
-        |d, v| put(&mut d.extended.log_audit, boolean(v)),
+        |d, v| put(&mut d.log_audit, boolean(v)),
     ),
     key(
         "traces",

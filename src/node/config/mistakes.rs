@@ -6,19 +6,18 @@ use std::net::SocketAddr;
 use reqwest::Url;
 
 use crate::model::topology::RegionName;
-use crate::node::config::extended::{Extended, ListedNode};
-use crate::node::config::node::Config;
+use crate::node::config::node::{Config, ListedNode};
 use crate::util::proxy::is_loopback;
 
 /// Returns a warning for each likely mistake.
-pub(crate) fn likely_mistakes(config: &Config, extended: &Extended) -> Vec<String> {
+pub(crate) fn likely_mistakes(config: &Config) -> Vec<String> {
     let urls = Vec::from_iter(config.external_urls.iter().flat_map(|url| Url::parse(url)));
     let mut warnings = Vec::from_iter(urls.iter().filter_map(|url| wrong_scheme(config, url)));
     if let Some(region) = &config.region
-        && !extended.nodes.is_empty()
+        && !config.listed_nodes.is_empty()
     {
-        warnings.extend(unlisted_node(config, region, &extended.nodes));
-        warnings.extend(foreign_url(&urls, region, &extended.nodes));
+        warnings.extend(unlisted_node(config, region, &config.listed_nodes));
+        warnings.extend(foreign_url(&urls, region, &config.listed_nodes));
     }
     warnings
 }
@@ -179,8 +178,7 @@ mod tests {
                 draft.add_file("test".as_ref(), file.as_bytes()).is_empty(),
                 "{file}"
             );
-            let extended = draft.extended.clone();
-            let found = likely_mistakes(&draft.check("test").unwrap(), &extended);
+            let found = likely_mistakes(&draft.check("test").unwrap());
             assert_eq!(
                 found.is_empty(),
                 expected.is_empty(),

@@ -9,7 +9,6 @@
 mod check;
 mod draft;
 mod effective;
-mod extended;
 mod keys;
 mod mistakes;
 mod node;
@@ -21,9 +20,8 @@ mod values;
 
 pub use draft::{Draft, Problem};
 pub use effective::Setting;
-pub(crate) use extended::{Extended, ListedNode};
 pub(crate) use mistakes::likely_mistakes;
-pub use node::{Config, JoinMode, JoinTokenSource, Log, holds_state, startup_problems};
+pub use node::{Config, JoinMode, JoinTokenSource, ListedNode, Log, holds_state, startup_problems};
 pub use reference::sample;
 pub(crate) use values::{local_path, peer_address};
 

@@ -23,6 +23,16 @@ pub struct Config {
     pub entrance: JoinMode,
     /// The peer addresses from `cluster.join`.
     pub others: Vec<String>,
+    /// The nodes in `cluster.regions`. The first one founds the cluster, and the first of each
+    /// region creates that region.
+    pub listed_nodes: Vec<ListedNode>,
+    /// The configuration file that `listed_nodes` came from, which the node reads again.
+    pub listed_nodes_file: Option<PathBuf>,
+    /// The file with the secret that listed nodes share.
+    pub join_secret: Option<PathBuf>,
+    /// The file with the installer's token.
+    pub admin_token: Option<PathBuf>,
+    pub secrets_key_file: Option<PathBuf>,
     /// Bootstrap a cluster even if another may exist.
     pub force_new_cluster: bool,
     pub registry_listen: SocketAddr,
@@ -35,6 +45,10 @@ pub struct Config {
     pub auth_max_stale: Option<Duration>,
     /// `None` uses the default limit and exempts loopback addresses.
     pub connections_per_address: Option<usize>,
+    /// How long an idle client connection stays open.
+    pub idle_timeout: Duration,
+    /// Whether other regions check this node's registry addresses.
+    pub check_addresses: bool,
     pub peer_listen: SocketAddr,
     /// `None` advertises the address that the peer listener is bound to.
     pub peer_advertise: Option<String>,
@@ -43,6 +57,8 @@ pub struct Config {
     pub join_token: Option<JoinTokenSource>,
     /// The listen address for health checks and metrics.
     pub ops_listen: SocketAddr,
+    /// Whether the metrics name the top-level prefixes.
+    pub usage_metrics: bool,
     /// The Raft timing profile.
     pub profile: Profile,
     /// The combined limit for outgoing snapshots in bytes per second, or 0 for no limit.
@@ -75,6 +91,13 @@ pub struct Config {
     pub adopt_blobs: bool,
     /// The time allowed for in-flight requests during shutdown.
     pub finish: Duration,
+}
+
+/// An entry of `cluster.regions`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedNode {
+    pub region: RegionName,
+    pub address: String,
 }
 
 /// How a node gets into a cluster. Ignored once it is a member.
@@ -111,6 +134,8 @@ pub struct Log {
     /// A level, or `target=level,…`.
     pub level: String,
     pub json: bool,
+    /// Whether audit entries also go to the log stream.
+    pub audit: bool,
 }
 
 impl Config {

@@ -63,7 +63,7 @@ impl Draft {
             }
         }
         if self.sources.contains_key(&("cluster", "regions")) {
-            self.extended.file = Some(path.to_owned());
+            self.listed_nodes_file = Some(path.to_owned());
         }
         errors.sort();
         errors.into_iter().map(problem).collect()
@@ -126,7 +126,7 @@ impl Draft {
         };
         (key.set)(self, value).map_err(|reason| format!("{section}.{name} {reason}"))?;
         if (section, name) == ("cluster", "regions") {
-            self.extended.file = None;
+            self.listed_nodes_file = None;
         }
         self.sources.insert((key.section, key.name), sourced);
         Ok(())

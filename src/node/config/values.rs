@@ -2,6 +2,7 @@
 //!
 //! An error says what was expected, and reads as a sentence after the key's name ("must be ...").
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use reqwest::Url;
 use crate::consensus::Profile;
 use crate::model::topology::{DeltaMode, Role};
 use crate::model::units;
-use crate::node::config::node::JoinTokenSource;
+use crate::node::config::node::{JoinTokenSource, ListedNode};
 
 /// The raw value of a key. The environment and the command line provide only text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -281,6 +282,29 @@ pub(super) fn format(value: Value) -> Result<bool, String> {
         "json" => Ok(true),
         other => Err(format!("must be text or json, not {other:?}")),
     }
+}
+
+/// Parses entries of the form `REGION=HOST:PORT`.
+pub(super) fn listed_nodes(entries: Vec<String>) -> Result<Vec<ListedNode>, String> {
+    let (mut nodes, mut addresses) = (Vec::new(), BTreeSet::new());
+    for entry in entries {
+        let Some((region, address)) = entry.split_once('=') else {
+            return Err(format!(
+                "must contain entries of the form REGION=HOST:PORT, not {entry:?}"
+            ));
+        };
+        let region = region
+            .parse()
+            .map_err(|error| format!("is invalid: {error}"))?;
+        let address = peer_address(address.to_owned())?;
+        if !addresses.insert(address.clone()) {
+            return Err(format!(
+                "lists {address} twice; every node needs its own address"
+            ));
+        }
+        nodes.push(ListedNode { region, address });
+    }
+    Ok(nodes)
 }
 
 #[cfg(test)]

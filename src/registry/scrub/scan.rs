@@ -233,11 +233,7 @@ impl Scrubber {
         }
         // Read first, because a failed check removes the replica from the holder records.
         let is_replica = self.node.holds_replica(digest)?;
-        let (outcome, failure) = self
-            .node
-            .blobs
-            .finish_verification_with_failure(verification)
-            .await?;
+        let (outcome, failure) = self.node.blobs.finish_verification(verification).await?;
         state.update_pass(|pass| pass.files += 1);
         if outcome == VerificationResult::Mended {
             tracing::info!(%digest, "rebuilt the missing or corrupt checksums of an intact blob");

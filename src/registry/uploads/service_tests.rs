@@ -40,7 +40,7 @@ async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
     let peers = Peers::new(identity.clone(), Connector::tcp(None), None, None, &tasks).unwrap();
     let opened = BlobStore::open(blobs, identity.node(), Metrics::new()).await;
     let (blobs, _bad_copies) = opened.unwrap();
-    let metadata = Metadata::start(Parts {
+    let metadata = Metadata::open_and_start(Parts {
         kv,
         snapshots: snapshots.to_owned(),
         snapshot_rate: 0,
@@ -50,6 +50,8 @@ async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
         timing: Profile::Local.timing(),
         metrics: Metrics::new(),
         tasks: tasks.clone(),
+        tuning: Default::default(),
+        keyring: Default::default(),
     });
     let metadata = metadata.await.unwrap();
     metadata.bootstrap().await.unwrap();

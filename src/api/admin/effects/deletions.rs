@@ -10,7 +10,7 @@ use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::plan::{Planner, Totals};
-use crate::jobs::retention::untagged::remaining_ms_with;
+use crate::jobs::retention::untagged::remaining_ms;
 use crate::model::policy::{Keep, Key, Prefix, is_under};
 use crate::model::upstream::Upstream;
 use crate::state::{Cause, Deletion};
@@ -140,8 +140,7 @@ fn purged(change: &Transition, prefix: &Prefix, delay_ms: u64, day_ms: u64) -> i
     );
     for item in paged(|last, limit| view.binned(last, limit)) {
         let item = item?;
-        let is_purged = days::remaining_ms_with(item.record.at_ms, bin_days, first_run_ms, day_ms)
-            == 0
+        let is_purged = days::remaining_ms(item.record.at_ms, bin_days, first_run_ms, day_ms) == 0
             && change.cause_of(item.repository.as_str(), &[Key::Bin])? == Some(prefix.as_str());
         count += usize::from(is_purged);
     }
@@ -168,8 +167,7 @@ fn untagged(
                 .check_delete(&repository, deletion, Cause::Policy)?
                 .is_ok()
             {
-                let left_ms =
-                    remaining_ms_with(&image, days, log_time_ms, day_ms).filter(|ms| *ms > 0);
+                let left_ms = remaining_ms(&image, days, log_time_ms, day_ms).filter(|ms| *ms > 0);
                 let planned = |reference: String| PlannedDeletion {
                     reference,
                     due_at_ms: left_ms.map(|ms| now_ms + ms),

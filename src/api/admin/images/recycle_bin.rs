@@ -118,7 +118,7 @@ async fn list(
                         tags: tags.remove(&entry.digest).unwrap_or_default(),
                         deleted_by: entry.record.actor.clone(),
                         deleted_seconds_ago: log_time_ms.saturating_sub(entry.record.at_ms) / 1000,
-                        seconds_left: days::remaining_ms_with(
+                        seconds_left: days::remaining_ms(
                             entry.record.at_ms,
                             days,
                             log_time_ms,

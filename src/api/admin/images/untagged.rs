@@ -9,7 +9,7 @@ use crate::api::admin::call::{
     invalid_image,
 };
 use crate::api::types::{UntaggedManifest, UntaggedManifests};
-use crate::jobs::retention::untagged::remaining_ms_with;
+use crate::jobs::retention::untagged::remaining_ms;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::{Cause, Deletion, View};
 
@@ -58,7 +58,7 @@ async fn list(
             manifests.push(UntaggedManifest {
                 digest: manifest.digest.to_string(),
                 pushed_at_ms: manifest.pushed_at_ms,
-                seconds_left: remaining_ms_with(manifest, days, now_ms, day_ms)
+                seconds_left: remaining_ms(manifest, days, now_ms, day_ms)
                     .filter(|_| guard.is_ok())
                     .map(|left| left / 1000),
             });

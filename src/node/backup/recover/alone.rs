@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::node::backup::data_dir::RECOVERY_DIR;
 use crate::node::backup::error::Error;
-use crate::node::backup::recover::apply::{Applied, Confirm, apply_with_role};
+use crate::node::backup::recover::apply::{Applied, Confirm, apply};
 use crate::node::backup::recover::collect::collect;
 use crate::node::backup::recover::plan::create_plan;
 
@@ -24,5 +24,5 @@ pub(crate) async fn recover_alone(
         collect(data_dir, &collected).await?;
         create_plan(&plan, &[collected], lost).await?;
     }
-    Ok(apply_with_role(&plan, data_dir, confirm).await?.0)
+    Ok(apply(&plan, data_dir, confirm).await?.0)
 }

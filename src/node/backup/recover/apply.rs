@@ -61,14 +61,10 @@ pub struct Applied {
     pub images: Option<ImageList>,
 }
 
-/// Applies the plan in `dir` to `data_dir`. The caller must hold the data directory lock.
-pub async fn apply(dir: &Path, data_dir: &Path) -> Result<Applied, Error> {
-    Ok(apply_with_role(dir, data_dir, &mut confirmed).await?.0)
-}
-
-/// Like [`apply`], and also returns the node's role in the new lineage. The first node asks
-/// `confirm` before it replaces its metadata.
-pub(crate) async fn apply_with_role(
+/// Applies the plan in `dir` to `data_dir`, and also returns the node's role in the new lineage.
+/// The first node asks `confirm` before it replaces its metadata. The caller must hold the data
+/// directory lock.
+pub(crate) async fn apply(
     dir: &Path,
     data_dir: &Path,
     confirm: Confirm<'_>,

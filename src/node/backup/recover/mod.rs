@@ -24,8 +24,8 @@ mod rejoin;
 pub(crate) mod salvage;
 
 pub(crate) use alone::recover_alone;
-pub use apply::{Applied, apply};
-pub(crate) use apply::{apply_with_role, confirmed};
+pub use apply::Applied;
+pub(crate) use apply::{apply, confirmed};
 pub use collect::{Collected, collect};
 pub(crate) use export::export;
 pub(crate) use plan::plan_warnings;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::machine::tests::replica::*;
-use crate::state::query::Risk;
+use crate::state::query::{Risk, Serving};
 
 fn report_lost(replica: &mut Replica, node: u64, blobs: &[u8]) {
     let digests = blobs.iter().map(|n| digest(*n).to_string()).collect();
@@ -23,7 +23,14 @@ fn report_cached(replica: &mut Replica, node: u64, blobs: &[u8]) {
 /// Returns the data that would be lost with `node`, listing a limited number of tags.
 fn risk(replica: &Replica, node: u64, max_tags: usize) -> Risk {
     let lost_nodes = BTreeSet::from([NodeId(node)]);
-    replica.view().risk(&lost_nodes, max_tags).unwrap()
+    risk_of(replica, &lost_nodes, max_tags)
+}
+
+/// Returns the data that would be lost with `lost`, if every region that is not gone is up.
+fn risk_of(replica: &Replica, lost: &BTreeSet<NodeId>, max_tags: usize) -> Risk {
+    let view = replica.view();
+    let serving = Serving::new(&view.nodes().unwrap(), |_| true);
+    view.risk(&serving, lost, max_tags).unwrap()
 }
 
 fn tags(risk: &Risk) -> Vec<&str> {
@@ -203,7 +210,7 @@ fn risk_lists_only_tags_lost_with_node() {
     assert!(risk(&replica, 3, 10).tags.is_empty());
     // Losing both nodes also loses the tags that either one alone would have preserved.
     let both = BTreeSet::from([NodeId(1), NodeId(2)]);
-    assert_eq!(replica.view().risk(&both, 100).unwrap().tags.len(), 7);
+    assert_eq!(risk_of(&replica, &both, 100).tags.len(), 7);
     let limited = risk(&replica, 1, 2);
     assert_eq!((limited.tags.len(), limited.truncated), (2, true));
 }
@@ -226,7 +233,7 @@ fn cached_copy_preserves_tag_but_is_not_a_replica() {
     assert_eq!((tags(&cache_risk), cache_risk.blobs), (vec!["a:v1"], 0));
     assert!(risk(&replica, 1, 10).tags.is_empty(), "node 1 has no copy");
     // Without any copy, the tag is unpullable now, and whichever node is lost.
-    let now = |replica: &Replica| replica.view().risk(&BTreeSet::new(), 10).unwrap();
+    let now = |replica: &Replica| risk_of(replica, &BTreeSet::new(), 10);
     assert!(now(&replica).tags.is_empty());
     report_lost(&mut replica, 3, &[1]);
     assert_eq!(tags(&now(&replica)), ["a:v1"]);

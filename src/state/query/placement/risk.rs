@@ -112,15 +112,10 @@ impl Serving {
 }
 
 impl View {
-    /// Returns the impact of losing the nodes in `lost`, listing at most `max_tags` tags. Assumes
-    /// that every region that is not marked as gone is up.
-    pub fn risk(&self, lost: &BTreeSet<NodeId>, max_tags: usize) -> io::Result<Risk> {
-        self.risk_while(&Serving::new(&self.nodes()?, |_| true), lost, max_tags)
-    }
-
-    /// Like [`Self::risk`], while only the `serving` nodes are up. A blob that no node stores is
-    /// always included. One that only other unavailable nodes store is included if `lost` is empty.
-    pub(crate) fn risk_while(
+    /// Returns the impact of losing the nodes in `lost` while only the `serving` nodes are up, with
+    /// at most `max_tags` tags. A blob that no node stores is always included. One that only other
+    /// unavailable nodes store is included if `lost` is empty.
+    pub(crate) fn risk(
         &self,
         serving: &Serving,
         lost: &BTreeSet<NodeId>,
