@@ -1,4 +1,4 @@
-//! The table of further policy keys: those that the released enum [`Key`] cannot take.
+//! The table of further policy keys: those outside [`Key`], whose list is part of stored refusals.
 //!
 //! `policy set`, `policy show`, `apply`, the help, the console and the reference all read
 //! [`FURTHER_KEYS`], so none of them names such a key. Values are handled in their canonical text.

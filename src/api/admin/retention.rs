@@ -13,8 +13,8 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body, Caller, PREFIX_PARAM, PathParam, Route, authorize,
 };
 use crate::api::types::{
-    Expire, ExpireImages, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionPreview,
-    RetentionTag, UntaggedImage,
+    Expire, ExpireImages, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionTag,
+    UntaggedImage,
 };
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags};
 use crate::jobs::retention::tags::{RunError, delete_tags};
@@ -34,7 +34,7 @@ pub fn routes() -> Vec<Route> {
                 "Preview retention under a prefix: the tags to delete, and the rule that keeps \
                  each other tag",
             )
-            .response::<RetentionPreview>()
+            .response::<RetentionPlan>()
             .path_param("prefix", PREFIX_PARAM, "team")
             .errors(&[422]),
         Route::post(RETENTION_PATH, run, Access::RepositoryAdmin(RUN_ACTION))
@@ -138,11 +138,7 @@ async fn check_run(
     Ok(())
 }
 
-async fn plan(
-    State(api): State<Api>,
-    caller: Caller,
-    path: PathParam,
-) -> ApiResult<RetentionPreview> {
+async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<RetentionPlan> {
     let Path(text) = path.map_err(|error| invalid(error.body_text()))?;
     let prefix = Prefix::from_input(&text).map_err(invalid)?;
     let (target, now_ms) = (prefix.clone(), caller.now_ms());
@@ -198,14 +194,14 @@ async fn plan(
             }
             repositories.push(described);
         }
-        let plan = RetentionPlan {
+        Ok(RetentionPlan {
             prefix: prefix.to_string(),
             is_much,
             repositories,
             tags,
             going: to_delete,
-        };
-        Ok(RetentionPreview { plan, untagged })
+            untagged,
+        })
     });
     Ok(Json(preview.await?))
 }

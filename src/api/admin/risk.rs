@@ -13,9 +13,7 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, QueryParams, Route, gather, parse_optional, parse_query,
     unpullable_in_use,
 };
-use crate::api::types::{
-    AwaitedImages, Impact, RegionLoss, RegionRisk, Risk, StoreLoss, UnmetPush,
-};
+use crate::api::types::{AwaitedImages, Impact, RegionRisk, Risk, StoreLoss, UnmetPush};
 use crate::health::Outage;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::{NodeInfo, UnderReplicatedPush};
@@ -124,15 +122,14 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         let losses = regions
             .keys()
             .zip(&mut impacts)
-            .map(|(name, (impact, blobs, bytes))| RegionLoss {
-                risk: RegionRisk {
-                    lose: name.to_string(),
-                    unpullable_tags: impact.unpullable_tags,
-                    truncated: impact.truncated,
-                    single_copy_blobs: blobs,
-                    single_copy_bytes: bytes,
-                    staleness_ms,
-                },
+            .map(|(name, (impact, blobs, bytes))| RegionRisk {
+                lose: name.to_string(),
+                unpullable_tags: impact.unpullable_tags,
+                truncated: impact.truncated,
+                single_copy_blobs: blobs,
+                single_copy_bytes: bytes,
+                staleness_ms,
+
                 unpullable_in_use: impact.unpullable_in_use,
                 unavailable: Vec::from_iter(
                     unavailable
@@ -146,7 +143,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         let mut regions = Vec::from_iter(losses);
         if let Some(loss) = regions.pop_if(|_| lose.is_some()) {
             let now = Some(now);
-            return Ok(Risk::One(RegionLoss { now, ..loss }));
+            return Ok(Risk::One(RegionRisk { now, ..loss }));
         }
         let pushes = view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?;
         let stores = stores

@@ -15,8 +15,7 @@ use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
 use crate::api::types;
 use crate::api::types::{
-    Allowance, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
-    UpstreamRequest, UpstreamTest, UpstreamTestReport,
+    Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
 };
 use crate::api::types::{UpstreamSpec, WithEffects};
 use crate::model::oci::ImageName;
@@ -39,16 +38,16 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("upstream-list"),
         )
         .summary("List upstream registries")
-        .response::<UpstreamList>(),
+        .response::<Upstreams>(),
         Route::get(UPSTREAM_PATH, show, Access::GlobalAdmin("upstream-show"))
             .summary("Get an upstream registry")
-            .response::<UpstreamDetails>()
+            .response::<types::Upstream>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
         Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
             .summary("Add or update an upstream registry")
-            .response::<WithEffects<UpstreamDetails>>()
+            .response::<WithEffects<types::Upstream>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<UpstreamChange>()
+            .body::<UpstreamRequest>()
             .errors(&[409]),
         Route::delete(
             UPSTREAM_PATH,
@@ -65,7 +64,7 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("upstream-test"),
         )
         .summary("Test a pull from an upstream registry")
-        .response::<UpstreamTestReport>()
+        .response::<UpstreamTest>()
         .query_param("image", "The image to test. Defaults to a cached one")
         .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
     ]
@@ -87,7 +86,7 @@ fn pin(pin: pb::Pin) -> UpstreamPin {
     }
 }
 
-fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamDetails> {
+fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<types::Upstream> {
     let running = api.metadata.view().running_cache(&upstream.name)?;
     let token_hosts = api.metadata.view().token_hosts(&upstream.name)?;
     let acr = api.metadata.view().uses_acr_login(&upstream.name)?;
@@ -110,7 +109,7 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamD
         window_seconds: limit.window_s,
         at_ms: limit.at_ms,
     });
-    let upstream = types::Upstream {
+    Ok(types::Upstream {
         name: upstream.name,
         registry: settings.host,
         address: settings.address,
@@ -130,24 +129,21 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<UpstreamD
         ecr: settings.ecr.is_some(),
         ecr_region,
         ecr_endpoint,
-    };
-    Ok(UpstreamDetails {
-        upstream,
         running,
         token_hosts,
         acr,
     })
 }
 
-async fn list(State(api): State<Api>) -> ApiResult<UpstreamList> {
+async fn list(State(api): State<Api>) -> ApiResult<Upstreams> {
     let stored = api.metadata.view().upstreams()?.into_iter();
     let upstreams = stored
         .map(|upstream| describe_upstream(&api, upstream))
         .collect::<Result<_, _>>()?;
-    Ok(Json(UpstreamList { upstreams }))
+    Ok(Json(Upstreams { upstreams }))
 }
 
-async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<UpstreamDetails> {
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Upstream> {
     let upstream = find(&api, &name)?;
     Ok(Json(describe_upstream(&api, upstream)?))
 }
@@ -156,17 +152,15 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(change): Body<UpstreamChange>,
-) -> ApiResult<WithEffects<UpstreamDetails>> {
-    let (before, pins) = (
-        api.metadata.view().upstream(&name)?,
-        change.request.pins.clone(),
-    );
+    Body(mut request): Body<UpstreamRequest>,
+) -> ApiResult<WithEffects<types::Upstream>> {
+    let (before, pins) = (api.metadata.view().upstream(&name)?, request.pins.clone());
     let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
-    update_field(&mut edit.spec.cache_running, change.cache_running);
-    update_field(&mut edit.spec.platforms, change.platforms);
-    apply_request(&mut edit, change.request, change.acr)?;
-    update_field(&mut edit.spec.token_hosts, change.token_hosts);
+    update_field(&mut edit.spec.cache_running, request.cache_running);
+    update_field(&mut edit.spec.platforms, request.platforms.take());
+    let token_hosts = request.token_hosts.take();
+    apply_request(&mut edit, request)?;
+    update_field(&mut edit.spec.token_hosts, token_hosts);
     let mut checked = edit.check(&api, HINT).await?;
     let deadline = tokio::time::Instant::now() + REQUEST_BUDGET;
     let mut images = Vec::new();
@@ -206,12 +200,9 @@ async fn set(
     respond(describe_upstream(&api, find(&api, &name)?)?, effects)
 }
 
-/// Applies the fields that `request` and `acr` set.
-fn apply_request(
-    edit: &mut Edit<UpstreamSpec>,
-    request: UpstreamRequest,
-    acr: Option<bool>,
-) -> Result<(), ApiError> {
+/// Applies the fields that `request` sets.
+fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Result<(), ApiError> {
+    let acr = request.acr;
     edit.spec.password = edit.secret(
         request
             .user
@@ -317,7 +308,7 @@ async fn test(
     State(api): State<Api>,
     Path(name): Path<String>,
     params: QueryParams<TestParams>,
-) -> ApiResult<UpstreamTestReport> {
+) -> ApiResult<UpstreamTest> {
     let upstream = find(&api, &name)?;
     let TestParams { image } = parse_query(params, "see `roadstead upstream test --help`")?;
     let image = image.map(|it| image_to_test(&upstream, &it)).transpose()?;
@@ -332,10 +323,7 @@ async fn test(
     let steps = steps.map_err(|error| ApiError::service_unavailable(error.to_string(), HINT))?;
     let failed = steps.iter().find(|it| it.result == StepResult::Failed);
     let why = failed.map(|it| it.detail.clone());
-    Ok(Json(UpstreamTestReport {
-        test: UpstreamTest { name, why },
-        steps,
-    }))
+    Ok(Json(UpstreamTest { name, why, steps }))
 }
 
 #[cfg(test)]
@@ -354,7 +342,7 @@ mod tests {
             ..StoredUpstream::default()
         });
         let updated = Edit::simulate(stored, |edit| {
-            apply_request(edit, serde_json::from_value(request.clone()).unwrap(), None)
+            apply_request(edit, serde_json::from_value(request.clone()).unwrap())
         });
         updated.map(|it| it.record)
     }

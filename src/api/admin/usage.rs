@@ -10,7 +10,7 @@ use crate::api::admin::call::{
     Access, Api, ApiResult, Caller, PREFIX_PARAM, Page, PathParam, QueryParams, Route,
     invalid_image,
 };
-use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage, UsageReport};
+use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage};
 use crate::model::access::Pattern;
 use crate::model::policy::Prefix;
 use crate::state::View;
@@ -19,7 +19,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/usage", list, Access::Authenticated)
             .summary("List storage and quota usage by prefix")
-            .response::<UsageReport>()
+            .response::<Usage>()
             .query_param("last", "The `last` value of the previous page")
             .query_param("limit", "Maximum number of prefixes per page (up to 1000)"),
         Route::get(
@@ -41,7 +41,7 @@ async fn list(
     State(api): State<Api>,
     caller: Caller,
     query: QueryParams<Page>,
-) -> ApiResult<UsageReport> {
+) -> ApiResult<Usage> {
     let page = Page::parse(query)?;
     let limit = page.limit(MAX_PAGE_SIZE);
     let administered = caller.administers;
@@ -69,12 +69,12 @@ async fn list(
                     .map(|it| (row.prefix.clone(), it)),
             );
         }
-        let usage = Usage {
+        Ok(Usage {
             last: last.map(|row| row.prefix.clone()),
             prefixes,
             is_counting: view.is_backfilling_usage()?,
-        };
-        Ok(UsageReport { usage, untagged })
+            untagged,
+        })
     });
     Ok(Json(walk.await?))
 }

@@ -214,8 +214,8 @@ pub struct GoOn {
 }
 
 /// The result of a drill, as measured by the client that ran it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DrillReport {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DrillReport {
     pub id: String,
     pub scenario: Scenario,
     pub region: String,
@@ -239,6 +239,18 @@ pub struct DrillReport {
     pub write_outage_limit_ms: u64,
     pub timeline: Vec<DrillEvent>,
     pub regions: Vec<DrillRegion>,
+    /// The kind and the subject of each check that passed or failed, including those of `regions`. Absent up to 0.7.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub results: Vec<CheckResult>,
+    /// The checks that neither passed nor failed, and that `checks` therefore omits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_tested: Vec<UntestedCheck>,
+    /// The regions with a registry that the client did not measure.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmeasured_regions: Vec<String>,
+    /// The release of the client. Absent up to 0.6.0, whose check of a shared name passes even if it tested nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_version: Option<String>,
 }
 
 // An entry in a drill's timeline. `what` describes the event.
@@ -262,8 +274,8 @@ pub struct DrillRegion {
     pub lost_pushes: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Drills {
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Drills {
     pub running: Option<Maintenance>,
     /// Reports of past drills, newest first.
     pub reports: Vec<DrillReport>,
@@ -277,38 +289,9 @@ pub(crate) struct UntestedCheck {
     pub detail: String,
 }
 
-/// The result of a drill, as measured by the client that ran it.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "DrillReport")]
-pub(crate) struct FullDrillReport {
-    #[serde(flatten)]
-    pub report: DrillReport,
-    /// The kind and the subject of each check that passed or failed, including those of `regions`. Absent up to 0.7.0.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub results: Vec<CheckResult>,
-    /// The checks that neither passed nor failed, and that `checks` therefore omits.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub not_tested: Vec<UntestedCheck>,
-    /// The regions with a registry that the client did not measure.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unmeasured_regions: Vec<String>,
-    /// The release of the client. Absent up to 0.6.0, whose check of a shared name passes even if it tested nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub client_version: Option<String>,
-}
-
-impl FullDrillReport {
+impl DrillReport {
     /// Returns the number of checks that were not tested. The unmeasured regions count as one.
     pub fn untested_count(&self) -> usize {
         self.not_tested.len() + usize::from(!self.unmeasured_regions.is_empty())
     }
-}
-
-// Like `Drills`, with the whole reports.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Drills")]
-pub(crate) struct DrillList {
-    pub running: Option<Maintenance>,
-    /// Reports of past drills, newest first.
-    pub reports: Vec<FullDrillReport>,
 }

@@ -212,6 +212,18 @@ pub struct Repositories {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RepositoryRow {
+    #[serde(flatten)]
+    pub repository: RepositorySummary,
+    /// Whether anyone may pull without logging in.
+    pub is_public: bool,
+    /// Null if there are over 1,000 and `bytes` is null.
+    pub tag_count: Option<u64>,
+    /// The size of its distinct blobs. Null if other repositories are nested under its name, or it is not counted yet.
+    pub bytes: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RepositorySummary {
     pub name: String,
     pub manifests: u64,
     /// The `org.opencontainers.image.description` annotation of the most recently pushed tagged image that has one.
@@ -230,12 +242,18 @@ pub struct RepositoryRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RepositoryShown {
     #[serde(flatten)]
-    pub repository: RepositoryRow,
+    pub repository: RepositorySummary,
     pub tags: Vec<ImageRow>,
     #[serde(default)]
     pub allowed: AllowedActions,
     pub last: Option<String>,
     pub staleness_ms: Option<u64>,
+    /// Whether anyone may pull without logging in.
+    pub is_public: bool,
+    /// Whether the policy `frozen` applies.
+    pub is_frozen: bool,
+    /// Whether `anonymous-from` opens it to some networks.
+    pub has_anonymous_networks: bool,
 }
 
 /// Response of `GET /api/v1/untagged/NAME`.

@@ -152,6 +152,12 @@ pub struct JoinInvitation {
     pub registry_tls: bool,
     #[serde(flatten)]
     pub tolerance: Tolerance,
+    /// Whether the nodes have a region list, and so join without the token.
+    #[serde(default)]
+    pub is_listed: bool,
+    /// Whether a node that joins without the token gets its configured role instead of `role`.
+    #[serde(default)]
+    pub is_role_open: bool,
 }
 
 /// The number of revoked join tokens.
@@ -159,14 +165,6 @@ pub struct JoinInvitation {
 pub struct Cancelled {
     pub region: String,
     pub tokens: usize,
-}
-
-/// Response of `DELETE /api/v1/regions/NAME/join-token`.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Cancelled")]
-pub(crate) struct CanceledJoin {
-    #[serde(flatten)]
-    pub revoked: Cancelled,
     /// Whether certificates from the operator's CA can no longer join under the name.
     #[serde(default)]
     pub is_blocked: bool,
@@ -222,20 +220,6 @@ pub(crate) struct Regions {
     /// The remote learners, each with the number of replicas that it has yet to hand over.
     #[serde(default)]
     pub remote_regions: std::collections::BTreeMap<String, u64>,
-}
-
-/// Response of `POST /api/v1/regions/NAME/join-token`.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "JoinInvitation")]
-pub(crate) struct Invitation {
-    #[serde(flatten)]
-    pub invitation: JoinInvitation,
-    /// Whether the nodes have a region list, and so join without the token.
-    #[serde(default)]
-    pub is_listed: bool,
-    /// Whether a node that joins without the token gets its configured role instead of `role`.
-    #[serde(default)]
-    pub is_role_open: bool,
 }
 
 /// Response of `/api/v1/regions/NAME/replacement`.

@@ -106,7 +106,7 @@ pub struct Emptied {
 }
 
 /// The retention decision for each tag under a prefix. Response of `GET /api/v1/retention/PREFIX`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub struct RetentionPlan {
     pub prefix: String,
     pub repositories: Vec<RetentionOf>,
@@ -115,6 +115,9 @@ pub struct RetentionPlan {
     pub going: usize,
     /// Whether the plan requires confirmation, because it deletes too many tags or a rule matches no tag.
     pub is_much: bool,
+    /// Up to 100,000 untagged images, ordered by repository.
+    #[serde(default)]
+    pub untagged: Vec<UntaggedImage>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -167,13 +170,16 @@ pub struct Expired {
 }
 
 /// Storage and quota usage by prefix. Response of `GET /api/v1/usage`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Usage {
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Usage {
     /// `*` for the entire registry, followed by prefixes and repositories in byte order.
     pub prefixes: Vec<PrefixUsage>,
     pub last: Option<String>,
     /// Whether content stored before an upgrade is still being counted.
     pub is_counting: bool,
+    /// The untagged images by prefix. A prefix that is too large to measure is absent.
+    #[serde(default)]
+    pub untagged: BTreeMap<String, UntaggedUse>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -226,30 +232,8 @@ pub struct Hold {
     pub by: String,
 }
 
-/// Response of `GET /api/v1/usage`.
 #[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Usage")]
-pub(crate) struct UsageReport {
-    #[serde(flatten)]
-    pub usage: Usage,
-    /// The untagged images by prefix. A prefix that is too large to measure is absent.
-    #[serde(default)]
-    pub untagged: BTreeMap<String, UntaggedUse>,
-}
-
-/// Response of `GET /api/v1/retention/PREFIX`.
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RetentionPlan")]
-pub(crate) struct RetentionPreview {
-    #[serde(flatten)]
-    pub plan: RetentionPlan,
-    /// Up to 100,000 untagged images, ordered by repository.
-    #[serde(default)]
-    pub untagged: Vec<UntaggedImage>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct UntaggedImage {
+pub struct UntaggedImage {
     pub repository: String,
     pub digest: String,
     /// Time until the `untagged` policy deletes the image; 0 if it is due, and null if it is protected or no policy applies.

@@ -14,7 +14,7 @@ use crate::health::types::Blocked;
 #[serde(untagged)]
 pub(crate) enum Risk {
     All {
-        regions: Vec<RegionLoss>,
+        regions: Vec<RegionRisk>,
         /// Up to 100 pushes that were accepted with fewer regions than required and are still under-replicated.
         #[serde(default)]
         unmet_pushes: Vec<UnmetPush>,
@@ -25,25 +25,7 @@ pub(crate) enum Risk {
         #[serde(default)]
         shared_stores: Vec<StoreLoss>,
     },
-    One(RegionLoss),
-}
-
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RegionRisk")]
-pub(crate) struct RegionLoss {
-    #[serde(flatten)]
-    pub risk: RegionRisk,
-    /// The images in use that could not be pulled. Absent if there are none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unpullable_in_use: Option<UnpullableInUse>,
-    /// Other regions that are already unavailable. Tags that only they store are not listed. Absent if there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unavailable: Vec<String>,
-    #[serde(flatten)]
-    pub blocked: Blocked,
-    /// The pulls and pushes that fail already. Present only if the request names a region.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub now: Option<Impact>,
+    One(RegionRisk),
 }
 
 /// The impact of losing a bucket or storage account.
@@ -93,8 +75,8 @@ pub struct UnmetPush {
     pub blobs_short: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RegionRisk {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RegionRisk {
     // The region that is assumed lost.
     pub lose: String,
     /// Images, as `REPOSITORY:TAG`, that need a blob that no other region stores or caches.
@@ -105,4 +87,15 @@ pub struct RegionRisk {
     pub single_copy_blobs: u64,
     pub single_copy_bytes: u64,
     pub staleness_ms: Option<u64>,
+    /// The images in use that could not be pulled. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unpullable_in_use: Option<UnpullableInUse>,
+    /// Other regions that are already unavailable. Tags that only they store are not listed. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<String>,
+    #[serde(flatten)]
+    pub blocked: Blocked,
+    /// The pulls and pushes that fail already. Present only if the request names a region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub now: Option<Impact>,
 }

@@ -7,14 +7,14 @@ use crate::model::running::RunningCache;
 use crate::model::upstream::TestStep;
 
 /// Response of `GET /api/v1/upstreams`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Upstreams {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Upstreams {
     pub upstreams: Vec<Upstream>,
 }
 
 /// An upstream registry of the pull-through cache. Response of `GET /api/v1/upstreams/{name}`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct Upstream {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Upstream {
     pub name: String,
     /// The registry name used in image references, for example `docker.io`.
     pub registry: String,
@@ -53,6 +53,14 @@ pub struct Upstream {
     pub ecr_region: Option<String>,
     /// The ECR API in use, if `ecr` is true.
     pub ecr_endpoint: Option<String>,
+    #[serde(flatten)]
+    pub running: RunningCache,
+    /// The token servers in other domains that may receive the credentials.
+    #[serde(default)]
+    pub token_hosts: Vec<String>,
+    /// Whether each node logs in to Azure Container Registry with its Azure workload identity.
+    #[serde(default)]
+    pub acr: bool,
 }
 
 /// An image that is kept fully cached and up to date with its upstream tag, even if it is never pulled.
@@ -115,14 +123,30 @@ pub struct UpstreamRequest {
     /// The URL of the ECR API. If empty, the region's public endpoint is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ecr_endpoint: Option<String>,
+    /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_running: Option<bool>,
+    /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platforms: Option<Vec<String>>,
+    /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_hosts: Option<Vec<String>>,
+    /// Log in to Azure Container Registry with each node's Azure workload identity. Changing this setting removes
+    /// the stored login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acr: Option<bool>,
 }
 
 /// Response of `POST /api/v1/upstreams/{name}/test`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct UpstreamTest {
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UpstreamTest {
     pub name: String,
     /// The reason the test failed; null if no step failed.
     pub why: Option<String>,
+    /// The steps of the test pull.
+    #[serde(default)]
+    pub steps: Vec<TestStep>,
 }
 
 /// Response of `DELETE /api/v1/upstreams/{name}`.
@@ -131,60 +155,4 @@ pub struct UpstreamRemoved {
     pub name: String,
     /// The prefix under which the cached images remain.
     pub prefix: String,
-}
-
-/// Response of `GET /api/v1/upstreams`.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Upstreams")]
-pub(crate) struct UpstreamList {
-    pub upstreams: Vec<UpstreamDetails>,
-}
-
-/// An upstream registry of the pull-through cache.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Upstream")]
-pub(crate) struct UpstreamDetails {
-    #[serde(flatten)]
-    pub upstream: Upstream,
-    #[serde(flatten)]
-    pub running: RunningCache,
-    /// The token servers in other domains that may receive the credentials.
-    #[serde(default)]
-    pub token_hosts: Vec<String>,
-    /// Whether each node logs in to Azure Container Registry with its Azure workload identity.
-    #[serde(default)]
-    pub acr: bool,
-}
-
-/// Response of `POST /api/v1/upstreams/{name}/test`.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "UpstreamTest")]
-pub(crate) struct UpstreamTestReport {
-    #[serde(flatten)]
-    pub test: UpstreamTest,
-    /// The steps of the test pull. Release 0.6.0 tests only the connection, and omits them.
-    #[serde(default)]
-    pub steps: Vec<TestStep>,
-}
-
-/// Request body of `PUT /api/v1/upstreams/{name}`. Omitted fields are unchanged.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "UpstreamRequest")]
-pub(crate) struct UpstreamChange {
-    #[serde(flatten)]
-    pub request: UpstreamRequest,
-    /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cache_running: Option<bool>,
-    /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub platforms: Option<Vec<String>>,
-    /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token_hosts: Option<Vec<String>>,
-    /// Log in to Azure Container Registry with each node's Azure workload identity. Changing this setting removes
-    /// the stored login.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acr: Option<bool>,
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use reqwest::Method;
 
-use crate::api::types::{DrillList, FullDrillReport, Scenario};
+use crate::api::types::{DrillReport, Drills, Scenario};
 use crate::cli::connection::{Client, Connection};
 use crate::cli::drill::execute::RunArgs;
 use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
@@ -87,7 +87,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
     }
 }
 
-async fn drills(client: &Client) -> Result<DrillList, Failure> {
+async fn drills(client: &Client) -> Result<Drills, Failure> {
     client.get(&format!("{DRILLS_PATH}{ALL_SCENARIOS}")).await
 }
 
@@ -123,7 +123,7 @@ async fn abort(client: &Client, format: Format) -> Result<(), Failure> {
         ));
     };
     let path = format!("{DRILLS_PATH}/{}{ALL_SCENARIOS}", running.id);
-    let remaining: DrillList = client.call(Method::DELETE, &path).await?;
+    let remaining: Drills = client.call(Method::DELETE, &path).await?;
     format.show(&remaining, |remaining| {
         format!(
             "drill aborted; {} returns to service within ten seconds\n{}",
@@ -135,13 +135,13 @@ async fn abort(client: &Client, format: Format) -> Result<(), Failure> {
 
 /// Prints the report with the given ID, or the most recent one.
 fn show_report(
-    drills: &DrillList,
+    drills: &Drills,
     id: Option<&str>,
     report_format: ReportFormat,
     format: Format,
 ) -> Result<(), Failure> {
     let mut reports = drills.reports.iter();
-    let report = reports.find(|full| id.is_none_or(|id| full.report.id == id));
+    let report = reports.find(|report| id.is_none_or(|id| report.id == id));
     let Some(report) = report else {
         let next_step = "list the available reports with `roadstead drill history`";
         return Err(Failure::refused("drill report not found", next_step));
@@ -149,22 +149,22 @@ fn show_report(
     format.show(report, |report| report::render(report, report_format))
 }
 
-fn render_history(drills: &DrillList) -> String {
+fn render_history(drills: &Drills) -> String {
     let running = maintenance::render(drills.running.as_ref());
     if drills.reports.is_empty() {
         return format!("no drill reports yet; {running}");
     }
-    let result = |full: &FullDrillReport| match (full.report.passed, full.untested_count()) {
+    let result = |report: &DrillReport| match (report.passed, report.untested_count()) {
         (false, _) => "FAILED".to_owned(),
         (true, 0) => "passed".to_owned(),
         (true, count) => format!("passed, {count} not tested"),
     };
-    let outage = |full: &FullDrillReport| report::format_seconds(full.report.write_outage_ms);
+    let outage = |report: &DrillReport| report::format_seconds(report.write_outage_ms);
     let table = output::Columns::of(&drills.reports)
-        .column("ID", |full| &full.report.id)
-        .column("STARTED", |full| output::time(full.report.began_ms))
-        .column("SCENARIO", |full| full.report.scenario.as_str())
-        .column("REGION", |full| report::report_target(&full.report))
+        .column("ID", |report| &report.id)
+        .column("STARTED", |report| output::time(report.began_ms))
+        .column("SCENARIO", |report| report.scenario.as_str())
+        .column("REGION", report::report_target)
         .column("RESULT", result)
         .column("WRITE OUTAGE", outage)
         .render();

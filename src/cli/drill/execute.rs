@@ -19,8 +19,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{
-    DrillEvent, DrillPlan, DrillReport, DrillStarted, Drills, FullDrillReport, GoOn, Scenario,
-    State, Status,
+    DrillEvent, DrillPlan, DrillReport, DrillStarted, Drills, GoOn, Scenario, State, Status,
 };
 use crate::cli::connection::{Client, Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
@@ -159,16 +158,15 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
             Err(Failure::other("the drill was interrupted", next_step))
         }
     };
-    let full = match measured {
-        Ok(full) => full,
+    let report = match measured {
+        Ok(report) => report,
         Err(failure) => {
             drill.abort().await?;
             with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
             return Err(failure);
         }
     };
-    format.show(&full, report::summary)?;
-    let report = full.report;
+    format.show(&report, report::summary)?;
     with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
     if report.passed {
         return Ok(());
@@ -228,7 +226,7 @@ struct Drill<'a> {
 
 impl Drill<'_> {
     /// Runs the scenario and the probes concurrently, then stores the report in the cluster.
-    async fn measure(&self) -> Result<FullDrillReport, Failure> {
+    async fn measure(&self) -> Result<DrillReport, Failure> {
         let (id, plan) = (&self.started.id, &self.started.plan);
         for note in &self.addresses.notes {
             self.timeline.record(note);
@@ -423,7 +421,7 @@ impl Drill<'_> {
 
     /// Compares the measurements with the drill's limits, and checks that every region has every
     /// acknowledged push.
-    async fn evaluate(&self, limits: &Limits<'_>, ending: &Ending) -> FullDrillReport {
+    async fn evaluate(&self, limits: &Limits<'_>, ending: &Ending) -> DrillReport {
         let (id, plan) = (&self.started.id, &self.started.plan);
         let fault = limits.fault_start..ending.fault_end;
         let mut checks = match &self.partial {
@@ -455,23 +453,21 @@ impl Drill<'_> {
         problems.extend(checks.problems);
         let regions = self.with_measurements(|all| limits.rows(all, ending, &missing));
         let outages = regions.iter().map(|region| region.longest_outage_ms);
-        FullDrillReport {
-            report: DrillReport {
-                id: id.clone(),
-                scenario: plan.scenario,
-                region: plan.region.clone(),
-                peer_region: plan.peer_region.clone(),
-                bytes_per_second: plan.bytes_per_second,
-                began_ms: wall_ms().saturating_sub(milliseconds(self.timeline.began.elapsed())),
-                seconds: plan.seconds,
-                passed: problems.is_empty(),
-                problems,
-                checks: checks.listed,
-                write_outage_ms: outages.max().unwrap_or(0),
-                write_outage_limit_ms: milliseconds(limits.max_outage),
-                timeline: self.timeline.events.borrow().clone(),
-                regions,
-            },
+        DrillReport {
+            id: id.clone(),
+            scenario: plan.scenario,
+            region: plan.region.clone(),
+            peer_region: plan.peer_region.clone(),
+            bytes_per_second: plan.bytes_per_second,
+            began_ms: wall_ms().saturating_sub(milliseconds(self.timeline.began.elapsed())),
+            seconds: plan.seconds,
+            passed: problems.is_empty(),
+            problems,
+            checks: checks.listed,
+            write_outage_ms: outages.max().unwrap_or(0),
+            write_outage_limit_ms: milliseconds(limits.max_outage),
+            timeline: self.timeline.events.borrow().clone(),
+            regions,
             results: checks.results,
             not_tested: checks.not_tested,
             client_version: Some(env!("CARGO_PKG_VERSION").to_owned()),

@@ -4,7 +4,7 @@
 //! plan lists the preflight checks, and its report what clients experienced. `what` is the
 //! description of a check or event.
 
-use crate::api::types::{DrillCheck, DrillPlan, DrillReport, FullDrillReport};
+use crate::api::types::{DrillCheck, DrillPlan, DrillReport};
 use crate::cli::output;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -55,10 +55,10 @@ fn check_row(check: &DrillCheck) -> CheckRow<'_> {
     (result, &check.what, &check.detail)
 }
 
-fn check_rows(full: &FullDrillReport) -> Vec<CheckRow<'_>> {
-    let untested = full.not_tested.iter();
+fn check_rows(report: &DrillReport) -> Vec<CheckRow<'_>> {
+    let untested = report.not_tested.iter();
     let untested = untested.map(|it| ("not tested", it.what.as_str(), it.detail.as_str()));
-    full.report
+    report
         .checks
         .iter()
         .map(check_row)
@@ -75,11 +75,11 @@ fn checks_table(checks: &[CheckRow], detail_title: &'static str) -> String {
 }
 
 /// Names the regions that the drill did not measure, if there are any.
-fn unmeasured(full: &FullDrillReport) -> Option<String> {
-    (!full.unmeasured_regions.is_empty()).then(|| {
+fn unmeasured(report: &DrillReport) -> Option<String> {
+    (!report.unmeasured_regions.is_empty()).then(|| {
         format!(
             "not measured: {}; to measure a region, add its URL to `--server`",
-            full.unmeasured_regions.join(", ")
+            report.unmeasured_regions.join(", ")
         )
     })
 }
@@ -99,9 +99,8 @@ fn rows(report: &DrillReport) -> Vec<Vec<String>> {
     report.regions.iter().map(row).collect()
 }
 
-fn outcome(full: &FullDrillReport) -> String {
-    let report = &full.report;
-    let untested = match full.untested_count() {
+fn outcome(report: &DrillReport) -> String {
+    let untested = match report.untested_count() {
         0 => String::new(),
         count => format!("; {count} check(s) not tested"),
     };
@@ -138,41 +137,39 @@ pub fn plan(plan: &DrillPlan) -> String {
 }
 
 /// Renders the per-region results, the checks and the outcome, without the timeline.
-pub fn summary(full: &FullDrillReport) -> String {
-    let (mut tables, checks) = (output::table(&HEADER, rows(&full.report)), check_rows(full));
-    tables.extend(unmeasured(full).map(|line| line + "\n"));
+pub fn summary(report: &DrillReport) -> String {
+    let (mut tables, checks) = (output::table(&HEADER, rows(report)), check_rows(report));
+    tables.extend(unmeasured(report).map(|line| line + "\n"));
     if !checks.is_empty() {
         tables += &format!("\n{}", checks_table(&checks, "RESULT"));
     }
-    format!("\n{tables}\n{}\n", outcome(full))
+    format!("\n{tables}\n{}\n", outcome(report))
 }
 
-pub fn render(full: &FullDrillReport, format: ReportFormat) -> String {
-    let report = &full.report;
+pub fn render(report: &DrillReport, format: ReportFormat) -> String {
     match format {
         ReportFormat::Text => {
             let events = report.timeline.iter();
             let lines: String = events
                 .map(|event| format!("{:>9}  {}\n", format_seconds(event.at_ms), event.what))
                 .collect();
-            format!("{}\n\n{lines}{}", title(report), summary(full))
+            format!("{}\n\n{lines}{}", title(report), summary(report))
         }
-        ReportFormat::Markdown => markdown(full),
-        ReportFormat::Junit => junit(full),
+        ReportFormat::Markdown => markdown(report),
+        ReportFormat::Junit => junit(report),
     }
 }
 
-fn markdown(full: &FullDrillReport) -> String {
-    let report = &full.report;
+fn markdown(report: &DrillReport) -> String {
     let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
     let mut text = format!("## Drill {}: {}\n\n", report.id, title(report));
-    text += &format!("**{}**\n\n", outcome(full));
+    text += &format!("**{}**\n\n", outcome(report));
     text += &line(&HEADER.map(str::to_lowercase));
     text += &line(&HEADER.map(|_| "---".to_owned()));
     text.extend(rows(report).iter().map(|row| line(row)));
     text += "\n";
-    text.extend(unmeasured(full).map(|line| line + "\n\n"));
-    for (result, description, detail) in check_rows(full) {
+    text.extend(unmeasured(report).map(|line| line + "\n\n"));
+    for (result, description, detail) in check_rows(report) {
         text += &format!("- **{result}**: {description} ({detail})\n");
     }
     for event in &report.timeline {
@@ -188,8 +185,7 @@ fn escape_xml(text: &str) -> String {
         .replace('"', "&quot;")
 }
 
-fn junit(full: &FullDrillReport) -> String {
-    let report = &full.report;
+fn junit(report: &DrillReport) -> String {
     let name = escape_xml(&format!(
         "{} {}",
         report.scenario.as_str(),
@@ -199,9 +195,9 @@ fn junit(full: &FullDrillReport) -> String {
     let failures: String = problems
         .map(|problem| format!("<failure message=\"{}\"/>", escape_xml(problem)))
         .collect();
-    let untested = full.not_tested.iter();
+    let untested = report.not_tested.iter();
     let mut skipped = Vec::from_iter(untested.map(|it| (it.what.as_str(), it.detail.clone())));
-    skipped.extend(unmeasured(full).map(|reason| ("every region is measured", reason)));
+    skipped.extend(unmeasured(report).map(|reason| ("every region is measured", reason)));
     let skipped_cases = String::from_iter(skipped.iter().map(|(name, reason)| {
         format!(
             "<testcase classname=\"drill\" name=\"{}\"><skipped message=\"{}\"/></testcase>",
@@ -244,10 +240,14 @@ mod tests {
                 region: "r1".to_owned(),
                 ..DrillRegion::default()
             }],
+            results: Vec::new(),
+            not_tested: Vec::new(),
+            unmeasured_regions: Vec::new(),
+            client_version: None,
         };
-        // Earlier releases stored only these fields.
+        // Earlier releases stored only the fields that are not empty here.
         let stored = serde_json::to_value(report).unwrap();
-        let mut report: FullDrillReport = serde_json::from_value(stored).unwrap();
+        let mut report: DrillReport = serde_json::from_value(stored).unwrap();
         let text = render(&report, ReportFormat::Text);
         assert!(
             text.contains("passed: longest write outage 3.4 s (limit 15.0 s)"),
@@ -270,8 +270,8 @@ mod tests {
                 "{text}"
             );
         }
-        report.report.passed = false;
-        report.report.problems.push("1 < 2".to_owned());
+        report.passed = false;
+        report.problems.push("1 < 2".to_owned());
         assert!(render(&report, ReportFormat::Markdown).contains("**FAILED: 1 < 2**"));
         assert!(render(&report, ReportFormat::Junit).contains("failures=\"1\""));
         assert!(render(&report, ReportFormat::Junit).contains("message=\"1 &lt; 2\""));

@@ -105,11 +105,15 @@ fn render_untagged(response: &UntaggedManifests) -> String {
 
 fn render_list(response: &Repositories) -> String {
     output::Columns::of(&response.repositories)
-        .column("REPOSITORY", |row| &row.name)
-        .column("MANIFESTS", |row| row.manifests)
-        .optional("PUSHED", |row| row.pushed_at_ms.map(output::time))
-        .optional("PULLED", |row| row.pulled_at_ms.map(output::time))
-        .column("DESCRIPTION", |row| &row.description)
+        .column("REPOSITORY", |row| &row.repository.name)
+        .column("MANIFESTS", |row| row.repository.manifests)
+        .optional("PUSHED", |row| {
+            row.repository.pushed_at_ms.map(output::time)
+        })
+        .optional("PULLED", |row| {
+            row.repository.pulled_at_ms.map(output::time)
+        })
+        .column("DESCRIPTION", |row| &row.repository.description)
         .render()
         + "\nto list a repository's tags: roadstead repo show REPOSITORY\n"
         + &output::staleness_warning(response.staleness_ms)
@@ -142,6 +146,7 @@ mod tests {
     fn renders_all_tag_columns() {
         let response: RepositoryShown = serde_json::from_value(json!({
             "name": "team/app", "manifests": 3, "last": null, "staleness_ms": null,
+            "is_public": false, "is_frozen": false, "has_anonymous_networks": false,
             "tags": [{
                 "repository": "team/app", "tag": "v1", "digest": "sha256:0123456789abcdef",
                 "media_type": "m", "bytes": 1536, "platforms": ["linux/amd64", "linux/arm64"],

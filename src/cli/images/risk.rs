@@ -5,9 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::types::{
-    AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionLoss, RegionRisk, Risk, UnmetPush,
-};
+use crate::api::types::{AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionRisk, Risk, UnmetPush};
 use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
 use crate::cli::kubernetes::coverage::UpstreamRisk;
@@ -47,8 +45,8 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 }
 
 /// Lists the reported images that depend on a region, or only counts them.
-fn render_in_use(loss: &RegionLoss, is_listed: bool) -> String {
-    let (Some(found), region) = (&loss.unpullable_in_use, &loss.risk.lose) else {
+fn render_in_use(loss: &RegionRisk, is_listed: bool) -> String {
+    let (Some(found), region) = (&loss.unpullable_in_use, &loss.lose) else {
         return String::new();
     };
     let warning = format!(
@@ -148,11 +146,10 @@ fn render_blocked(when: &str, blocked: &Blocked) -> String {
 }
 
 fn render(risk: &Risk) -> String {
-    let (losses, now) = match risk {
+    let (regions, now) = match risk {
         Risk::All { regions, now, .. } => (regions.as_slice(), Some(now)),
         Risk::One(region) => (std::slice::from_ref(region), region.now.as_ref()),
     };
-    let regions = &Vec::from_iter(losses.iter().map(|loss| loss.risk.clone()));
     let tags = |region: &RegionRisk| {
         let more = if region.truncated { " or more" } else { "" };
         format!("{}{more}", region.unpullable_tags.len())
@@ -164,7 +161,7 @@ fn render(risk: &Risk) -> String {
         .column("BYTES", |region| output::bytes(region.single_copy_bytes))
         .render();
     let is_at_risk = |region: &&RegionRisk| !region.unpullable_tags.is_empty() || region.truncated;
-    if let Risk::One(RegionLoss { risk: region, .. }) = risk
+    if let Risk::One(region) = risk
         && is_at_risk(&region)
     {
         text += &format!("\n{}\n", region.unpullable_tags.join("\n"));
@@ -182,7 +179,7 @@ fn render(risk: &Risk) -> String {
             text += &format!("  {repository}@{digest}, {blobs_short} blob(s)\n");
         }
     }
-    let stops_pulls = losses.iter().any(|loss| {
+    let stops_pulls = regions.iter().any(|loss| {
         let mut consumers = loss.blocked.consumers.values();
         !loss.blocked.blocked_tag_reads.is_empty()
             || !loss.blocked.blocked_pulls.is_empty()
@@ -218,7 +215,7 @@ fn render(risk: &Risk) -> String {
         .max();
     text += &format!("\n{hint}\n");
     text.extend(now.map(|now| render_impact("now", now, usize::MAX)));
-    for loss in losses {
+    for loss in regions {
         let mut blocked = loss.blocked.clone();
         blocked
             .blocked_pulls
@@ -226,7 +223,7 @@ fn render(risk: &Risk) -> String {
         blocked.consumers.retain(|name, reach| {
             now.is_none_or(|now| now.blocked.consumers.get(name) != Some(reach))
         });
-        text += &render_blocked(&format!("without {}", loss.risk.lose), &blocked);
+        text += &render_blocked(&format!("without {}", loss.lose), &blocked);
     }
     if let Risk::All { shared_stores, .. } = risk {
         for loss in shared_stores {
@@ -240,13 +237,13 @@ fn render(risk: &Risk) -> String {
             text += &format!("\nregions {regions} share {store}{verdict}\n{impact}");
         }
     }
-    for region in BTreeSet::from_iter(losses.iter().flat_map(|loss| &loss.unavailable)) {
+    for region in BTreeSet::from_iter(regions.iter().flat_map(|loss| &loss.unavailable)) {
         text += &format!(
             "warning: {region} is already unavailable; to list the tags that only it stores: roadstead risk --lose {region}\n"
         );
     }
     text.extend(
-        losses
+        regions
             .iter()
             .map(|loss| render_in_use(loss, matches!(risk, Risk::One(_)))),
     );

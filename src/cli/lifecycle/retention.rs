@@ -12,8 +12,8 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{
-    Expire, ExpireImages, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan,
-    RetentionPreview, RetentionTag, UntaggedImage,
+    Expire, ExpireImages, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan, RetentionTag,
+    UntaggedImage,
 };
 use crate::cli::connection::Client;
 use crate::cli::output::{Failure, Format, Progress};
@@ -74,7 +74,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let mut response = plan(&client, &prefix).await?;
             retain_expiring(&mut response);
             // This run is the confirmation that the plan would ask for.
-            response.plan.is_much = false;
+            response.is_much = false;
             if format == Format::Table {
                 output::print(&render(&response))?;
             }
@@ -86,12 +86,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     ))?;
                 }
             }
-            if response.plan.going == 0 && response.untagged.is_empty()
+            if response.going == 0 && response.untagged.is_empty()
                 || !output::confirm(client.cluster(), "Delete these tags and images?", yes)?
             {
                 return Ok(());
             }
-            let mut results = apply_plan(&client, response.plan).await?;
+            let mut results = apply_plan(&client, &response).await?;
             results.extend(delete_untagged(&client, &response.untagged).await?);
             format.show(&results, |results| render_results(results, &permanent))
         }
@@ -107,18 +107,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     }
 }
 
-async fn plan(client: &Client, prefix: &str) -> Result<RetentionPreview, Failure> {
+async fn plan(client: &Client, prefix: &str) -> Result<RetentionPlan, Failure> {
     client.get(&format!("/api/v1/retention/{prefix}")).await
 }
 
 /// Returns the plan's repositories in which deletions are permanent.
 async fn repositories_without_recycle_bin(
     client: &Client,
-    RetentionPreview { plan, untagged }: &RetentionPreview,
+    plan: &RetentionPlan,
 ) -> Result<Vec<String>, Failure> {
     let mut permanent = Vec::new();
     let with_tags = plan.repositories.iter().map(|it| &it.repository);
-    for repository in BTreeSet::from_iter(with_tags.chain(untagged.iter().map(|it| &it.repository)))
+    for repository in
+        BTreeSet::from_iter(with_tags.chain(plan.untagged.iter().map(|it| &it.repository)))
     {
         let path = format!("/api/v1/policies/{repository}");
         let policy: PolicyAt = client.get(&path).await?;
@@ -131,8 +132,8 @@ async fn repositories_without_recycle_bin(
 }
 
 /// Reduces a preview to the tags and images that are due.
-fn retain_expiring(RetentionPreview { plan, untagged }: &mut RetentionPreview) {
-    untagged.retain(|image| image.seconds_left == Some(0));
+fn retain_expiring(plan: &mut RetentionPlan) {
+    plan.untagged.retain(|image| image.seconds_left == Some(0));
     for repository in &mut plan.repositories {
         repository.tags.retain(|tag| tag.rule.is_none());
     }
@@ -141,10 +142,10 @@ fn retain_expiring(RetentionPreview { plan, untagged }: &mut RetentionPreview) {
 }
 
 /// Deletes the tags in `plan` in batches. The server skips tags that changed since the plan.
-async fn apply_plan(client: &Client, plan: RetentionPlan) -> Result<Vec<Expired>, Failure> {
+async fn apply_plan(client: &Client, plan: &RetentionPlan) -> Result<Vec<Expired>, Failure> {
     let (mut progress, mut results) = (Progress::new("retention"), Vec::new());
     let (mut deleted, total) = (0, plan.going);
-    for repository in plan.repositories {
+    for repository in &plan.repositories {
         for batch in repository.tags.chunks(TAGS_PER_REQUEST) {
             let tag = |tag: &RetentionTag| ExpireTag {
                 tag: tag.tag.clone(),
@@ -209,7 +210,8 @@ fn render_untagged(images: &[UntaggedImage]) -> String {
     text
 }
 
-fn render(RetentionPreview { plan, untagged }: &RetentionPreview) -> String {
+fn render(plan: &RetentionPlan) -> String {
+    let untagged = &plan.untagged;
     let row = |entry: &RetentionOf, tag: &RetentionTag| {
         let expires = match (&tag.rule, tag.until_ms) {
             (None, _) => "now".to_owned(),

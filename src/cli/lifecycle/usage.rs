@@ -1,6 +1,6 @@
 //! `roadstead usage`: shows storage and quota usage by repository prefix.
 
-use crate::api::types::{PrefixUsage, UsageReport};
+use crate::api::types::{PrefixUsage, Usage};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
@@ -18,17 +18,14 @@ pub struct Args {
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let path = "/api/v1/usage";
-    let UsageReport {
-        mut usage,
-        mut untagged,
-    } = client.get(path).await?;
+    let mut usage: Usage = client.get(path).await?;
     while let Some(last) = usage.last.take() {
         // `*`, the prefix for all repositories, is the only one that needs URL encoding.
         let last = last.replace('*', "%2A");
-        let page: UsageReport = client.get(&format!("{path}?last={last}")).await?;
-        usage.prefixes.extend(page.usage.prefixes);
-        untagged.extend(page.untagged);
-        usage.last = page.usage.last;
+        let page: Usage = client.get(&format!("{path}?last={last}")).await?;
+        usage.prefixes.extend(page.prefixes);
+        usage.untagged.extend(page.untagged);
+        usage.last = page.last;
     }
     let prefix = &Prefix::normalize(args.prefix.unwrap_or_default());
     // Without `--all`, show only the prefix and its direct children. At the top level, also show
@@ -46,12 +43,12 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
     usage
         .prefixes
         .sort_by_key(|row| std::cmp::Reverse(row.bytes));
-    let untagged = usage
+    usage.untagged = usage
         .prefixes
         .iter()
-        .filter_map(|row| untagged.remove_entry(&row.prefix))
+        .filter_map(|row| usage.untagged.remove_entry(&row.prefix))
         .collect();
-    format.show(&UsageReport { usage, untagged }, render)
+    format.show(&usage, render)
 }
 
 impl PrefixUsage {
@@ -75,14 +72,14 @@ fn format_usage(used: u64, quota: Option<u64>, format_value: fn(u64) -> String) 
     }
 }
 
-fn render(UsageReport { usage, untagged }: &UsageReport) -> String {
+fn render(usage: &Usage) -> String {
     let row = |row: &PrefixUsage| {
         vec![
             row.prefix.clone(),
             format_usage(row.bytes, row.quota_bytes, output::bytes),
             format_usage(row.tags, row.quota_tags, |tags| tags.to_string()),
             row.blobs.to_string(),
-            match untagged.get(&row.prefix) {
+            match usage.untagged.get(&row.prefix) {
                 None => "not measured".to_owned(),
                 Some(it) if it.images == 0 => "0".to_owned(),
                 Some(it) => format!("{} ({})", it.images, output::bytes(it.bytes)),

@@ -13,8 +13,7 @@ use std::net::SocketAddr;
 use reqwest::Method;
 
 use crate::api::types::{
-    CanceledJoin, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange,
-    Regions,
+    Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange, Regions,
 };
 use crate::cli::connection::Client;
 use crate::cli::images::risk::{current_impact, render_images};
@@ -112,11 +111,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         dry_run,
     };
     let path = format!("/api/v1/regions/{region}/join-token");
-    let Invitation {
-        invitation,
-        is_listed,
-        is_role_open,
-    } = client.send(Method::POST, &path, &request).await?;
+    let invitation: JoinInvitation = client.send(Method::POST, &path, &request).await?;
     let advertise = peer_advertise.as_deref().unwrap_or(ADDRESS_PLACEHOLDER);
     let command = serve_command(&invitation, &node_data_dir, advertise);
     let added = Added {
@@ -125,10 +120,16 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     };
     format.show(&added, |added| {
         let mut text = render_effect(&invitation);
-        if is_role_open && (is_listed || !dry_run && invitation.token.is_none()) {
+        if invitation.is_role_open
+            && (invitation.is_listed || !dry_run && invitation.token.is_none())
+        {
             text += "if the node is configured with another role, it keeps that role\n";
         }
-        if is_listed && !dry_run && peer_advertise.is_none() && role != Some(Role::Standby) {
+        if invitation.is_listed
+            && !dry_run
+            && peer_advertise.is_none()
+            && role != Some(Role::Standby)
+        {
             return text + &format!("\nnext: within {hours} h, start the node of {region}\n");
         }
         text + &render(added, hours, dry_run)
@@ -215,14 +216,14 @@ pub async fn cancel(
         }
     }
     let path = format!("/api/v1/regions/{region}/join-token");
-    let canceled: CanceledJoin = client.call(Method::DELETE, &path).await?;
+    let canceled: Cancelled = client.call(Method::DELETE, &path).await?;
     format.show(&canceled, |canceled| {
         let name = if canceled.is_blocked {
             format!("blocked until you run `roadstead region add {region}`")
         } else {
             "not blocked, because it is a member or the cluster version is below 14".to_owned()
         };
-        let tokens = canceled.revoked.tokens;
+        let tokens = canceled.tokens;
         format!(
             "Join tokens revoked for {region}: {tokens}\nFor the join secret and for certificates \
              from your own CA, {region} is {name}.\n"
@@ -357,6 +358,8 @@ mod tests {
             region: "r2".to_owned(),
             role: Role::Voter,
             token: token.map(str::to_owned),
+            is_listed: false,
+            is_role_open: false,
             expires_at_ms: None,
             join: vec!["192.0.2.1:5010".to_owned()],
             raft_profile: "global".to_owned(),

@@ -88,7 +88,7 @@ pub(super) async fn lost_tags(
     // Earlier releases report no risk for a witness.
     Ok(
         match client.find(&format!("/api/v1/risk?lose={region}")).await? {
-            Some(Risk::One(loss)) => loss.risk.unpullable_tags,
+            Some(Risk::One(loss)) => loss.unpullable_tags,
             _ => Vec::new(),
         },
     )

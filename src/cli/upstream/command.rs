@@ -10,8 +10,7 @@ use reqwest::Method;
 use secrecy::ExposeSecret;
 
 use crate::api::types::{
-    Upstream, UpstreamChange, UpstreamDetails, UpstreamList, UpstreamPin, UpstreamRemoved,
-    UpstreamRequest, UpstreamTest, UpstreamTestReport, Upstreams,
+    Upstream, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
 };
 use crate::cli::connection::{Client, RemoteRegistryArgs};
 use crate::cli::output;
@@ -162,13 +161,13 @@ pub struct Settings {
 
 impl Settings {
     /// Builds the API request, reading the password and the CA certificates if they were given.
-    fn request(self, registry: Option<String>) -> Result<UpstreamChange, Failure> {
+    fn request(self, registry: Option<String>) -> Result<UpstreamRequest, Failure> {
         let without_empty = |list: Option<Vec<String>>| {
             list.map(|list| list.into_iter().filter(|item| !item.is_empty()).collect())
         };
         let password = self.login.password()?;
         let ca = self.login.ca()?;
-        let request = UpstreamRequest {
+        Ok(UpstreamRequest {
             registry,
             address: self.address,
             prefix: self.prefix,
@@ -186,9 +185,6 @@ impl Settings {
             ecr: self.ecr,
             ecr_region: self.ecr_region,
             ecr_endpoint: self.ecr_endpoint,
-        };
-        Ok(UpstreamChange {
-            request,
             cache_running: self.cache_running,
             platforms: without_empty(self.platform),
             token_hosts: without_empty(self.token_host),
@@ -284,15 +280,13 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ));
             }
             let request = settings.request(Some(registry))?;
-            let added: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
-            warn_about_allow(&added.upstream);
+            let added: Upstream = client.send(Method::PUT, &path, &request).await?;
+            warn_about_allow(&added);
             // The upstream is added even if it is unreachable now.
             let test_result: Result<UpstreamTest, _> =
                 client.call(Method::POST, &format!("{path}/test")).await;
             let test_error = test_result.ok().and_then(|test_result| test_result.why);
-            format.show(&added, |added| {
-                render_added(&added.upstream, test_error.as_deref())
-            })
+            format.show(&added, |added| render_added(added, test_error.as_deref()))
         }
         Command::Set {
             name,
@@ -300,13 +294,13 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             settings,
         } => {
             let path = path(&name)?;
-            let old: Option<UpstreamDetails> = match registry {
+            let old: Option<Upstream> = match registry {
                 // Fail for an unknown upstream, which the `PUT` below would otherwise create.
                 None => Some(client.get(&path).await?),
                 Some(_) => client.find(&path).await?,
             };
             let request = settings.request(registry)?;
-            let changed: UpstreamDetails = client.send(Method::PUT, &path, &request).await?;
+            let changed: Upstream = client.send(Method::PUT, &path, &request).await?;
             let settings = [
                 "registry",
                 "address",
@@ -318,11 +312,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 "user",
             ];
             format.note_replaced(&old, &changed, &settings);
-            warn_about_allow(&changed.upstream);
+            warn_about_allow(&changed);
             format.show(&changed, |changed| render(std::slice::from_ref(changed)))
         }
         Command::List => {
-            let upstreams: UpstreamList = client.get("/api/v1/upstreams").await?;
+            let upstreams: Upstreams = client.get("/api/v1/upstreams").await?;
             format.show(&upstreams, |upstreams| {
                 match upstreams.upstreams.as_slice() {
                     [] => "no upstreams are configured; to add one: roadstead upstream add hub \
@@ -380,9 +374,9 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 .extend_pairs(image.map(|image| ("image", image)))
                 .finish();
             let path = format!("{}/test?{query}", path(&name)?);
-            let report: UpstreamTestReport = client.call(Method::POST, &path).await?;
+            let report: UpstreamTest = client.call(Method::POST, &path).await?;
             format.show(&report, render_test)?;
-            match report.test.why {
+            match report.why {
                 None => Ok(()),
                 Some(test_error) if test_error.contains("peer certificate") => {
                     Err(Failure::refused(

@@ -5,7 +5,7 @@
 //! A pin exempts an image from eviction. An `Allowance` is a region's rate limit at the upstream,
 //! with `left` of `most` pulls remaining, and `trouble` is the last error.
 
-use crate::api::types::{Allowance, Upstream, UpstreamDetails, UpstreamTestReport};
+use crate::api::types::{Allowance, Upstream, UpstreamTest};
 use crate::cli::output;
 use crate::model::upstream::StepResult;
 
@@ -37,14 +37,14 @@ pub(super) fn render_added(added: &Upstream, test_error: Option<&str>) -> String
 }
 
 /// Formats the steps of a test, and a verdict that claims only what they have shown.
-pub(super) fn render_test(report: &UpstreamTestReport) -> String {
+pub(super) fn render_test(report: &UpstreamTest) -> String {
     let has_passed = |name: &str| {
         report
             .steps
             .iter()
             .any(|it| it.step == name && it.result == StepResult::Passed)
     };
-    let verdict = match &report.test.why {
+    let verdict = match &report.why {
         Some(_) => "failed the test",
         None if has_passed("layer") => "is available, and serves pulls",
         None => "is available, but a pull was not tested",
@@ -60,7 +60,7 @@ pub(super) fn render_test(report: &UpstreamTestReport) -> String {
         true => String::new(),
         false => output::table(&["STEP", "RESULT", "DETAIL"], Vec::from_iter(rows)),
     };
-    format!("{steps}upstream {} {verdict}\n", report.test.name)
+    format!("{steps}upstream {} {verdict}\n", report.name)
 }
 
 /// Formats the number of pulls left in each region's rate limit at the upstream.
@@ -96,11 +96,9 @@ fn list_or_all(items: &[String]) -> String {
 }
 
 /// Formats the table of upstreams, followed by a table of their pinned images.
-pub(super) fn render(details: &[UpstreamDetails]) -> String {
-    let upstreams = &Vec::from_iter(details.iter().map(|it| it.upstream.clone()));
-    let uses_acr = |name: &str| details.iter().any(|it| it.acr && it.upstream.name == name);
+pub(super) fn render(upstreams: &[Upstream]) -> String {
     let user = |upstream: &Upstream| match (upstream.ecr, upstream.user.as_deref()) {
-        _ if uses_acr(&upstream.name) => "node identity (ACR)".to_owned(),
+        _ if upstream.acr => "node identity (ACR)".to_owned(),
         (true, key) => format!("{} (ECR)", key.unwrap_or("node identity")),
         (false, user) => output::or_dash(user),
     };
@@ -114,17 +112,17 @@ pub(super) fn render(details: &[UpstreamDetails]) -> String {
         .column("PULLS LEFT", |upstream| pulls_left(&upstream.allowances))
         .optional("LAST ERROR", |upstream| upstream.trouble.as_ref())
         .render();
-    for it in details.iter().filter(|it| it.running.cache_running) {
+    for it in upstreams.iter().filter(|it| it.running.cache_running) {
         text += &format!(
             "{} caches running images for {}\n",
-            it.upstream.name,
+            it.name,
             it.running.clone().effective_platforms().join(", ")
         );
     }
-    for it in details.iter().filter(|it| !it.token_hosts.is_empty()) {
+    for it in upstreams.iter().filter(|it| !it.token_hosts.is_empty()) {
         text += &format!(
             "{} also sends its credentials to {}\n",
-            it.upstream.name,
+            it.name,
             it.token_hosts.join(", ")
         );
     }
@@ -179,14 +177,11 @@ mod tests {
                 image: "library/nginx:1.29".to_owned(),
                 platforms: Vec::new(),
             }],
-        };
-        let details = UpstreamDetails {
-            upstream: hub,
             running: Default::default(),
             token_hosts: Vec::new(),
             acr: false,
         };
-        let (text, hub) = (render(std::slice::from_ref(&details)), details.upstream);
+        let text = render(std::slice::from_ref(&hub));
         let row = text.lines().nth(1).unwrap();
         let words: Vec<&str> = row.split_whitespace().collect();
         let expected = "hub docker.io hub/ - library/* 30 d, 500 GiB eu: 76 of 100 -";

@@ -54,7 +54,6 @@ pub(crate) const KINSHIP_HEADER: &str = "roadstead-kinship";
 /// In a ping, the fingerprint of the health report that the caller already has.
 pub(crate) const KNOWN_HEALTH_HEADER: &str = "roadstead-known-health";
 /// In a vote request for a leadership transfer, the encoded vote of the leader that authorized it.
-/// A field of `VoteRequest` would break the programs that construct that released type.
 const TRANSFER_FROM_HEADER: &str = "roadstead-transfer-from-bin";
 /// Response header that tells the caller that it was removed from the cluster.
 pub const REMOVED_HEADER: &str = "roadstead-removed";

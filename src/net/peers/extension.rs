@@ -1,6 +1,6 @@
-//! Extends the peer protocol with private types, because its protobuf messages are public and cannot grow.
+//! Extends the peer protocol with JSON.
 //!
-//! New data is JSON: in the extension header of a released gRPC message, or in the body of a [`JsonCall`].
+//! The data travels in the extension header of a gRPC message, or in the body of a [`JsonCall`].
 //! An earlier release ignores unknown fields and omits new ones, so each new field needs a default
 //! that means "unknown".
 

@@ -1,6 +1,6 @@
 //! Encodes extensions into log entries, and decodes them. No other module knows how they are stored.
 //!
-//! An extension is JSON inside a released message, its *carrier*, under a name that no real object can
+//! An extension is JSON inside a protobuf message, its *carrier*, under a name that no real object can
 //! have. A carrier with malformed JSON stays an ordinary message, which is refused for its name.
 
 use crate::model::proto::state::v1 as pb;

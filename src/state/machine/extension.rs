@@ -1,7 +1,7 @@
 //! The log commands from cluster version 15 on.
 //!
-//! The protobuf commands are public types, which cannot grow, so every new command is a variant of
-//! [`Extension`]. The names of variants and fields are part of the stored log format.
+//! Each is a variant of [`Extension`]. The names of variants and fields are part of the stored log
+//! format.
 
 use serde::{Deserialize, Serialize};
 

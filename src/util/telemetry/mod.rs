@@ -60,7 +60,7 @@ pub struct DeltaResult {
 
 /// The label of `plain_transfers`.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(crate) struct PlainReason {
+pub struct PlainReason {
     reason: &'static str,
 }
 
@@ -250,10 +250,9 @@ impl RegionCounters {
     }
 }
 
-/// Defines [`Metrics`] from lines of the form `name: Type = "help" [by constructor];`. Those after
-/// `@private` are not part of the public Rust API.
+/// Defines [`Metrics`] from lines of the form `name: Type = "help" [by constructor];`.
 macro_rules! metrics {
-    ($($name:ident: $kind:ty = $what:literal $(by $new:expr)?;)* @private $($private:ident: $private_kind:ty = $help:literal;)*) => {
+    ($($name:ident: $kind:ty = $what:literal $(by $new:expr)?;)*) => {
         /// The metrics of one node. Cheap to clone; clones share their values.
         #[derive(Clone, Debug)]
         pub struct Metrics {
@@ -266,7 +265,6 @@ macro_rules! metrics {
             pub(crate) store: StoreMetrics,
             pub(crate) log: log::LogMetrics,
             $(pub $name: $kind,)*
-            $(pub(crate) $private: $private_kind,)*
         }
 
         impl Metrics {
@@ -275,10 +273,6 @@ macro_rules! metrics {
                 $(
                     let $name: $kind = metrics!(@new $($new)?);
                     registry.register(stringify!($name), $what, $name.clone());
-                )*
-                $(
-                    let $private = <$private_kind>::default();
-                    registry.register(stringify!($private), $help, $private.clone());
                 )*
                 let loop_panics = LoopPanics::default();
                 registry.register_collector(Box::new(loop_panics.clone()));
@@ -292,7 +286,6 @@ macro_rules! metrics {
                     jobs: JobRecords::default(),
                     loop_panics,
                     $($name,)*
-                    $($private,)*
                 };
                 metrics.init_series();
                 metrics
@@ -379,7 +372,6 @@ metrics! {
     registry_certificate_expires_timestamp_seconds: Family<Vec<(String, String)>, Gauge> = "Unix time at which the certificate that this node presents to clients expires";
     drill_last_passed_timestamp_seconds: Gauge = "Unix time of the last successful drill, or 0 if there is none";
 
-    @private
     token_issuers_unreachable: Gauge = "Number of CI token issuers whose keys this node cannot fetch";
     in_use_reports_denied: Gauge = "Number of reports that list images which their reporter may not protect";
     in_use_reports_overdue: Gauge = "Number of Kubernetes clusters whose report of images in use is overdue";

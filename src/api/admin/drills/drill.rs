@@ -20,7 +20,7 @@ use crate::api::admin::drills::fault::set_fault;
 use crate::api::admin::drills::plan::{FORCE_DESCRIPTION, make_plan};
 use crate::api::admin::drills::running::{HINT, describe, end, running};
 use crate::api::types::{
-    DrillList, DrillRequest, DrillStarted, Force, FullDrillReport, GoOn, Maintenance, Scenario,
+    DrillReport, DrillRequest, DrillStarted, Drills, Force, GoOn, Maintenance, Scenario,
 };
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -35,7 +35,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get(DRILLS_PATH, list, Access::Authenticated)
             .summary("List the running drill and the reports of earlier drills")
-            .response::<DrillList>()
+            .response::<Drills>()
             .query_param("scenarios", SCENARIOS_DESCRIPTION),
         Route::post(DRILLS_PATH, start, Access::GlobalAdmin("drill-start"))
             .summary("Start a drill")
@@ -51,7 +51,7 @@ pub fn routes() -> Vec<Route> {
             .errors(&[404, 409]),
         Route::delete(DRILL_PATH, abort, Access::GlobalAdmin("drill-abort"))
             .summary("Abort a drill")
-            .response::<DrillList>()
+            .response::<Drills>()
             .path_param("id", ID_DESCRIPTION, "d1")
             .query_param("scenarios", SCENARIOS_DESCRIPTION)
             .errors(&[404]),
@@ -61,10 +61,10 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("drill-report"),
         )
         .summary("Finish a drill and save its report")
-        .response::<DrillList>()
+        .response::<Drills>()
         .path_param("id", ID_DESCRIPTION, "d1")
         .query_param("scenarios", SCENARIOS_DESCRIPTION)
-        .body::<FullDrillReport>()
+        .body::<DrillReport>()
         .errors(&[404]),
     ]
 }
@@ -94,18 +94,18 @@ impl FromRequestParts<Api> for Readable {
     }
 }
 
-async fn list(State(api): State<Api>, _caller: Caller, readable: Readable) -> ApiResult<DrillList> {
+async fn list(State(api): State<Api>, _caller: Caller, readable: Readable) -> ApiResult<Drills> {
     Ok(Json(drills(&api, readable)?))
 }
 
-fn drills(api: &Api, readable: Readable) -> io::Result<DrillList> {
+fn drills(api: &Api, readable: Readable) -> io::Result<Drills> {
     let stored = api.metadata.view().drills()?;
     // Skip reports that do not parse, since a later release may have written them.
     let reports = stored
         .iter()
-        .filter_map(|stored| serde_json::from_slice::<FullDrillReport>(stored).ok())
-        .filter(|full| readable.includes_partial || !full.report.scenario.is_partial());
-    Ok(DrillList {
+        .filter_map(|stored| serde_json::from_slice::<DrillReport>(stored).ok())
+        .filter(|report| readable.includes_partial || !report.scenario.is_partial());
+    Ok(Drills {
         running: running(api)?,
         reports: reports.collect(),
     })
@@ -217,7 +217,7 @@ async fn abort(
     caller: Caller,
     readable: Readable,
     Path(id): Path<String>,
-) -> ApiResult<DrillList> {
+) -> ApiResult<Drills> {
     finish(&api, &caller, &id, None, "drill-abort").await?;
     Ok(Json(drills(&api, readable)?))
 }
@@ -227,8 +227,8 @@ async fn report(
     caller: Caller,
     readable: Readable,
     Path(id): Path<String>,
-    Body(report): Body<FullDrillReport>,
-) -> ApiResult<DrillList> {
+    Body(report): Body<DrillReport>,
+) -> ApiResult<Drills> {
     finish(&api, &caller, &id, Some(&report), "drill-report").await?;
     Ok(Json(drills(&api, readable)?))
 }
@@ -237,7 +237,7 @@ async fn finish(
     api: &Api,
     caller: &Caller,
     id: &str,
-    report: Option<&FullDrillReport>,
+    report: Option<&DrillReport>,
     action: &str,
 ) -> Result<(), ApiError> {
     let drill = drill(api, id)?;

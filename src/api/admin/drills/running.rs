@@ -7,7 +7,7 @@
 use std::io;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
-use crate::api::types::{DrillPlan, FullDrillReport, Maintenance};
+use crate::api::types::{DrillPlan, DrillReport, Maintenance};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 
@@ -50,7 +50,7 @@ fn decode(record: pb::MaintenanceRecord, left_ms: u64) -> Maintenance {
 pub async fn end(
     caller: &Caller,
     maintenance: &Maintenance,
-    report: Option<&FullDrillReport>,
+    report: Option<&DrillReport>,
     action: &str,
 ) -> Result<u64, ApiError> {
     let encoded = report.map(serde_json::to_vec).transpose();
@@ -59,7 +59,7 @@ pub async fn end(
         id: maintenance.id.clone(),
         report: encoded.unwrap_or_default().into(),
         passed_at_ms: match report {
-            Some(full) if full.report.passed => caller.now_ms(),
+            Some(report) if report.passed => caller.now_ms(),
             _ => 0,
         },
     });

@@ -12,7 +12,9 @@ use crate::api::admin::call::{
 use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
 use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
-use crate::api::types::{RepositoryRow, RepositoryShown, TagOrder};
+use crate::api::types::{
+    Repositories, RepositoryRow, RepositoryShown, RepositorySummary, TagOrder,
+};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
@@ -35,7 +37,7 @@ pub fn routes() -> Vec<Route> {
             Access::Pull("repo-show"),
         )
         .summary("Get a repository and its tags")
-        .response::<WithVisibility>()
+        .response::<RepositoryShown>()
         .path_param("name", REPOSITORY_PARAM, "team/app")
         .query_param(
             "search",
@@ -57,55 +59,33 @@ const MAX_NAMES_SEARCHED: usize = 100_000;
 /// The most tags that a row counts one by one.
 const MAX_TAGS_COUNTED: usize = 1000;
 
-/// A page of repositories.
-#[derive(serde::Serialize, schemars::JsonSchema)]
-struct Repositories {
-    repositories: Vec<Listed>,
-    last: Option<String>,
-    staleness_ms: Option<u64>,
-}
-
-#[derive(serde::Serialize, schemars::JsonSchema)]
-#[schemars(rename = "RepositoryRow")]
-struct Listed {
-    #[serde(flatten)]
-    row: RepositoryRow,
-    /// Whether anyone may pull without logging in.
-    is_public: bool,
-    /// Null if there are over 1,000 and `bytes` is null.
-    tag_count: Option<u64>,
-    /// The size of its distinct blobs. Null if other repositories are nested under its name, or it is not counted yet.
-    bytes: Option<u64>,
-}
-
-impl Listed {
-    fn read(
-        view: &View,
-        name: &RepositoryName,
-        record: pb::RepositoryRecord,
-        has_accounts: bool,
-    ) -> std::io::Result<Listed> {
-        // Usage is counted by prefix, and the caller may not be allowed to see the nested repositories.
-        let (nested, usage) = (format!("{name}/"), view.usage(name.as_str())?);
-        let is_exact = usage.blobs + usage.tags > 0
-            && !view.is_backfilling_usage()?
-            && !view
-                .usages(Some(&nested), 1)?
-                .iter()
-                .any(|(next, _)| next.starts_with(&nested));
-        let tag_count = if is_exact {
-            Some(usage.tags)
-        } else {
-            let count = view.tags(name, None, MAX_TAGS_COUNTED + 1)?.len();
-            (count <= MAX_TAGS_COUNTED).then_some(count as u64)
-        };
-        Ok(Listed {
-            row: row(name, record),
-            is_public: !has_accounts || view.policy(&name.into())?.public.value,
-            tag_count,
-            bytes: is_exact.then_some(usage.bytes),
-        })
-    }
+/// Describes a repository for the list.
+fn row(
+    view: &View,
+    name: &RepositoryName,
+    record: pb::RepositoryRecord,
+    has_accounts: bool,
+) -> std::io::Result<RepositoryRow> {
+    // Usage is counted by prefix, and the caller may not be allowed to see the nested repositories.
+    let (nested, usage) = (format!("{name}/"), view.usage(name.as_str())?);
+    let is_exact = usage.blobs + usage.tags > 0
+        && !view.is_backfilling_usage()?
+        && !view
+            .usages(Some(&nested), 1)?
+            .iter()
+            .any(|(next, _)| next.starts_with(&nested));
+    let tag_count = if is_exact {
+        Some(usage.tags)
+    } else {
+        let count = view.tags(name, None, MAX_TAGS_COUNTED + 1)?.len();
+        (count <= MAX_TAGS_COUNTED).then_some(count as u64)
+    };
+    Ok(RepositoryRow {
+        repository: summary(name, record),
+        is_public: !has_accounts || view.policy(&name.into())?.public.value,
+        tag_count,
+        bytes: is_exact.then_some(usage.bytes),
+    })
 }
 
 async fn list(
@@ -135,7 +115,7 @@ async fn list(
                     && let Ok(parsed) = name.parse::<RepositoryName>()
                     && let Some(record) = view.repository(&parsed)?
                 {
-                    repositories.push(Listed::read(view, &parsed, record, has_accounts)?);
+                    repositories.push(row(view, &parsed, record, has_accounts)?);
                 }
                 after = Some(name);
             }
@@ -154,8 +134,8 @@ async fn list(
 }
 
 /// Describes a repository from its replicated record, so every region reports the same values.
-fn row(name: &RepositoryName, record: pb::RepositoryRecord) -> RepositoryRow {
-    RepositoryRow {
+fn summary(name: &RepositoryName, record: pb::RepositoryRecord) -> RepositorySummary {
+    RepositorySummary {
         name: name.to_string(),
         manifests: record.manifests,
         description: record.description,
@@ -177,20 +157,6 @@ struct TagQuery {
     limit: Option<usize>,
 }
 
-/// A repository, and a page of its tags.
-#[derive(serde::Serialize, schemars::JsonSchema)]
-#[schemars(rename = "RepositoryShown")]
-struct WithVisibility {
-    #[serde(flatten)]
-    shown: RepositoryShown,
-    /// Whether anyone may pull without logging in.
-    is_public: bool,
-    /// Whether the policy `frozen` applies.
-    is_frozen: bool,
-    /// Whether `anonymous-from` opens it to some networks.
-    has_anonymous_networks: bool,
-}
-
 fn too_many_to_sort(name: &RepositoryName) -> ApiError {
     let message = format!("{name} has more than {MAX_TAGS_READ} tags, too many to sort by time");
     let hint = "sort by name instead";
@@ -202,7 +168,7 @@ async fn show(
     caller: Caller,
     path: PathParam,
     query: QueryParams<TagQuery>,
-) -> ApiResult<WithVisibility> {
+) -> ApiResult<RepositoryShown> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let hint = "the parameters are `search`, `sort`, `badges`, `last` and `limit`";
     let query = parse_query(query, hint)?;
@@ -248,15 +214,12 @@ async fn show(
         }
     }
     let view = api.metadata.view();
-    let shown = RepositoryShown {
-        repository: row(&name, record),
+    Ok(Json(RepositoryShown {
+        repository: summary(&name, record),
         allowed: allowed_actions(&view, &name, rights)?,
         last,
         tags,
         staleness_ms,
-    };
-    Ok(Json(WithVisibility {
-        shown,
         is_public: !api.login.has_accounts() || view.policy(&(&name).into())?.public.value,
         is_frozen: view.frozen_by(name.as_str())?.is_some(),
         has_anonymous_networks: !view.anonymous_from(name.as_str())?.0.is_empty(),

@@ -12,9 +12,7 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::types::{
-    CanceledJoin, Cancelled, Invitation, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS,
-};
+use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS};
 use crate::cluster::enrollment::{new_join_token, signing_ca};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -30,7 +28,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::post(JOIN_TOKEN_PATH, create, Access::GlobalAdmin("region-add"))
             .summary("Create a join token for a new region or for a region's standby nodes")
-            .response::<Invitation>()
+            .response::<JoinInvitation>()
             .path_param("name", "Region name", "r9")
             .body::<JoinTokenRequest>()
             .errors(&[409]),
@@ -40,7 +38,7 @@ pub fn routes() -> Vec<Route> {
             Access::GlobalAdmin("region-add-cancel"),
         )
         .summary("Cancel a region's pending joins and revoke its standby tokens")
-        .response::<CanceledJoin>()
+        .response::<Cancelled>()
         .path_param("name", "Region name", "r9"),
     ]
 }
@@ -60,7 +58,7 @@ async fn create(
     caller: Caller,
     Path(name): Path<String>,
     body: Bytes,
-) -> ApiResult<Invitation> {
+) -> ApiResult<JoinInvitation> {
     let region = name.parse::<RegionName>();
     let region = region.map_err(|error| ApiError::invalid(error, HINT))?;
     let request = if body.is_empty() {
@@ -73,14 +71,6 @@ async fn create(
     let expected = api.metadata.view().expected_region(&name)?;
     let chosen = request.role.or(expected.map(|it| it.role));
     let role = chosen.unwrap_or(Role::Voter);
-    let is_listed = api.metadata.identity().is_listed();
-    let respond = |invitation| {
-        Ok(Json(Invitation {
-            invitation,
-            is_listed,
-            is_role_open: chosen.is_none(),
-        }))
-    };
     let max_hours = match role {
         Role::Standby => MAX_STANDBY_LIFETIME_HOURS,
         _ => MAX_LIFETIME_HOURS,
@@ -96,6 +86,7 @@ async fn create(
     }
     api.metadata.refresh().await;
     let mut invitation = plan_join(&api, &region, role)?;
+    invitation.is_role_open = chosen.is_none();
     if let Some(encryption) = api.metadata.view().encryption()? {
         invitation.tolerance.warnings.push(format!(
             "the new node needs key {}: copy the key file, and set secrets.key_file or \
@@ -112,7 +103,7 @@ async fn create(
             }
             invitation.tolerance.warnings.push(warning);
         }
-        return respond(invitation);
+        return Ok(Json(invitation));
     }
     if signing_ca(&api.metadata)?.is_none()
         && api.metadata.view().is_region_blocked(region.as_str())?
@@ -121,15 +112,15 @@ async fn create(
             expect_role(&api, &caller, &region, role).await?;
         }
         set_blocked(&caller, "region-add", &region, false).await?;
-        return respond(invitation);
+        return Ok(Json(invitation));
     }
     let token = create_token(&api, &caller, &region, role, hours).await?;
-    if expected.is_some() || is_listed && chosen == Some(Role::Voter) {
+    if expected.is_some() || invitation.is_listed && chosen == Some(Role::Voter) {
         expect_role(&api, &caller, &region, role).await?;
     }
     invitation.token = Some(token.expose());
     invitation.expires_at_ms = Some(token.expires_at_ms);
-    respond(invitation)
+    Ok(Json(invitation))
 }
 
 /// Records the previewed role where no token does, or where `region replace` has recorded another.
@@ -184,7 +175,7 @@ async fn cancel(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<CanceledJoin> {
+) -> ApiResult<Cancelled> {
     let tokens = revoke_all(&api, &caller, &name).await?;
     if api.metadata.view().expected_region(&name)?.is_some() {
         let command = Extension::ExpectRegion {
@@ -201,11 +192,9 @@ async fn cancel(
     if let Some(region) = &blocked {
         set_blocked(&caller, "region-add-cancel", region, true).await?;
     }
-    Ok(Json(CanceledJoin {
-        revoked: Cancelled {
-            region: name,
-            tokens,
-        },
+    Ok(Json(Cancelled {
+        region: name,
+        tokens,
         is_blocked: blocked.is_some(),
     }))
 }
@@ -250,6 +239,8 @@ fn plan_join(api: &Api, region: &RegionName, role: Role) -> Result<JoinInvitatio
         raft_profile: api.profile.as_str().to_owned(),
         registry_tls: api.has_registry_tls,
         tolerance: tolerance(&nodes, region.as_str(), effective_role),
+        is_listed: api.metadata.identity().is_listed(),
+        is_role_open: false,
     })
 }
 

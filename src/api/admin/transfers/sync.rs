@@ -28,7 +28,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::get(SYNC_PATH, show, Access::Pull("sync"))
             .summary("Get a tag's sync state for an import or export")
-            .response::<WithChildren>()
+            .response::<SyncResponse>()
             .path_param(
                 "image",
                 "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`",
@@ -57,7 +57,7 @@ struct PeerQuery {
 
 #[derive(serde::Serialize, schemars::JsonSchema)]
 #[schemars(rename = "SyncState")]
-struct WithChildren {
+struct SyncResponse {
     #[serde(flatten)]
     state: SyncState,
     /// The manifests that the image lists, if it exists here.
@@ -103,7 +103,7 @@ async fn show(
     caller: Caller,
     path: PathParam,
     query: QueryParams<PeerQuery>,
-) -> ApiResult<WithChildren> {
+) -> ApiResult<SyncResponse> {
     let (image, _, mut state) = read(&api, &caller, path, query).await?;
     // An export has to work without a quorum.
     state.can_record &= api.metadata.read(|_| Ok(())).await?.staleness.is_none();
@@ -118,7 +118,7 @@ async fn show(
         .map(|digest| api.metadata.view().manifest_record(&digest))
         .transpose()?
         .flatten();
-    Ok(Json(WithChildren {
+    Ok(Json(SyncResponse {
         state,
         is_blocked: block.is_some(),
         block,
