@@ -17,6 +17,7 @@ use crate::net::certs::FileError;
 use crate::net::peers::{Identity, PeerError, Peers};
 use crate::state::COMMAND_VERSION;
 use crate::util::backoff::Backoff;
+use crate::util::keyring::MISSING_KEY_REMEDY;
 use crate::util::tasks::Tasks;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,12 +30,26 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(300), MAX_RETR
 pub enum JoinError {
     #[error("the cluster refused this node: {0}")]
     Refused(String),
+    /// The node lacks the key of the cluster's secrets.
+    #[error("the cluster refused this node: {0}")]
+    MissingKey(String),
     #[error("the node was stopped before it joined the cluster")]
     Stopped,
     #[error(transparent)]
     Certificate(#[from] FileError),
     #[error("metadata store")]
     Io(#[from] std::io::Error),
+}
+
+impl JoinError {
+    /// Classifies the leader's refusal, which the peer protocol carries only as text.
+    fn from_refusal(reason: String) -> JoinError {
+        if reason.contains(MISSING_KEY_REMEDY) {
+            JoinError::MissingKey(reason)
+        } else {
+            JoinError::Refused(reason)
+        }
+    }
 }
 
 /// Returns `addresses` without this node's own, which a shared join list contains.
@@ -131,7 +146,9 @@ pub async fn join(
                     result: Some(Answer::Refused(reason)),
                     ..
                 })
-                | Err(PeerError::Refused(_, reason)) => return Err(JoinError::Refused(reason)),
+                | Err(PeerError::Refused(_, reason)) => {
+                    return Err(JoinError::from_refusal(reason));
+                }
                 Ok(response) => tracing::info!(
                     address,
                     why = response.why,

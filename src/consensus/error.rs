@@ -8,6 +8,7 @@ use std::path::Path;
 
 use crate::db::kv::error::OpenError;
 use crate::model::proto::state::v1 as pb;
+use crate::util::keyring::KeyError;
 
 /// A failed read or write of the replicated state.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +68,15 @@ pub enum StartError {
     TooOld { reads: u32, raised: u32 },
     #[error("failed to start Raft: {0}")]
     Raft(String),
+    /// The key file lacks the key of the cluster's secrets.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// A quorum continues past an entry that this node cannot apply. Holds a description of the halt.
+    #[error(
+        "metadata store: {0}; the other nodes continue, so start this one with their release, or \
+         replace it"
+    )]
+    LeftBehind(String),
     #[error("metadata store")]
     Io(#[from] io::Error),
 }

@@ -156,10 +156,10 @@ impl Metadata {
             })?;
         may_block(|| tree.hold_writes(0))?;
         // Only now does the state include the entries since the last snapshot.
-        if let Err(error) = View::with_keyring(tree, keyring.clone()).check_secrets_key() {
+        if let Err(error) = check_secrets_key(&View::new(tree), &keyring) {
             let _ = tokio::time::timeout(RAFT_SHUTDOWN_TIMEOUT, raft.shutdown()).await;
             may_block(|| state.store().seal())?;
-            return Err(error.into());
+            return Err(error);
         }
 
         let local = kv.tree(identity::TREE)?;
@@ -309,9 +309,7 @@ impl Metadata {
         let mut state = self.inner.node.log_state.subscribe();
         loop {
             if let LogState::LeftBehind(halt) = &*state.borrow_and_update() {
-                let remedy =
-                    "the other nodes continue, so start this one with their release, or replace it";
-                return io::Error::other(format!("{halt}; {remedy}")).into();
+                return StartError::LeftBehind(halt.to_string());
             }
             let _ = state.changed().await;
         }
@@ -388,6 +386,14 @@ fn check_version(view: &View) -> Result<(), StartError> {
         }),
         _ => Ok(()),
     }
+}
+
+/// Fails unless `keyring` can decrypt the secrets in `view`.
+fn check_secrets_key(view: &View, keyring: &Keyring) -> Result<(), StartError> {
+    if let Some(encryption) = view.encryption()? {
+        keyring.require(&encryption.key_id)?;
+    }
+    Ok(())
 }
 
 /// Builds the openraft configuration.

@@ -96,6 +96,9 @@ pub enum NodeError {
     )]
     /// `who` describes the peer that revealed the existing cluster.
     ClusterExists { region: RegionName, who: String },
+    /// The key file is unusable.
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error("failed to read this node's local state")]
     State(#[source] io::Error),
     #[error("failed to open the audit log in DATA_DIR/audit")]
@@ -194,7 +197,7 @@ impl NodeError {
                 "run `roadstead region add REGION` on a cluster node to get a token for this region, \
                  or `roadstead region add-node REGION` for a standby"
             }
-            NodeError::Join(error) if error.to_string().contains("secrets.key_file") => {
+            NodeError::Join(JoinError::MissingKey(_)) => {
                 "compare the keys with `roadstead secrets status` on a cluster node"
             }
             NodeError::Join(_) => {
@@ -240,8 +243,8 @@ impl NodeError {
     /// Returns the cause if it is the key file or a missing key.
     pub(crate) fn key_error(&self) -> Option<&KeyError> {
         match self {
-            NodeError::State(error) | NodeError::Metadata(consensus::StartError::Io(error)) => {
-                error.get_ref()?.downcast_ref()
+            NodeError::Key(error) | NodeError::Metadata(consensus::StartError::Key(error)) => {
+                Some(error)
             }
             _ => None,
         }
@@ -283,7 +286,7 @@ impl NodeError {
                 | NodeError::OtherNode { .. }
                 | NodeError::OtherLineage { .. }
                 | NodeError::OtherRole { .. }
-                | NodeError::Join(JoinError::Refused(_))
+                | NodeError::Join(JoinError::Refused(_) | JoinError::MissingKey(_))
                 | NodeError::Blobs(
                     blobs::OpenError::OtherNode { .. }
                         | blobs::OpenError::OtherPlace { .. }

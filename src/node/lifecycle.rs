@@ -97,8 +97,7 @@ impl Node {
                 "the blob volume is stalled, so this node cannot start",
             ),
         ]);
-        let keyring = Keyring::open(config.secrets_key_file.as_deref());
-        let keyring = keyring.map_err(|error| NodeError::State(error.into()))?;
+        let keyring = Keyring::open(config.secrets_key_file.as_deref())?;
         let lock = lock_data_dir(&config.data_dir)?;
         if let Err(error) = backup::delete_leftovers(&config.data_dir) {
             tracing::warn!(%error, "failed to delete the files of an interrupted recovery");

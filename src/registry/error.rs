@@ -66,17 +66,15 @@ pub enum Error {
         space::ADVICE
     )]
     DiskFull,
+    /// This node cannot read its replica, and no other region sent the blob. Clients get 503, but the
+    /// outage of another region does not explain it.
+    #[error(
+        "this region cannot read its replica of the blob, and no other region sent it; try again later"
+    )]
+    UnreadableReplica(#[source] io::Error),
     #[error("internal error")]
     Internal(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
-
-/// An internal error: this node cannot read its replica, and no other region sent the blob. Clients
-/// get 503 for it, but the outage of another region does not explain it.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "this region cannot read its replica of the blob, and no other region sent it; try again later"
-)]
-pub(crate) struct UnreadableReplica(#[source] pub io::Error);
 
 fn action_verb(action: Action) -> &'static str {
     match action {

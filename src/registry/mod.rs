@@ -62,7 +62,6 @@ pub(crate) use admission::sigstore::normalize_roots;
 pub(crate) use delta::bases::MAX_CANDIDATES;
 pub(crate) use delta::records::FramesRequest;
 pub use error::Error;
-pub(crate) use error::UnreadableReplica;
 pub use handle::Registry;
 pub(crate) use placement::drain::Uncommitted;
 pub use range::{RangeSpec, resolve_all};

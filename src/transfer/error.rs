@@ -3,13 +3,21 @@
 use std::io;
 use std::path::Path;
 
+use crate::model::pulls::BLOCKED;
 use crate::net::remote::RemoteError;
 
 /// A failure to read from the source or write to the target.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TransferError {
     #[error(transparent)]
-    Remote(#[from] RemoteError),
+    Remote(RemoteError),
+    /// An administrator of a Roadstead cluster has blocked the image.
+    #[error("{cause}")]
+    Blocked {
+        registry: String,
+        reason: String,
+        cause: Box<RemoteError>,
+    },
     /// The named file or image does not exist.
     #[error("{0} not found")]
     NotThere(String),
@@ -22,6 +30,24 @@ pub enum TransferError {
     /// Another client moved the named tag at the target.
     #[error("{0} changed at the target during the copy and was left unchanged")]
     TagMoved(String),
+}
+
+/// The distribution API has no code for a block, so only the message identifies one.
+impl From<RemoteError> for TransferError {
+    fn from(error: RemoteError) -> TransferError {
+        match &error {
+            RemoteError::Denied(registry, reason) | RemoteError::Refused(registry, reason)
+                if reason.contains(BLOCKED) =>
+            {
+                TransferError::Blocked {
+                    registry: registry.clone(),
+                    reason: reason.clone(),
+                    cause: Box::new(error),
+                }
+            }
+            _ => TransferError::Remote(error),
+        }
+    }
 }
 
 impl TransferError {
@@ -54,5 +80,21 @@ impl TransferError {
             self,
             TransferError::Remote(Away(..) | Limited(_)) | TransferError::Broken(..)
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_is_told_apart_from_other_denials_and_keeps_its_message() {
+        let denied = |reason: String| RemoteError::Denied("eu".to_owned(), reason);
+        let block = denied(format!("sha256:ab{BLOCKED}: malware"));
+        let converted = TransferError::from(block.clone());
+        assert!(matches!(converted, TransferError::Blocked { .. }));
+        assert_eq!(converted.to_string(), block.to_string());
+        let other = TransferError::from(denied("403 Forbidden".to_owned()));
+        assert!(matches!(other, TransferError::Remote(_)));
     }
 }

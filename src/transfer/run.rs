@@ -16,9 +16,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::model::oci::{Digest, attached_tags, subject_of_tag};
-use crate::model::pulls::BLOCKED;
 use crate::model::sync::Action;
-use crate::net::remote::RemoteError;
 use crate::transfer::copy::{Copier, ImageMapping};
 use crate::transfer::counts::Counts;
 use crate::transfer::error::TransferError;
@@ -246,9 +244,9 @@ impl Transfer {
         let completed = self.copier.counts.completed();
         let result = match &mapping {
             Ok(mapping) => match self.with_retries(|| self.sync(mapping)).await {
-                Err(TransferError::Remote(
-                    RemoteError::Denied(registry, reason) | RemoteError::Refused(registry, reason),
-                )) if reason.contains(BLOCKED) => {
+                Err(TransferError::Blocked {
+                    registry, reason, ..
+                }) => {
                     self.copier
                         .counts
                         .record_block(mapping.image(), format!("{registry}: {reason}"));

@@ -181,6 +181,7 @@ fn blob_error(digest: &Digest, error: Error) -> ApiError {
             ApiError::new(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", message, HINT)
         }
         Error::Internal(error) => internal_error("read a blob", &io::Error::other(error)),
+        Error::UnreadableReplica(_) => internal_error("read a blob", &io::Error::other(error)),
         error => unavailable(&error.to_string()),
     }
 }

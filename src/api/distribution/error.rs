@@ -16,7 +16,6 @@ use crate::auth::login_history::Lapsed;
 use crate::model::oci::{AlgorithmInvalid, Digest, DigestInvalid, TagInvalid};
 use crate::model::topology::RegionName;
 use crate::registry;
-use crate::registry::UnreadableReplica;
 use crate::util::request_id::RequestId;
 
 /// Seconds after which clients retry. docker, containerd and oras honor this header.
@@ -160,7 +159,9 @@ impl From<registry::Error> for Failure {
             Error::BlobInUse => (StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED"),
             Error::Denied(_) | Error::NotAllowed { .. } => (StatusCode::FORBIDDEN, "DENIED"),
             Error::TooMany(_) => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
-            Error::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
+            Error::Unavailable(_) | Error::UnreadableReplica(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE")
+            }
             Error::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "UNAVAILABLE"),
             Error::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
         };
@@ -185,9 +186,9 @@ impl From<registry::Error> for Failure {
             Error::Unavailable(_) | Error::TooMany(_) => {
                 failure.with_header(header::RETRY_AFTER, RETRY_AFTER)
             }
-            Error::Internal(source) if source.is::<UnreadableReplica>() => Failure {
-                cause: Some(error_chain(&**source)),
-                ..Failure::from(Error::Unavailable(source.to_string()))
+            Error::UnreadableReplica(_) => Failure {
+                cause: Some(error_chain(&error)),
+                ..failure.with_header(header::RETRY_AFTER, RETRY_AFTER)
             },
             Error::Internal(_) => Failure {
                 cause: Some(error_chain(&error)),
@@ -333,8 +334,8 @@ mod tests {
 
     #[test]
     fn an_unreadable_replica_is_retryable_but_the_fault_of_this_node() {
-        let source = UnreadableReplica(std::io::Error::other("permission denied"));
-        let failure = Failure::from(Error::Internal(Box::new(source)));
+        let source = std::io::Error::other("permission denied");
+        let failure = Failure::from(Error::UnreadableReplica(source));
         assert_eq!(failure.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(failure.is_internal() && failure.describe().ends_with("permission denied"));
         assert!(!Failure::from(Error::Unavailable("r3 is down".into())).is_internal());

@@ -27,6 +27,7 @@ use crate::model::topology::{Node, NodeId, Role};
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version::VERSION_WITH_STANDBYS;
 use crate::util::budget::Budget;
+use crate::util::keyring::MISSING_KEY_REMEDY;
 
 /// How long the leader waits for a learner to catch up before the learner must retry the join.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);
@@ -239,8 +240,8 @@ impl Admission {
             return Ok(());
         }
         Err(refused(format!(
-            "the cluster's secrets are encrypted with key {key_id}, which the joining node lacks; set \
-             secrets.key_file to a copy of the other nodes' key file, and start the node again"
+            "the cluster's secrets are encrypted with key {key_id}, which the joining node lacks; \
+             {MISSING_KEY_REMEDY}, and start the node again"
         )))
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct ManifestRequest<'a> {
 /// Separates a fact that is temporarily unavailable from a failure of this node.
 fn split_unavailable<T>(result: Result<T, Error>) -> Result<Result<T, String>, Error> {
     match result {
-        Err(error @ Error::Internal(_)) => Err(error),
+        Err(error @ (Error::Internal(_) | Error::UnreadableReplica(_))) => Err(error),
         result => Ok(result.map_err(|error| error.to_string())),
     }
 }

@@ -13,7 +13,6 @@ use futures_util::{StreamExt, stream};
 use crate::blobs::{ByteStream, ReadError};
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
-use crate::registry::error::UnreadableReplica;
 use crate::registry::pull::fetch::{LocalCopy, Scope};
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::types::Source;
@@ -71,9 +70,7 @@ impl BlobFetcher {
             bytes = Box::pin(self.retry_store(digest, range.clone())), if is_in_bucket => Ok(local(bytes)),
         };
         match (read, disk_error) {
-            (Err(Error::Unavailable(_)), Some(error)) => {
-                Err(Error::internal(UnreadableReplica(error)))
-            }
+            (Err(Error::Unavailable(_)), Some(error)) => Err(Error::UnreadableReplica(error)),
             (read, _) => read,
         }
     }

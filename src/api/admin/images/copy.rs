@@ -83,6 +83,7 @@ fn api_error(error: Error, source: &ImageName) -> ApiError {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "DISK_FULL", message, hint)
         }
         Error::Internal(cause) => internal_error("copy an image", &io::Error::other(cause)),
+        Error::UnreadableReplica(_) => internal_error("copy an image", &io::Error::other(error)),
         _ => ApiError::conflict(message, "resolve the cause, then copy the image again"),
     }
 }
