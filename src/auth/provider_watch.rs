@@ -53,7 +53,7 @@ impl Login {
         let warning = (!errors.is_empty()).then(|| {
             format!(
                 "region {} cannot use an identity provider, so new users cannot log in there ({}); \
-                 run `roadstead provider test` for it",
+                 run `roadstead sso test` for it",
                 metadata.identity().region(),
                 errors.join("; ")
             )

@@ -81,7 +81,7 @@ enum Command {
     /// List or empty the recycle bin
     ///
     /// Use `roadstead undelete` to restore an item from the recycle bin.
-    #[command(subcommand, name = "recycle-bin", visible_alias = "bin")]
+    #[command(subcommand, name = "recycle-bin")]
     #[command(after_help = "Examples:
   roadstead recycle-bin list team/app
   roadstead recycle-bin empty team/app")]
@@ -221,14 +221,14 @@ enum Command {
   roadstead user ungrant ann 'acme/*'")]
     User(user::Command),
     /// Manage robot accounts and their secrets
-    #[command(subcommand, name = "robot", visible_alias = "token")]
+    #[command(subcommand, name = "robot")]
     #[command(after_help = "Examples:
   roadstead robot create ci --grant 'acme/*:pull,push' --expires 90d
   roadstead robot rotate ci --keep-old 24h
   roadstead robot remove ci")]
     Token(token::Command),
     /// Manage personal access keys for users
-    #[command(subcommand, name = "access-key", visible_alias = "key")]
+    #[command(subcommand, name = "access-key")]
     #[command(after_help = "Examples:
   roadstead access-key create laptop --expires 30d
   roadstead access-key list
@@ -469,6 +469,25 @@ mod tests {
         command_tree().debug_assert();
     }
 
+    #[test]
+    fn removed_names_are_rejected() {
+        let parse = |line: &str| command_tree().try_get_matches_from(line.split(' '));
+        for (removed, current) in [
+            ("token list", "robot list"),
+            ("key list", "access-key list"),
+            ("bin list", "recycle-bin list"),
+            ("robot revoke ci", "robot remove ci"),
+            ("access-key revoke laptop", "access-key remove laptop"),
+            ("user revoke ann team/*", "user ungrant ann team/*"),
+            ("group revoke devs team/*", "group ungrant devs team/*"),
+        ] {
+            let error = parse(&format!("roadstead {removed}")).unwrap_err();
+            let expected = clap::error::ErrorKind::InvalidSubcommand;
+            assert_eq!(error.kind(), expected, "{removed}");
+            parse(&format!("roadstead {current}")).unwrap();
+        }
+    }
+
     /// Clap would confuse a subcommand's argument with a global option that has the same ID.
     #[test]
     fn argument_ids_do_not_collide_with_global_options() {
@@ -503,7 +522,7 @@ mod tests {
             assert_eq!(cli.output, Format::Json);
             assert_eq!(cli.connection.server, ["http://a"]);
         }
-        let local = ["roadstead", "token", "list", "--data-dir", "d"];
+        let local = ["roadstead", "robot", "list", "--data-dir", "d"];
         let connection = Cli::try_parse_from(local).unwrap().connection;
         assert!(
             connection.registries().is_err(),

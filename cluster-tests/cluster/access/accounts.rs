@@ -152,7 +152,11 @@ async fn remove_and_rotate_change_only_their_own_kind_of_account() {
     let run = |noun, verb, name| roadstead(&cluster, &[noun, verb, name, "--user", &login]);
     let user = json!({"kind": "user", "password": ADMIN_PASSWORD});
     expect_ok(call(admin, Method::PUT, "/api/v1/accounts/ann", &user).await);
-    for (noun, verb) in [("token", "revoke"), ("key", "revoke"), ("ci", "remove")] {
+    for (noun, verb) in [
+        ("robot", "remove"),
+        ("access-key", "remove"),
+        ("ci", "remove"),
+    ] {
         let refused = run(noun, verb, "ann");
         assert!(!refused.status.success());
         assert!(output_text(&refused).contains("ann is a user"));
@@ -175,8 +179,8 @@ async fn remove_and_rotate_change_only_their_own_kind_of_account() {
     }
     assert!(!run("access-key", "rotate", "robot").status.success());
     assert!(run("robot", "rotate", "robot").status.success());
-    assert!(run("token", "revoke", "robot").status.success());
-    assert!(output_text(&run("token", "revoke", "robot")).contains("does not exist"));
+    assert!(run("robot", "remove", "robot").status.success());
+    assert!(output_text(&run("robot", "remove", "robot")).contains("does not exist"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -127,7 +127,7 @@ async fn every_image_is_scanned_and_reports_are_replaced_silently() {
     add_scanner(&client, "two", &moved, "team").await;
     wait_for_reports(&client, "team/app", &untagged, 2, &first).await;
     assert_eq!(next_event(&client).await, events);
-    let bin = output_text(&roadstead(&cluster, &["bin", "list"]));
+    let bin = output_text(&roadstead(&cluster, &["recycle-bin", "list"]));
     assert!(!bin.contains("team/app"), "{bin}");
 
     // A scan that started before the database update is repeated.

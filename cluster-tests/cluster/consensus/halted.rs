@@ -21,7 +21,7 @@ async fn start(fault: &str, faulty: usize) -> (Fleet, String) {
     (0..3).for_each(|i| fleet.start(i));
     fleet.has_regions(0, 3).await;
     let revoked = token(&fleet.client(0), "gone", &["app:pull"]).await;
-    fleet.run(0, "token revoke gone").await;
+    fleet.run(0, "robot remove gone").await;
     fleet.run(0, "policy set app regions=r0,r1 copies=2").await;
     assert_eq!(push(&fleet, 0, "v1").await, 201);
     (fleet, revoked)
@@ -315,7 +315,7 @@ async fn a_returning_node_gets_the_changes_from_before_the_halt() {
     let (mut fleet, _) = start("FAIL", 3).await;
     let revoked = token(&fleet.client(0), "gone", &["app:pull"]).await;
     fleet.nodes.remove(&2);
-    fleet.run(0, "token revoke gone").await;
+    fleet.run(0, "robot remove gone").await;
     assert_eq!(
         [push(&fleet, 0, "v2").await, push(&fleet, 0, "bad").await],
         [201, 503]

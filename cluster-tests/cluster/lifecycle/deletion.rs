@@ -87,7 +87,7 @@ async fn undo_and_rollback_affect_only_their_target() {
         let tags = client.json("/v2/app/tags/list").await.unwrap();
         assert_eq!(tags["tags"], json!(["prod", "v1"]), "{delete}");
     }
-    assert!(!run("bin empty app --yes").contains("undelete"));
+    assert!(!run("recycle-bin empty app --yes").contains("undelete"));
     run_failing(&cluster, 0, &["tag", "history", "app:leaked"], 1);
 
     for image in [&broken, &newer] {

@@ -106,9 +106,9 @@ async fn a_report_stops_retention_but_not_a_user() {
             .contains("prod")
     );
     run("in-use list prod", 0, "roadstead undelete team/app:v1");
-    run("bin list", 0, "not while in use in prod");
+    run("recycle-bin list", 0, "not while in use in prod");
     run(
-        "bin empty team/app --yes",
+        "recycle-bin empty team/app --yes",
         0,
         "warning: this is in use in prod",
     );

@@ -76,7 +76,7 @@ async fn undelete_restores_index_and_referrers_in_every_region() {
             assert_eq!(status(&cluster.client(i), "team/app", reference).await, 404);
         }
     }
-    let bin = run_json(&cluster, 1, &["bin", "list"]);
+    let bin = run_json(&cluster, 1, &["recycle-bin", "list"]);
     let rows = bin["manifests"].as_array().unwrap();
     assert_eq!(rows.len(), 3, "{bin}");
     let tagged = rows
@@ -123,7 +123,7 @@ async fn undelete_restores_index_and_referrers_in_every_region() {
 
     // Emptying the recycle bin deletes permanently.
     run_json(&cluster, 0, &["repo", "delete", "team/app", "--yes"]);
-    let emptied = run_json(&cluster, 0, &["bin", "empty", "team/app", "--yes"]);
+    let emptied = run_json(&cluster, 0, &["recycle-bin", "empty", "team/app", "--yes"]);
     assert_eq!(emptied["manifests"], 4, "{emptied}");
     assert!(emptied["bytes"].as_u64() > Some(0), "{emptied}");
     run_failing(&cluster, 0, &["undelete", "team/app"], 1);

@@ -93,7 +93,7 @@ async fn list_and_secrets_change_without_restarts() {
 
     fleet.write("token", NEW_TOKEN);
     eventually("only the new token works", TIMEOUT, || async {
-        let works = async |token| fleet.run_as(token, 1, "token list").await.status.success();
+        let works = async |token| fleet.run_as(token, 1, "robot list").await.status.success();
         (works(NEW_TOKEN).await && !works(TOKEN).await).then_some(())
     })
     .await;

@@ -269,7 +269,7 @@ async fn the_apply_job_applies_the_example_over_tls_and_prunes() {
     let expiry = "roadstead_registry_certificate_expires_timestamp_seconds{}";
     assert!(cluster.metric(0, expiry).await > 0.0);
 
-    let mut create = command(&["token", "create", "jobs", "--grant=*:admin", "-o", "json"]);
+    let mut create = command(&["robot", "create", "jobs", "--grant=*:admin", "-o", "json"]);
     let created = expect_success(&run(create.arg("--data-dir").arg(cluster.data_dir(0))));
     let ca = std::fs::read_to_string(&cert).unwrap();
     let secrets = [

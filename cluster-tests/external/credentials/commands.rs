@@ -175,7 +175,7 @@ async fn login_uses_credential_helper() {
 async fn token_create_prints_docker_config() {
     let (cluster, fixture) = with_a_private_image().await;
     let admin = format!("admin:{ADMIN_PASSWORD}");
-    let create = ["token", "create", "printed", "--grant", "team/*:pull"];
+    let create = ["robot", "create", "printed", "--grant", "team/*:pull"];
     let create = [&create[..], &["--docker-config", "--user", &admin]].concat();
     let user = User::new();
     let printed = user

@@ -185,7 +185,7 @@ impl Site {
             self.assert_pullable(i, self.images.len()).await;
             let works = self
                 .fleet
-                .run_as(TOKEN, i, "token list")
+                .run_as(TOKEN, i, "robot list")
                 .await
                 .status
                 .success();

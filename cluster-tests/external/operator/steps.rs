@@ -59,7 +59,7 @@ impl Site {
 
     pub async fn revoke(&mut self) {
         if !std::mem::replace(&mut self.is_revoked, true) {
-            self.until(0, "token revoke installer", "admin_token_file")
+            self.until(0, "robot remove installer", "admin_token_file")
                 .await;
         }
     }

@@ -16,7 +16,7 @@ async fn import_requires_push_permission() {
     let admin = format!("admin:{ADMIN_PASSWORD}");
     let secret = |name: &str, grant: &str| {
         let make = [
-            "token", "create", name, "--grant", grant, "--user", &admin, "-o", "json",
+            "robot", "create", name, "--grant", grant, "--user", &admin, "-o", "json",
         ];
         let created = expect_success(&roadstead(&cluster, &make));
         created["secret"].as_str().unwrap().to_owned()

@@ -61,7 +61,6 @@ pub enum Command {
     /// Remove a grant from a group
     ///
     /// To delete the group, use `roadstead group remove`.
-    #[command(visible_alias = "revoke")]
     #[command(after_help = "Examples:\n  roadstead group ungrant devs 'shared/*'")]
     Ungrant {
         /// Group name

@@ -43,7 +43,6 @@ pub enum Command {
     /// Delete an access key
     ///
     /// The key stops working immediately in all connected regions. The user that owns it is not affected.
-    #[command(visible_alias = "revoke")]
     Remove {
         /// Access key name
         name: String,

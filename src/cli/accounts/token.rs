@@ -56,7 +56,6 @@ pub enum Command {
     ///
     /// The account's secret stops working immediately in all connected regions. To remove only a grant, use `roadstead
     /// robot ungrant`.
-    #[command(visible_alias = "revoke")]
     #[command(after_help = "Examples:\n  roadstead robot remove ci")]
     Remove {
         /// Name of the robot account to delete

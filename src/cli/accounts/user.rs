@@ -82,7 +82,6 @@ pub enum Command {
     /// Remove a grant from a user
     ///
     /// To delete the user, use `roadstead user remove`.
-    #[command(visible_alias = "revoke")]
     #[command(after_help = "Examples:\n  roadstead user ungrant ann 'acme/*'")]
     Ungrant {
         /// User name

@@ -552,7 +552,7 @@ codes! {
     PROVIDER_UNREACHABLE = Code::warning("provider_unreachable").for_admins().described(
         "A login has failed to reach an LDAP directory or an OpenID Connect provider, and the \
          node's own test of that provider fails too. New users cannot log in.",
-        "Run `roadstead provider test` against that region, and check the provider and the network.",
+        "Run `roadstead sso test` against that region, and check the provider and the network.",
         "operate/troubleshooting.md#login-fails-with-401",
     );
     ADMIN_TOKEN_NOT_APPLIED = Code::warning("admin_token_not_applied").for_admins().described(
