@@ -273,14 +273,6 @@ export function imageTests({ current, go, row, button, act }) {
     assert.equal(await button(/…$/).count(), 0);
   });
 
-  testAs('admin', 'an image page tolerates the response of an earlier release', async page => {
-    await editResponses(page, '**/api/v1/contents/**', image => {
-      for (const field of ['allowed', 'badges', 'pulled_at_ms']) delete image[field];
-    });
-    await open('image/gallery/guarded:dev');
-    await page.getByRole('region', { name: 'History of gallery/guarded:dev' }).waitFor();
-  });
-
   testAs('rita', 'a repository shows its visibility and a pull command', async (page, cluster) => {
     await cluster.api('PUT', '/policies/gallery/open', { visibility: 'public' });
     for (const [name, label] of [['gallery/open', 'Public'], ['gallery/closed', 'Private']]) {

@@ -325,7 +325,7 @@ pub(super) async fn delete(client: &Client, server: &str, image: &Image) -> Resu
 pub(super) async fn purge(client: &Client, digests: &[&str]) {
     if !digests.is_empty() {
         let path = format!("/api/v1/bin/{REPOSITORY}@{}", digests.join(","));
-        // Older servers reject this request. The entries then expire normally, so the test passes.
+        // If this request fails, the entries expire normally, so the test passes.
         let _ = client.call::<Emptied>(Method::DELETE, &path).await;
     }
 }

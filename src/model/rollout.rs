@@ -133,15 +133,6 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Returns the report for `/rollout`. After a rollback, the hook of release 0.6.0 reads it, and
-    /// lets a correction through only if the phase is `Failed`.
-    pub fn for_hook(mut self) -> NodeReport {
-        if self.rollout.is_slow {
-            self.rollout.phase = Phase::Failed;
-        }
-        self
-    }
-
     /// Returns whether the next region may change in a cluster without writes. A failure that
     /// affects only the connections between regions does not stop the others, because those
     /// connections may recover only when all regions have changed.

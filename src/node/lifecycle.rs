@@ -265,10 +265,7 @@ impl Node {
                 gauges::start_usage(metadata.clone(), &metrics, &tasks);
             }
             let reporter = metadata.clone();
-            health.set_rollout(move || {
-                let report = reporter.findings().latest().rollout.clone();
-                Some(report?.for_hook())
-            });
+            health.set_rollout(move || reporter.findings().latest().rollout.clone());
             metadata
                 .findings()
                 .latest()

@@ -63,23 +63,19 @@ struct CreateReport {
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let store = args.location.open()?;
-    // Nodes of earlier releases lack this route.
-    let backup_state: Option<BackupState> = client.find(BACKUP_STATE_PATH).await?;
-    let regions = backup_state
-        .iter()
-        .flat_map(|state| state.blob_stores.clone());
-    let regions: Vec<_> = regions.map(|store| (store.region, store.url)).collect();
+    let state: BackupState = client.get(BACKUP_STATE_PATH).await?;
+    let stores = state.blob_stores.into_iter();
+    let regions: Vec<_> = stores.map(|store| (store.region, store.url)).collect();
     // The backup location must not overlap the storage of any region's blobs.
     let overlap_check = backup::refuse_blob_stores(&store, &regions).await;
     overlap_check.map_err(location_failure)?;
-    let can_record = backup_state.is_some_and(|state| state.records_backups);
 
     let listen = |kind| signal(kind).map_err(|error| Failure::failed("listen for signals", &error));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     let writer = Writer::open(&store).await.map_err(location_failure)?;
     let interrupted = || Failure::other("the backup was interrupted", download::RETRY_HINT);
-    let work = Box::pin(create(&args, &client, &store, &writer, can_record, format));
+    let work = Box::pin(create(&args, &client, &store, &writer, format));
     let result = tokio::select! {
         // `hold` renews this writer's lock on the backup location while the work runs.
         result = writer.hold(work) => result,
@@ -96,7 +92,6 @@ async fn create(
     client: &Client,
     store: &Store,
     writer: &Writer<'_>,
-    can_record: bool,
     format: Format,
 ) -> Result<(), Failure> {
     let mut progress = Progress::new("backup create");
@@ -153,7 +148,7 @@ async fn create(
     let result = match unavailable {
         0 => {
             let elapsed = Clock::System.now().saturating_sub(started);
-            record_backup(client, can_record, elapsed, &mut created).await;
+            record_backup(client, elapsed, &mut created).await;
             prune(writer, args.keep, &mut created).await
         }
         missing => Err(Failure::other(
@@ -169,31 +164,19 @@ async fn create(
 }
 
 /// Reports the backup to the cluster. The backup is usable even if this fails.
-async fn record_backup(
-    client: &Client,
-    can_record: bool,
-    elapsed: Duration,
-    created: &mut CreateReport,
-) {
+async fn record_backup(client: &Client, elapsed: Duration, created: &mut CreateReport) {
     let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
     let report = BackupReport {
         age_ms: elapsed_ms.saturating_add(created.manifest.staleness_ms.unwrap_or_default()),
         with_blobs: created.manifest.with_blobs,
     };
-    let reason = if can_record {
-        match client.send(Method::PUT, BACKUP_STATE_PATH, &report).await {
-            Ok(BackupState { .. }) => {
-                created.recorded = true;
-                return;
-            }
-            Err(failure) => failure.body().error.message,
-        }
-    } else {
-        "this requires `roadstead upgrade finalize`".to_owned()
-    };
-    created.warnings.push(format!(
-        "the cluster did not record this backup for `status` and metrics: {reason}"
-    ));
+    match client.send(Method::PUT, BACKUP_STATE_PATH, &report).await {
+        Ok(BackupState { .. }) => created.recorded = true,
+        Err(failure) => created.warnings.push(format!(
+            "the cluster did not record this backup for `status` and metrics: {}",
+            failure.body().error.message
+        )),
+    }
 }
 
 /// Prunes all but the newest `keep` generations, and adds the result to `created`.

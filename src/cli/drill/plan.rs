@@ -13,10 +13,8 @@ use crate::cli::output::Failure;
 use crate::model::topology::RegionName;
 
 pub const DRILLS_PATH: &str = "/api/v1/drills";
-/// Requests the reports of all scenarios, including those that earlier CLI releases cannot read.
+/// Requests the reports of all scenarios, including those of partial failures.
 pub const ALL_SCENARIOS: &str = "?scenarios=all";
-/// The error with which releases without link and disk drills reject an unknown scenario.
-const EARLIER_RELEASE_PARSE_ERROR: &str = "the body is not what this call takes";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScenarioArgs {
@@ -66,19 +64,7 @@ pub async fn plan(
     let validated = request.validate();
     validated.map_err(|(message, next_step)| Failure::refused(message, next_step))?;
     let path = format!("{DRILLS_PATH}/plan?force={force}");
-    let planned = client.send(Method::POST, &path, request).await;
-    planned.map_err(|failure| {
-        // The request is valid, so only a server that lacks the scenario fails to parse it.
-        let message = failure.body().error.message;
-        if !message.contains(EARLIER_RELEASE_PARSE_ERROR) {
-            return failure;
-        }
-        let scenario = request.scenario.as_str();
-        Failure::refused(
-            format!("the server runs an earlier release, which does not support {scenario}"),
-            "upgrade every node first; nothing was changed",
-        )
-    })
+    client.send(Method::POST, &path, request).await
 }
 
 /// Fails if any preflight check failed.

@@ -61,7 +61,7 @@ pub(super) fn parse_image(text: &str) -> Result<String, String> {
 }
 
 pub async fn run(command: Command, client: &Client, format: Format) -> Result<(), Failure> {
-    // A block does not depend on the name before a digest, and earlier releases accept no host there.
+    // A block does not depend on the name before a digest.
     let path = |image: &str| {
         format!(
             "{BLOCKS_PATH}/{}",
@@ -172,12 +172,8 @@ fn require_none(pending_regions: BTreeSet<String>) -> Result<(), Failure> {
     ))
 }
 
-/// An earlier release does not list the manifests.
 fn changed(change: &BlockChange) -> &[String] {
-    change
-        .manifests
-        .as_deref()
-        .unwrap_or(std::slice::from_ref(&change.digest))
+    change.manifests.as_deref().unwrap_or_default()
 }
 
 fn render_block(change: &BlockChange, is_stored: bool) -> String {

@@ -47,22 +47,12 @@ fn render_image(image: &ImageVerdict) -> String {
     if !pulls.is_empty() {
         text += &format!("pulls: {}\n", pulls.join(": "));
     }
-    match (&image.scans[..], &image.scanner) {
-        ([], None) if image.is_container_image == Some(false) => {
+    match &image.scans[..] {
+        [] if image.is_container_image == Some(false) => {
             text += "indexes and artifacts are never scanned\n";
         }
-        ([], None) => text += "not scanned\n",
-        // A server of an earlier release reports a single result.
-        ([], Some(scanner)) => {
-            text += &render_scan(&ImageScan {
-                scanner: scanner.clone(),
-                scanned_at_ms: image.scanned_at_ms,
-                counts: image.counts.clone(),
-                findings: image.findings.clone(),
-                ..ImageScan::default()
-            });
-        }
-        (scans, _) => text.extend(scans.iter().map(render_scan)),
+        [] => text += "not scanned\n",
+        scans => text.extend(scans.iter().map(render_scan)),
     }
     text
 }

@@ -32,7 +32,7 @@ pub async fn all_tags(client: &Client) -> Result<Images, Failure> {
     Ok(list)
 }
 
-/// Fetches a repository with its tags that contain `search`. Older servers return all tags.
+/// Fetches a repository with its tags that contain `search`.
 pub async fn repository_tags(
     client: &Client,
     repository: &RepositoryName,

@@ -138,7 +138,7 @@ async fn survey_nodes(kubernetes: &ApiServer, listing: &Listing) -> anyhow::Resu
     if !kubernetes.has_installer(&namespace).await? {
         return Ok(None);
     }
-    // The Role of an earlier chart does not allow this. Its nodes are then unknown.
+    // The agent's Role may not allow this. The nodes are then unknown.
     let observations = lease::read_all(kubernetes).await.unwrap_or_else(|error| {
         output::eprint(&format!(
             "warning: failed to read what the installers observe: {error:#}\n"

@@ -1,7 +1,7 @@
 //! Decides what to do about each name of a command.
 //!
 //! A command that only reads gets the normalized name. A change keeps its literal name, unless the user
-//! accepts a correction on a terminal, because released scripts may depend on that name.
+//! accepts a correction on a terminal, because scripts may depend on that name.
 
 use crate::cli::connection::Client;
 use crate::cli::names::command_line::{CommandLine, NameArgument};

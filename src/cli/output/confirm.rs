@@ -34,8 +34,8 @@ pub fn offer(question: &str) -> Result<bool, Failure> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Returns whether a person is running the command. Commands that earlier releases ran without a prompt
-/// ask only then, so that scripts keep working.
+/// Returns whether a person is running the command. Some commands ask for confirmation only then,
+/// so that scripts need no `--yes` for them.
 pub fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
 }

@@ -209,7 +209,7 @@ pub async fn cancel(
                 render_images(&awaited.images)
             ));
         }
-        // Released scripts give up on a replacement without `--yes`.
+        // A script gives up on a replacement without `--yes`.
         let asks = output::is_interactive() || list.survivors.contains(region.as_str());
         if asks && !output::confirm(client.cluster(), "Give up waiting?", yes)? {
             return Ok(());
@@ -221,7 +221,7 @@ pub async fn cancel(
         let name = if canceled.is_blocked {
             format!("blocked until you run `roadstead region add {region}`")
         } else {
-            "not blocked, because it is a member or the cluster version is below 14".to_owned()
+            "not blocked, because it is a member".to_owned()
         };
         let tokens = canceled.tokens;
         format!(

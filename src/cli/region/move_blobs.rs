@@ -65,8 +65,9 @@ fn stage(region: &Region, to_disk: bool) -> Stage<'_> {
     if region.active_node_state() == State::Unreachable || region.scrub.is_none() {
         return Stage::Unknown;
     }
-    // Earlier releases report only `in_bucket`, which is accurate while no move is in progress.
-    let is_on_disk = region.blobs_on_disk.unwrap_or(!region.in_bucket);
+    let Some(is_on_disk) = region.blobs_on_disk else {
+        return Stage::Unknown;
+    };
     match &region.moving {
         Some(moving) if moving.to_disk == to_disk => Stage::Moving(moving),
         None if is_on_disk == to_disk => Stage::Finished,
@@ -74,8 +75,7 @@ fn stage(region: &Region, to_disk: bool) -> Stage<'_> {
     }
 }
 
-/// Returns whether the region is known to have every needed blob on disk. Earlier releases finish
-/// a move to disk without checking that every blob arrived.
+/// Returns whether the region is known to have every needed blob on disk.
 fn can_empty_bucket(region: &Region) -> bool {
     let scrub = region.scrub.as_ref();
     region.blobs_on_disk == Some(true) && scrub.is_some_and(|state| state.waiting + state.lost == 0)
@@ -208,12 +208,8 @@ mod tests {
     }
 
     #[test]
-    fn keeps_bucket_after_loss_or_move_by_earlier_release() {
+    fn keeps_bucket_after_loss() {
         assert!(can_empty_bucket(&on_disk()));
-        let mut earlier = on_disk();
-        earlier.blobs_on_disk = None;
-        assert_eq!(stage(&earlier, true), Stage::Finished);
-        assert!(!can_empty_bucket(&earlier));
         let mut damaged = on_disk();
         damaged.scrub.as_mut().unwrap().lost = 1;
         assert!(!can_empty_bucket(&damaged));

@@ -85,7 +85,7 @@ pub(super) async fn lost_tags(
     client: &Client,
     region: &RegionName,
 ) -> Result<Vec<String>, Failure> {
-    // Earlier releases report no risk for a witness.
+    // The server responds with 404 for a region that is neither a member nor awaited.
     Ok(
         match client.find(&format!("/api/v1/risk?lose={region}")).await? {
             Some(Risk::One(loss)) => loss.unpullable_tags,

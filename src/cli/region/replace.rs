@@ -57,7 +57,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         (report.lost_blobs, report.lost_tags) =
             (removal.lost_blobs, remove::lost_tags(client, region).await?);
         if format == Format::Table {
-            output::print(&render_plan(&report, &plan))?;
+            output::print(&render_plan(&report))?;
         }
         if !args.dry_run {
             if !output::confirm(
@@ -102,7 +102,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     })
 }
 
-fn render_plan(report: &Report, plan: &Replacement) -> String {
+fn render_plan(report: &Report) -> String {
     let mut text = format!(
         "{} does not respond, and will be replaced by a new {}\n",
         report.region, report.role
@@ -122,13 +122,5 @@ fn render_plan(report: &Report, plan: &Replacement) -> String {
             text.extend(report.lost_tags.iter().map(|tag| format!("  {tag}\n")));
         }
     }
-    text += if plan.is_awaited {
-        "the region counts as down until its new node joins\n"
-    } else {
-        "warning: the upgrade is not finalized, so until the new node joins, pushes may be acknowledged with fewer replicas than `ack`\n"
-    };
-    if !plan.keeps_settings {
-        text += "warning: the upgrade is not finalized, so repeat any `region remote` or `region place` afterward\n";
-    }
-    text
+    text + "the region counts as down until its new node joins\n"
 }

@@ -47,7 +47,7 @@ export const AttachedTo = ({ repository, attachment: { kind, subject } }) => htm
 /**
  * Lists an image's referrers and attached tags.
  * @param {{ image: { repository: string, digest: string, referrers: { artifact_type: string, digest: string }[], more_referrers: boolean,
- *   allowed?: import('./deletion.js').Allowed, badges?: import('./badges.js').BadgeFacts },
+ *   allowed: import('./deletion.js').Allowed, badges?: import('./badges.js').BadgeFacts },
  *   onDeleted: (deletion: import('./deletion.js').Deletion) => void }} props
  */
 export function Attachments({ image: { repository, digest, referrers, more_referrers: hasMore, allowed, badges }, onDeleted }) {
@@ -66,7 +66,7 @@ export function Attachments({ image: { repository, digest, referrers, more_refer
     ['Artifact', row => html`<a href="#/image/${row.name}">${row.kind}</a>`],
     ['Type', row => row.type], ['Digest', row => html`<code>${short(row.digest)}</code>`],
   ];
-  if (allowed?.delete && !badges?.held) columns.push(['Actions', row => html`<${Delete} label="Delete …" name=${row.name} kind=${row.kind} done=${onDeleted} />`]);
+  if (allowed.delete && !badges?.held) columns.push(['Actions', row => html`<${Delete} label="Delete …" name=${row.name} kind=${row.kind} done=${onDeleted} />`]);
   return html`<h2>Signatures, SBOMs and attestations</h2>${Failure(tagged)}
     ${rows.length ? Table({ of: 'Attached artifacts', columns, rows, id: row => row.name, stacked: true })
       : tagged.data && html`<p class="quiet">No attached artifacts. Add one with <code>cosign sign</code> or <code>oras attach</code>.</p>`}

@@ -1,15 +1,9 @@
-// Describes whether pushes and pulls work, and finds the stale regions and the overdue transfers.
+// Describes whether pushes and pulls work, and finds the stale regions.
 
 import { list } from './words.js';
 
-/**
- * @import { Status } from './status.js'
- * @typedef {{ is_running: boolean, every_seconds: number | null, error: string | null }} Report
- * @typedef {{ name: string, at_ms: number, report: Report, rule?: string | null, next_run_ms?: number | null,
- *   is_overdue?: boolean, has_failed?: boolean }} Transfer
- */
+/** @import { Status } from './status.js' */
 
-const OVERDUE_AFTER_MS = 300_000;
 /** The causes under which a region may have missed changes. */
 const STALE_CAUSES = ['stale', 'quorum', 'log_entry', 'other_cluster'];
 
@@ -24,20 +18,11 @@ export const isStale = ({ serving, leader }, name) => serving?.[name]?.causes.so
  * Describes whether pushes and pulls work, by the same rules as `roadstead status`.
  * @param {Status} status
  */
-export function availability({ region = 'this region', writable, pushes = writable ? 'yes' : 'no', pulls = 'yes', serving = {}, regions }) {
+export function availability({ region = 'this region', writable, pushes, pulls, serving = {}, regions }) {
   // A stale node cannot know whether the other regions accept pushes.
   const listsOthers = !writable && !Object.values(serving).some(({ causes }) => causes.includes('stale'));
   const accepting = regions.filter(it => listsOthers && serving[it.name]?.pushes === 'yes' && !it.out_of_service).map(it => it.name);
   const elsewhere = accepting.length ? `, but work in ${list(accepting)}` : '';
   return `${{ yes: 'Pushes work', degraded: 'Some pushes can fail', no: `Pushes fail in ${region}${elsewhere}` }[pushes]}. ${
     { yes: 'Pulls work', degraded: 'Some pulls fail', no: 'Pulls fail' }[pulls]}.`;
-}
-
-/**
- * Returns whether a scheduled transfer has missed a run.
- * @param {Transfer} transfer
- */
-export function isOverdue({ is_overdue: reported, at_ms: at, report }) {
-  // A node of an earlier release does not evaluate the schedule.
-  return reported ?? (report.every_seconds != null && Date.now() - at > report.every_seconds * 1000 + OVERDUE_AFTER_MS);
 }

@@ -12,9 +12,9 @@ import { counted, duration, list, short, shortened } from './words.js';
  *   in_use?: import('./in-use.js').Users}} Report
  * @typedef {{name: string, report: Report}} Deletion
  * @typedef {{report?: Report, problem?: import('./api.js').Problem}} Preview
- * @typedef {{delete: boolean, restore: boolean, roll_back: boolean, replicate: boolean}} Allowed Earlier releases omit it.
+ * @typedef {{delete: boolean, restore: boolean, roll_back: boolean, replicate: boolean}} Allowed
  * @typedef {{repository: string, digest: string, tags: string[], deleted_by: string, deleted_seconds_ago: number,
- *   seconds_left: number, allowed?: Allowed}} Binned
+ *   seconds_left: number, allowed: Allowed}} Binned
  * @typedef {{manifests: Binned[], last: string | null, in_use?: import('./in-use.js').Users}} BinPage
  */
 
@@ -108,9 +108,9 @@ function Notice({ children }) {
  */
 export function useDeletion(reload) {
   const [last, setLast] = useState(/** @type {{deletion?: Deletion, canUndo?: boolean, restored?: string, warnings?: string[]}} */ ({}));
-  /** @type {(deletion: Deletion, allowed?: Allowed) => void} */
+  /** @type {(deletion: Deletion, allowed: Allowed) => void} */
   const onDeleted = (deletion, allowed) => {
-    setLast({ deletion, canUndo: allowed?.restore });
+    setLast({ deletion, canUndo: allowed.restore });
     reload();
   };
   /** @type {(name: string, warnings: string[]) => void} */
@@ -164,7 +164,7 @@ export function RecycleBin({ repository, page, done }) {
       return clusters ? `not while in use in ${list(clusters)}` : `in ${duration(row.seconds_left)}`;
     }],
   ];
-  if (rows.some(row => row.allowed?.restore)) {
+  if (rows.some(row => row.allowed.restore)) {
     columns.push(['Actions', row => html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
       done=${done.bind(null, row.name)} />`]);
   }

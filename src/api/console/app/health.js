@@ -2,7 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { availability } from './attention.js';
-import { clusterLevel, conditionLevel, conditionsOf, stopsRequests } from './levels.js';
+import { clusterLevel, conditionLevel, stopsRequests } from './levels.js';
 import { describeRegion } from './region-state.js';
 import { LevelTag } from './symbols.js';
 import { withCode } from './ui.js';
@@ -39,7 +39,7 @@ function exceptions(status) {
 /** @param {{ status: Status }} props */
 function Details({ status }) {
   const { regions, leader, failure_tolerance: tolerance, tolerance_caveats: caveats = [], repair } = status;
-  const conditions = conditionsOf(status);
+  const { conditions } = status;
   const leadership = leader ? `leader: ${leader}` : conditions.some(({ code }) => code === 'leader_unknown') ? 'leader unknown' : 'no leader';
   const tolerates = tolerance ? `tolerates ${counted(tolerance, 'region failure')}${caveats.length ? `, but ${caveats.join(', and ')}` : ''}`
     : 'cannot currently tolerate a region failure';

@@ -118,7 +118,7 @@ const platformNames = ({ digest, manifest: { manifests }, config }) => Object.fr
 
 function Actions({ image, tag, attachment, me, onDeleted, reload }) {
   const { repository, digest, allowed, badges } = image;
-  const canDelete = allowed?.delete && !badges?.immutable && !badges?.held;
+  const canDelete = allowed.delete && !badges?.immutable && !badges?.held;
   const done = deletion => onDeleted(deletion, allowed);
   return html`<${Menu} of="this ${attachment?.kind ?? 'image'}">
     ${mayPromote(me) && !attachment && html`<${Promote} repository=${repository} digest=${digest} tag=${tag} done=${reload} />`}
@@ -148,10 +148,10 @@ export default function ImagePage({ rest: name, me, status }) {
       <p class="quiet"><code class="step">${told.digest}</code></p>
       ${attachment ? html`<p><${AttachedTo} repository=${repository} attachment=${attachment} /></p>`
         : html`<${ImageFacts} badges=${told.badges} pulledAt=${told.pulled_at_ms} />`}
-      <${Where} name=${name} status=${status} canReplicate=${told.allowed?.replicate} />
+      <${Where} name=${name} status=${status} canReplicate=${told.allowed.replicate} />
       ${told.manifest.manifests ? html`<${Parts} told=${told} />` : html`<${Layers} told=${told} /><${Config} told=${told} />`}
       <${Findings} key=${contents.at} repository=${repository} digest=${told.digest} platforms=${platformNames(told)} isAttachment=${Boolean(attachment)} />
       <${Attachments} key="attachments ${contents.at}" image=${told} onDeleted=${deletion => attached.onDeleted(deletion, told.allowed)} />${attached.notice}
       ${!attachment && html`<${Pulls} repository=${repository} digest=${told.digest} me=${me} />`}
-      ${tag && html`<${History} name=${name} canRollBack=${told.allowed?.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
+      ${tag && html`<${History} name=${name} canRollBack=${told.allowed.roll_back && !told.badges?.immutable} done=${contents.again} />`}`}<//>`}`;
 }

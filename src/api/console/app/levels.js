@@ -12,17 +12,6 @@
 export const stopsRequests = ({ pushes = 'yes', pulls = 'yes' }) => pushes !== 'yes' || pulls !== 'yes';
 
 /**
- * Returns the conditions, most urgent first. For an earlier release, which reports only messages, their effect is not known.
- * @param {Status} status
- * @returns {Condition[]}
- */
-export function conditionsOf({ conditions, reasons, warnings }) {
-  /** @type {(severity: Condition['severity']) => (message: string) => Condition} */
-  const convert = severity => message => ({ code: 'earlier_release', severity, subject: 'cluster', message, pulls: 'yes', pushes: 'yes' });
-  return conditions ?? [...reasons.map(convert('failure')), ...warnings.map(convert('warning'))];
-}
-
-/**
  * Returns `critical` for a condition that stops requests, even if it is deliberate like a freeze. Otherwise, the severity decides.
  * @param {Condition} condition
  * @returns {Level}
@@ -39,7 +28,7 @@ export function conditionLevel(condition) {
  */
 export function clusterLevel(status) {
   if (status.isOutdated) return 'unknown';
-  const levels = conditionsOf(status).map(conditionLevel);
+  const levels = status.conditions.map(conditionLevel);
   if (!status.writable || stopsRequests(status) || levels.includes('critical')) return 'critical';
   if (!status.healthy) return 'degraded';
   return levels.includes('warning') ? 'warning' : 'ok';

@@ -4,7 +4,7 @@
 // of the responding node, so they prove nothing while that node is stale, or about a volume that does not work.
 
 import { isStale } from './attention.js';
-import { conditionLevel, conditionsOf, stopsRequests } from './levels.js';
+import { conditionLevel, stopsRequests } from './levels.js';
 import { counted, duration } from './words.js';
 
 /**
@@ -36,7 +36,7 @@ const hasCode = (conditions, codes) => conditions.some(({ code }) => codes.inclu
 
 /** @type {(name: string, status: Status) => Condition[]} */
 const conditionsAbout = (name, status) =>
-  conditionsOf(status).filter(({ subject }) => subject.match(/^region (.*)/)?.[1].split(', ').includes(name));
+  status.conditions.filter(({ subject }) => subject.match(/^region (.*)/)?.[1].split(', ').includes(name));
 
 /** @type {(region: Region, status: Status) => boolean} */
 const isRemote = ({ name }, { remote_regions: remote = {} }) => Object.hasOwn(remote, name);
@@ -146,7 +146,7 @@ function describeShare({ blobs_held: held }, status) {
  * @returns {Fact}
  */
 function describeBlobs(region, status) {
-  const { blobs_missing: missing, scrub, object_storage: bucket } = region, conditions = conditionsOf(status);
+  const { blobs_missing: missing, scrub, object_storage: bucket } = region, { conditions } = status;
   if (region.role === 'witness') return { text: 'stores no blobs', level: 'ok' };
   if (isRemote(region, status)) return { text: 'cache only', level: 'ok' };
   if (!hasCurrentCounts(status)) return COMPLETENESS_UNKNOWN;

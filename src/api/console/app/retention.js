@@ -13,7 +13,7 @@ import { counted, number, shellWord } from './words.js';
  * @typedef {{ tags: number | null, total_tags: number, needs_confirmation: boolean, items: Deletion[] }} Deletions
  * @typedef {Record<string, { value: string, from: string | null }>} Effective
  * @typedef {{ effective: Effective, warnings: string[], deletions?: Deletions }} Change
- * @typedef {{ prefix: string, set: Record<string, string>, effective: Effective, editable_keys?: string[], preview?: Change }} Policy
+ * @typedef {{ prefix: string, set: Record<string, string>, effective: Effective, editable_keys: string[], preview?: Change }} Policy
  * @typedef {{ key: string, title: string, label: string, help: string }} Rule
  * @typedef {{ prefix: string, key: string, value: string }} Proposal A policy change. An empty value unsets the key.
  */
@@ -132,8 +132,7 @@ export function Retention({ prefix, me, done }) {
   };
   /** @param {Policy} policy */
   const rules = policy => {
-    // A node of an earlier release does not list the editable keys.
-    const mayEdit = policy.editable_keys?.includes('keep') ?? own.includes('*');
+    const mayEdit = policy.editable_keys.includes('keep');
     /** @type {Column<Rule>[]} */
     const columns = [
       ['Applies to', rule => rule.title, 'narrow'],

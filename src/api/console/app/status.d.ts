@@ -38,15 +38,15 @@ export interface Region {
   nodes: { stalled_volumes?: { kind: 'blobs' | 'metadata' }[] }[];
 }
 
-/** A node of an earlier release omits the optional fields. A load balancer can send the request to one during an upgrade. */
-export interface Status extends Partial<Effect> {
+export interface Status extends Effect {
   region?: string;
   leader: string | null;
   healthy: boolean;
   writable: boolean;
   reasons: string[];
   warnings: string[];
-  conditions?: Condition[] | null;
+  /** Most urgent first. */
+  conditions: Condition[];
   serving?: Record<string, Effect & { causes: string[] }>;
   regions: Region[];
   remote_regions?: Record<string, number>;

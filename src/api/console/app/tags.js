@@ -16,7 +16,7 @@ import { bytes, counted, shellWord, short } from './words.js';
  * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
  *   complete_in: string[], pulled_at_ms: number | null, badges?: import('./badges.js').BadgeFacts}} TagRow
  * @typedef {{description: string, manifests: number, pushed_at_ms: number | null, pulled_at_ms: number | null, tags: TagRow[],
- *   allowed?: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean,
+ *   allowed: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean,
  *   is_frozen?: boolean, last: string | null}} TagPage
  * @typedef {Event & {currentTarget: {value: string}}} FieldEvent
  */
@@ -66,10 +66,10 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   ];
   /** @param {import('./deletion.js').Deletion} deletion */
   const deleted = deletion => onDeleted(deletion, allowed);
-  if (allowed?.delete || mayPromote(me)) {
+  if (allowed.delete || mayPromote(me)) {
     columns.push(['Actions', row => html`<${Menu} of=${row.tag}>
       ${mayPromote(me) && !row.attachment && html`<${Promote} repository=${name} digest=${row.digest} tag=${row.tag} done=${reload} />`}
-      ${allowed?.delete && !row.badges?.immutable && !row.badges?.held && html`
+      ${allowed.delete && !row.badges?.immutable && !row.badges?.held && html`
         <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}<//>`]);
   }
   return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />${pulls.note}`;

@@ -2,7 +2,6 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
-import { isOverdue } from './attention.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
 import { bytes, duration, number } from './words.js';
 
@@ -37,7 +36,7 @@ const Remove = ({ row: { name, prefix }, done }) => html`<${Action} label="Remov
 
 const state = transfer => {
   const { at_ms, report } = transfer;
-  if (isOverdue(transfer)) return html`<p class="warning response">overdue${report.error && `: ${report.error}`}</p>`;
+  if (transfer.is_overdue) return html`<p class="warning response">overdue${report.error && `: ${report.error}`}</p>`;
   if (report.error) return html`<p class="warning response">${report.error}</p>`;
   if (report.is_running) return Date.now() - at_ms > 90_000 ? html`<p class="warning response">stopped</p>` : 'running';
   if (report.every_seconds) return `repeats every ${duration(report.every_seconds)}`;

@@ -56,8 +56,8 @@ function Bin() {
     ['Size', row => bytes(row.bytes), 'number'],
     ['Permanent deletion', row => `in ${counted(Math.ceil(row.seconds_left / 86400), 'day')}`],
   ];
-  if (live.data?.manifests.some(row => row.allowed?.restore)) {
-    columns.push(['Actions', row => row.allowed?.restore && html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
+  if (live.data?.manifests.some(row => row.allowed.restore)) {
+    columns.push(['Actions', row => row.allowed.restore && html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
       done=${onRestored.bind(null, row.name)} />`]);
   }
   return html`<h2>Recycle bin</h2>${notice}<${Answer} of=${live} what="recycle bin">${told => told.manifests.length

@@ -259,9 +259,6 @@ fn wrong_region(release: &Release, actual: &str) -> Failure {
 pub async fn run(release: String, connection: Connection) -> Result<(), Failure> {
     let release: Release = serde_json::from_str(&release)
         .map_err(|error| Failure::failed(&format!("parse {VARIABLE}"), &error))?;
-    if release.is_end && release.skip.is_empty() {
-        return output::print("done: the turn ends by itself\n");
-    }
     let mut hook = Hook {
         history: History::new(wall_ms() / 1000),
         skip_value: rule::skip_value(&release, None, &[]),

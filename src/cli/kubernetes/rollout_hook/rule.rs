@@ -37,13 +37,10 @@ const CHANGE_SECONDS: u64 = 180;
 /// cannot end its turn, so the turn lasts only long enough for the node to stop.
 const UNVERIFIED_CHANGE_SECONDS: u64 = 45;
 
-/// The release that is about to be applied. The chart and the image of 0.5.0 use this format too.
+/// The release that is about to be applied.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Release {
-    /// Marks the Job with which the chart of 0.5.0 ends a turn. The chart also sets it together with
-    /// `skip`, because the image of 0.6.0 then succeeds, although it does not know that field.
-    pub is_end: bool,
     /// The value of `restarts.skipTurn`, if it leads to this release.
     pub skip: String,
     /// The names of the Helm release and its chart. Earlier charts leave them empty.
