@@ -153,7 +153,8 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
 }
 
 fn has(report: &StatusReport, code: Code) -> bool {
-    report.all_conditions().iter().any(|it| code.matches(it))
+    let mut conditions = report.conditions.iter().flatten();
+    conditions.any(|condition| code.matches(condition))
 }
 
 fn regions_up(status: &Status) -> usize {
@@ -332,14 +333,6 @@ fn render_repair(repair: &Repair) -> String {
 /// Formats the summary line: health, availability, failure tolerance and leader, in a fixed order.
 fn summary_line(report: &StatusReport) -> String {
     let (status, caveats) = (&report.status, &report.tolerance_caveats);
-    // Release 0.5.0 has only its reasons, and 0.6.0 has only `writable` for pushes.
-    let is_degraded = has(report, codes::BLOBS_UNAVAILABLE) || has(report, codes::TAG_READS_FAIL);
-    let pulls = report
-        .pulls
-        .or(is_degraded.then_some(Availability::Degraded));
-    let pushes = report
-        .pushes
-        .or((!status.writable).then_some(Availability::No));
     let mut tolerance = match status.failure_tolerance {
         1 => "1 region".to_owned(),
         n => format!("{n} regions"),
@@ -359,8 +352,8 @@ fn summary_line(report: &StatusReport) -> String {
         } else {
             "NOT HEALTHY"
         },
-        pushes.unwrap_or_default().as_str(),
-        pulls.unwrap_or_default().as_str(),
+        report.pushes.unwrap_or_default().as_str(),
+        report.pulls.unwrap_or_default().as_str(),
         status.leader.as_deref().unwrap_or(no_leader),
     )
 }
@@ -424,7 +417,6 @@ mod tests {
     use super::*;
     use crate::api::admin::sample_status;
     use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState, StalledVolume, VolumeKind};
-    use crate::model::conditions::released::CANNOT_FOLLOW_LEADER;
     use crate::model::topology::Role;
 
     fn render(status: &Status) -> String {
@@ -440,8 +432,12 @@ mod tests {
             remote_regions: BTreeMap::new(),
             rollouts: Vec::new(),
             last_drills: BTreeMap::new(),
-            pulls: None,
-            pushes: None,
+            pulls: Some(Availability::Yes),
+            pushes: Some(if status.writable {
+                Availability::Yes
+            } else {
+                Availability::No
+            }),
             conditions: None,
             serving: BTreeMap::new(),
             expiries: Vec::new(),
@@ -530,9 +526,9 @@ mod tests {
             summary_line(&report(&status(false))),
             "NOT HEALTHY  pushes no  pulls yes  survives the loss of 0 regions  leader none"
         );
-        let mut stalled = status(false);
-        stalled.reasons.push(CANNOT_FOLLOW_LEADER.to_owned());
-        assert!(summary_line(&report(&stalled)).ends_with("leader unknown"));
+        let mut stalled = report(&status(false));
+        stalled.conditions = Some(vec![codes::LEADER_UNKNOWN.of_cluster("stalled")]);
+        assert!(summary_line(&stalled).ends_with("leader unknown"));
         let mut elsewhere = status(true);
         elsewhere.preferred_leader = Some("r2".to_owned());
         assert!(summary_line(&report(&elsewhere)).ends_with("leader r1  preferred r2"));

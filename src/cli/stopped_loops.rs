@@ -16,7 +16,7 @@ pub(super) async fn warn_of_stopped_loops(client: &Client) {
     let Ok(report) = client.get::<StatusReport>("/api/v1/status").await else {
         return;
     };
-    let conditions = report.all_conditions().into_iter();
+    let conditions = report.conditions.iter().flatten();
     for stopped in conditions.filter(|it| codes::LOOP_PANICKED.matches(it) && it.is_failure()) {
         output::eprint(&format!(
             "warning: this command may not finish, because {}\n",

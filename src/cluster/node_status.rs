@@ -87,8 +87,7 @@ pub(crate) fn status_extras(
     let rollout = findings.latest().rollout.clone();
     StatusExtras {
         store: registry.and_then(|registry| registry.storage().failure_domain()),
-        notices: Vec::new(),
-        conditions: Some(fit_in_header(conditions)),
+        conditions: fit_in_header(conditions),
         service: ServiceReport {
             halt: metadata.halt(),
             has_lease: metadata.is_fresh(),

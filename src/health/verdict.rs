@@ -98,9 +98,7 @@ impl StatusInputs {
         conditions: impl IntoIterator<Item = &'a Condition>,
         id: NodeId,
     ) -> Service {
-        // An earlier release reports the effects of its own conditions as a whole.
-        let reported = self.reports.get(&id).map(|it| it.service.clone());
-        let mut service = reported.unwrap_or_default();
+        let mut service = Service::default();
         for condition in conditions.into_iter().filter(|it| it.concerns(id)) {
             if let Some(cause) = &condition.cause {
                 service.add(cause, (condition.pulls, condition.pushes));

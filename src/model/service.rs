@@ -61,13 +61,6 @@ impl Service {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServiceReport {
-    /// The effects of the node's own conditions. This and the next two fields are exchanged only with
-    /// releases up to 0.6.0, which have no conditions.
-    pub service: Service,
-    /// The reasons for `service`, which every account may read.
-    pub failures: Vec<String>,
-    /// These name accounts, signers and files, so only a registry administrator may read them.
-    pub warnings: Vec<String>,
     pub expiries: Vec<Expiry>,
     /// Whether `registry.auth_max_stale` is set.
     pub logins_need_quorum: bool,

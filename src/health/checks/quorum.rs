@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::VolumeKind;
 use crate::health::{rivals, volumes};
-use crate::model::conditions::released::{CANNOT_FOLLOW_LEADER, TAG_READS_FAIL};
 use crate::model::conditions::{Condition, codes};
 use crate::model::halt::HALT_REMEDY;
 use crate::model::service::Availability::{Degraded, No, Yes};
@@ -20,7 +19,10 @@ impl StatusInputs {
         let without_writes = self.halted_log().into_iter().chain(lost_quorum);
         all.extend(without_writes.map(|it| it.with_effect(pulls, No)));
         if !has_quorum && needs_quorum_for_tags {
-            all.push(codes::TAG_READS_FAIL.of_cluster(TAG_READS_FAIL));
+            all.push(
+                codes::TAG_READS_FAIL
+                    .of_cluster("pulls by tag fail where the policy is tag-reads=linearizable"),
+            );
         }
         for (code, message) in [
             (codes::OTHER_CLUSTER, rivals::describe(&self.statuses, true)),
@@ -72,7 +74,10 @@ impl StatusInputs {
             let message = format!("this region has no contact with a quorum: {effect}");
             codes::NO_QUORUM.of_cluster(message)
         } else if stalled.iter().any(|it| it.kind == VolumeKind::Metadata) {
-            codes::LEADER_UNKNOWN.of_cluster(CANNOT_FOLLOW_LEADER)
+            codes::LEADER_UNKNOWN.of_cluster(
+                "this node cannot follow the leader because its metadata volume is stalled; use \
+                 another region for pushes and for the current status",
+            )
         } else if voters.is_empty() {
             codes::NOT_JOINED.of_cluster(format!(
                 "this node has not joined a cluster yet and is waiting to be contacted at {} \

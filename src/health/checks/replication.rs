@@ -2,7 +2,6 @@
 
 use crate::health::inputs::{StatusInputs, shortfall};
 use crate::health::types::{LOSS_REMEDY, Region, State};
-use crate::model::conditions::released::WITHOUT_REPLICA;
 use crate::model::conditions::{Condition, abridged, codes};
 use crate::model::policy::Prefix;
 use crate::model::service::Availability::{Degraded, No, Yes};
@@ -24,7 +23,8 @@ impl StatusInputs {
         let unserved = self.serving().unserved_blobs(&self.placements);
         if unserved > 0 {
             all.push(codes::BLOBS_UNAVAILABLE.of_cluster(format!(
-                "{} {WITHOUT_REPLICA}; `roadstead risk` lists the images that cannot be pulled",
+                "{} without a replica in a working region; `roadstead risk` lists the images \
+                 that cannot be pulled",
                 blobs_are(unserved)
             )));
         }

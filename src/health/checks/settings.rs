@@ -3,7 +3,6 @@
 use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::JobState;
 use crate::health::{jobs, secrets};
-use crate::model::conditions::released::POLICY_IS_BEING_APPLIED;
 use crate::model::conditions::{Condition, codes};
 use crate::model::lineage::RESTORE_ACTOR;
 use crate::model::policy::Prefix;
@@ -100,7 +99,10 @@ impl StatusInputs {
             .filter_map(|it| self.warm_warning(it));
         all.extend(cold.map(|it| codes::WARM_REGION_MISSING.of_cluster(it)));
         if self.is_recounting {
-            all.push(codes::POLICY_APPLYING.of_cluster(POLICY_IS_BEING_APPLIED));
+            all.push(codes::POLICY_APPLYING.of_cluster(
+                "a changed policy is still being applied to existing images, so more blobs may be \
+                 under-replicated",
+            ));
         }
         if let Some(name) = self.preferred_leader.as_ref().filter(|it| !is_member(it)) {
             all.push(codes::PREFERRED_LEADER_UNKNOWN.of_cluster(format!(

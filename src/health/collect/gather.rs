@@ -206,7 +206,7 @@ pub(super) async fn observe(
             .collect(),
         reported: extras
             .iter()
-            .map(|(id, own)| (*id, own.own_conditions()))
+            .map(|(id, own)| (*id, own.conditions.clone()))
             .collect(),
     })
 }

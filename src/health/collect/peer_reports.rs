@@ -43,9 +43,7 @@ impl PeerReports {
         nodes: &[NodeId],
     ) -> &BTreeMap<NodeId, PeerReport> {
         self.0.retain(|node, report| {
-            // The pings of an earlier release do not show changes of its conditions.
-            let is_tracked = report.extras.conditions.is_some() && report.stamp.is_some();
-            is_tracked
+            report.stamp.is_some()
                 && nodes.contains(node)
                 && report.stamp == peers.health_stamp(*node)
                 && report.received_at.elapsed() < MAX_AGE

@@ -12,13 +12,13 @@ use crate::health::round_trips::RoundTrips;
 use crate::health::tests::fixtures::*;
 use crate::health::types::PendingJoin;
 use crate::model::addresses::AddressKey;
+use crate::model::conditions::{Code, codes};
 use crate::model::consumer::consumer;
 use crate::model::expiry::{Expiry, ExpiryKind};
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1::{EncryptionRecord, MaintenanceRecord};
 use crate::model::rollout::{Phase, Rollout};
 use crate::model::topology::{NodeId, Role};
-use crate::net::peers::extension::StatusExtras;
 use crate::state::query::{GcPause, NodeInfo};
 
 const RECORDED: &str = "src/health/tests/recorded.json";
@@ -41,17 +41,16 @@ fn add(inputs: &mut StatusInputs, region: &str, role: Role) {
     status_of(inputs, 4).applied = 43;
 }
 
-/// Sets the report of a node that runs release 0.6.0.
 fn report(inputs: &mut StatusInputs, node: u64, report: Value) {
-    extras(inputs, node, json!({"service": report}));
+    let report = serde_json::from_value(report).unwrap();
+    inputs.reports.insert(NodeId(node), report);
 }
 
-fn extras(inputs: &mut StatusInputs, node: u64, extras: Value) {
-    let extras: StatusExtras = serde_json::from_value(extras).unwrap();
-    inputs
-        .reported
-        .insert(NodeId(node), extras.own_conditions());
-    inputs.reports.insert(NodeId(node), extras.service);
+/// Adds a condition that the node reports about itself.
+fn report_condition(inputs: &mut StatusInputs, node: u64, code: Code, message: &str) {
+    let id = NodeId(node);
+    let condition = code.of_region(format!("r{node}"), [id], message);
+    inputs.reported.entry(id).or_default().push(condition);
 }
 
 fn halt(inputs: &mut StatusInputs, node: u64) {
@@ -148,10 +147,13 @@ const FAULTS: &[(&str, Fault)] = &[
         stop(it, &[1, 3]);
     }),
     ("no quorum for logins", |it| {
-        let service = json!({"pulls": "degraded", "pushes": "no", "causes": ["auth_max_stale"], "pull_causes": ["auth_max_stale"]});
-        let failures = ["region r2 refuses private pulls"];
-        let own = json!({"service": service, "failures": failures, "logins_need_quorum": true});
-        report(it, 2, own);
+        report(it, 2, json!({"logins_need_quorum": true}));
+        report_condition(
+            it,
+            2,
+            codes::LOGINS_STALE,
+            "region r2 refuses private pulls",
+        );
         stop(it, &[1, 3]);
     }),
     ("no contact with the quorum", |it| it.raft.writable = false),
@@ -380,11 +382,23 @@ const FAULTS: &[(&str, Fault)] = &[
         status_of(it, 3).test_overrides = vec!["ROADSTEAD_TEST__DAY".to_owned()];
     }),
     ("a node reports on itself", |it| {
-        let service =
-            json!({"pulls": "yes", "pushes": "degraded", "causes": ["full_disk", "credentials"]});
-        let own = json!({"service": service, "failures": ["the disk of region r3 is nearly full"], "warnings": ["region r3 rejected credentials of ci"]});
-        let notices = ["region r3 has adopted the blobs of another cluster"];
-        extras(it, 3, json!({"service": own, "notices": notices}));
+        report(it, 3, json!({}));
+        for (code, message) in [
+            (
+                codes::DISK_NEARLY_FULL,
+                "the disk of region r3 is nearly full",
+            ),
+            (
+                codes::LOGINS_FAILING,
+                "region r3 rejected credentials of ci",
+            ),
+            (
+                codes::ADOPTED_BLOBS,
+                "region r3 has adopted the blobs of another cluster",
+            ),
+        ] {
+            report_condition(it, 3, code, message);
+        }
     }),
 ];
 

@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::conditions::{Condition, released};
+use crate::model::conditions::Condition;
 use crate::model::expiry::Expiry;
 use crate::model::rollout::Rollout;
 use crate::model::service::{Availability, Service};
@@ -350,7 +350,7 @@ pub struct Traffic {
 pub(crate) struct StatusReport {
     #[serde(flatten)]
     pub status: Status,
-    /// The region of the responding node. Null from releases up to 0.6.0.
+    /// The region of the responding node.
     #[serde(default)]
     pub region: Option<String>,
     /// Whether pulls work in the regions that respond.
@@ -359,8 +359,7 @@ pub(crate) struct StatusReport {
     /// Whether pushes work through the responding node. Unlike `writable`, this also reflects a freeze of `*`.
     #[serde(default)]
     pub pushes: Option<Availability>,
-    /// Everything that is wrong, most urgent first. `reasons` and `warnings` have the same messages. Null from
-    /// releases up to 0.6.0.
+    /// Everything that is wrong, most urgent first. `reasons` and `warnings` have the same messages.
     #[serde(default)]
     pub conditions: Option<Vec<Condition>>,
     /// The requests that work in each region that responds.
@@ -378,20 +377,12 @@ pub(crate) struct StatusReport {
     /// The remote learners, each with the number of replicas that it has yet to hand over.
     #[serde(default)]
     pub remote_regions: std::collections::BTreeMap<String, u64>,
-    /// The last drill of each region, or null if it has never had one. Empty from releases up to 0.6.0.
+    /// The last drill of each region, or null if it has never had one.
     #[serde(default)]
     pub last_drills: BTreeMap<String, Option<LastDrill>>,
     /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<Rollout>,
-}
-
-impl StatusReport {
-    /// Returns the conditions, whichever release has sent the report.
-    pub fn all_conditions(&self) -> Vec<Condition> {
-        let translate = || released::from_sentences(&self.status.reasons, &self.status.warnings);
-        self.conditions.clone().unwrap_or_else(translate)
-    }
 }
 
 /// The result of a region's last drill.

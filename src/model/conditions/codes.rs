@@ -720,11 +720,5 @@ codes! {
         "Unset the variables, and restart the node.",
         "operate/troubleshooting.md#a-node-obeys-test-overrides",
     );
-    EARLIER_RELEASE = Code::warning("earlier_release").described(
-        "A node of release 0.6.0 or earlier reports a problem without a code. The condition has \
-         the severity that the node gives it.",
-        "Follow the message. The problem gets its own code once the node is upgraded.",
-        "operate/upgrades.md",
-    );
 }
 }

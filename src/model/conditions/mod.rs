@@ -7,7 +7,6 @@ mod code;
 pub(crate) mod codes;
 mod condition;
 mod order;
-pub(crate) mod released;
 
 pub(crate) use code::Code;
 pub(crate) use condition::{Audience, Condition, Severity, abridged};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::addresses::{AddressKey, Observation};
-use crate::model::conditions::{Condition, released};
+use crate::model::conditions::Condition;
 use crate::model::pulls::{NodePulls, PullQuery};
 use crate::model::rollout::Rollout;
 use crate::model::service::ServiceReport;
@@ -45,7 +45,7 @@ pub(crate) trait Extras: Default + Serialize + DeserializeOwned {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct StatusQuery {
-    /// Whether the caller reads conditions. The header has no room for the released sentences too.
+    /// A node of release 0.8.0 omits its conditions unless the caller sets this.
     pub reads_conditions: bool,
     /// Whether the node should test new connections to its peers, and respond with [`ConnectionTests`].
     /// A [`JsonCall`] could not ask for this, because it may itself need a new connection.
@@ -62,31 +62,13 @@ impl Extras for StatusQuery {}
 pub(crate) struct StatusExtras {
     /// The node's bucket or storage account.
     pub store: Option<String>,
-    /// The warnings that every account may read. Exchanged only with releases up to 0.6.0.
-    pub notices: Vec<String>,
     pub rollout: Option<Rollout>,
     pub service: ServiceReport,
-    /// The conditions that only the node itself can detect, or `None` from releases up to 0.6.0.
-    pub conditions: Option<Vec<Condition>>,
+    /// The conditions that only the node itself can detect.
+    pub conditions: Vec<Condition>,
 }
 
 impl Extras for StatusExtras {}
-
-impl StatusExtras {
-    /// Returns the form that the caller of `query` reads.
-    pub fn for_caller(mut self, query: &StatusQuery) -> StatusExtras {
-        if let Some(conditions) = self.conditions.take_if(|_| !query.reads_conditions) {
-            released::add_to_report(conditions, &mut self.service, &mut self.notices);
-        }
-        self
-    }
-
-    /// Returns the node's own conditions, whichever release it runs.
-    pub fn own_conditions(&self) -> Vec<Condition> {
-        let translate = || released::from_report(&self.service, &self.notices);
-        self.conditions.clone().unwrap_or_else(translate)
-    }
-}
 
 /// The ID of each peer that a node has tested, with the error if it accepted no new connection.
 pub(crate) type TestedPeers = Vec<(u64, Option<String>)>;
@@ -247,6 +229,6 @@ mod tests {
             .unwrap()
             .to_bytes()
             .unwrap();
-        assert!(sent.starts_with(br#"{"store":"s3://a","notices":[]"#));
+        assert!(sent.starts_with(br#"{"store":"s3://a","rollout":null"#));
     }
 }

@@ -14,7 +14,6 @@ use prometheus_client::metrics::counter::Counter;
 
 use crate::blobs::{BlobStore, ByteStream, foreign};
 use crate::consensus::{Metadata, WriteError};
-use crate::model::conditions::released::HAS_ADOPTED;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{DeltaMode, NodeId, RegionName};
 use crate::net::peers::Peers;
@@ -64,7 +63,7 @@ impl LocalNode {
             || self.view().has_foreign_blobs(store)?;
         Ok(is_foreign.then(|| {
             format!(
-                "region {region} {HAS_ADOPTED} the blobs of another cluster, and deletes no blob; \
+                "region {region} has adopted the blobs of another cluster, and deletes no blob; \
                  to get their images back, see `roadstead backup restore`; to delete them, run \
                  `roadstead region reclaim-blobs {region} --delete-adopted`"
             )

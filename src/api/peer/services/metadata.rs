@@ -58,7 +58,7 @@ impl MetadataRpc for MetadataService {
             tests.add_to(response.metadata_mut());
         } else {
             let extras = status_extras(&self.metadata, self.registry.as_ref(), &self.repair);
-            extras.for_caller(&query).add_to(response.metadata_mut());
+            extras.add_to(response.metadata_mut());
         }
         Ok(response)
     }
