@@ -5,6 +5,7 @@
 pub mod admin;
 pub mod console;
 pub mod distribution;
+pub(crate) mod migration;
 pub mod ops;
 pub mod peer;
 pub mod types;

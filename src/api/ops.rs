@@ -36,7 +36,7 @@ struct Inner {
 }
 
 /// Fails with the reason if the node cannot serve the given kind of request, based on local state.
-type ReadinessCheck = dyn Fn(Purpose) -> Result<(), &'static str> + Send + Sync;
+type ReadinessCheck = dyn Fn(Purpose) -> Result<(), String> + Send + Sync;
 
 const NOT_STARTED: &str = "this node has not joined its cluster yet";
 
@@ -53,7 +53,7 @@ impl Health {
     /// Marks the node as started. From now on, `readiness` decides whether it is ready.
     pub fn mark_started(
         &self,
-        readiness: impl Fn(Purpose) -> Result<(), &'static str> + Send + Sync + 'static,
+        readiness: impl Fn(Purpose) -> Result<(), String> + Send + Sync + 'static,
     ) {
         // A node joins only once, so a second call can be ignored.
         let _ = self.inner.readiness.set(Box::new(readiness));
@@ -98,7 +98,7 @@ impl Health {
             return Err("this node is stopping".to_owned());
         }
         let readiness = self.inner.readiness.get();
-        readiness.ok_or_else(|| self.not_started_reason())?(purpose).map_err(str::to_owned)
+        readiness.ok_or_else(|| self.not_started_reason())?(purpose)
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
     fn stopping_node_is_not_ready() {
         let health = Health::default();
         health.mark_started(|purpose| match purpose {
-            Purpose::Writes => Err("draining"),
+            Purpose::Writes => Err("draining".to_owned()),
             _ => Ok(()),
         });
         assert_eq!(health.check(Purpose::Reads), Ok(()));

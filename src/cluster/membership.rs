@@ -13,9 +13,11 @@ use crate::consensus::membership::identity::record_joined_cluster;
 use crate::db::kv::Kv;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1 as state;
+use crate::model::topology::NodeId;
 use crate::net::certs::FileError;
 use crate::net::peers::{Identity, PeerError, Peers};
 use crate::state::COMMAND_VERSION;
+use crate::state::machine::version::MIN_SERVING_VERSION;
 use crate::util::backoff::Backoff;
 use crate::util::keyring::MISSING_KEY_REMEDY;
 use crate::util::tasks::Tasks;
@@ -137,6 +139,17 @@ pub async fn join(
     let mut failures = 0;
     loop {
         for &address in &addresses {
+            match older_release_at(peers, address).await {
+                Ok(None) | Err(PeerError::Refused(..)) => {}
+                Ok(Some(release)) => {
+                    tracing::warn!(address, release, "waiting to join, because the cluster runs a release before 0.8.0; upgrade the cluster first");
+                    continue;
+                }
+                Err(error) => {
+                    tracing::info!(address, %error, "failed to join the cluster; will retry");
+                    continue;
+                }
+            }
             match peers.join(address, request.clone(), JOIN_TIMEOUT).await {
                 Ok(pb::JoinResponse {
                     result: Some(Answer::Joined(_)),
@@ -161,6 +174,14 @@ pub async fn join(
         }
         wait_before_retry(&mut failures, tasks).await?;
     }
+}
+
+/// Returns the release of the member at `address` if this node could not serve beside it. That
+/// cluster would admit this node, and its pushes would then wait for a region that stores nothing.
+async fn older_release_at(peers: &Peers, address: &str) -> Result<Option<String>, PeerError> {
+    let member = NodeId(peers.hello(address, HELLO_TIMEOUT).await?.node);
+    let status = peers.status_at(member, address, HELLO_TIMEOUT).await?;
+    Ok((status.command_version < MIN_SERVING_VERSION).then_some(status.version))
 }
 
 /// Probes the configured join addresses whenever this node cannot reach a quorum, in case the other
@@ -188,7 +209,7 @@ pub(super) async fn wait_before_retry(failures: &mut u32, tasks: &Tasks) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::topology::{NodeId, Role};
+    use crate::model::topology::Role;
 
     #[test]
     fn excludes_own_address() {

@@ -17,6 +17,7 @@ use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::propose::Proposer;
 use crate::consensus::membership::join::Admission;
+use crate::consensus::membership::migration::Migration;
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::server::RaftServer;
@@ -67,6 +68,7 @@ pub(super) struct Components {
     pub placement: Arc<LeaderPlacement>,
     pub proposer: Arc<Proposer>,
     pub writes: Arc<WritePath>,
+    pub migration: Arc<Migration>,
     pub admission: Arc<Admission>,
     pub compactor: Arc<Compactor>,
     pub raft_server: RaftServer,

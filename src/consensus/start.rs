@@ -25,6 +25,7 @@ use crate::consensus::membership::boot::announce_start;
 use crate::consensus::membership::change::Reconciler;
 use crate::consensus::membership::divergence::compare_states;
 use crate::consensus::membership::join::Admission;
+use crate::consensus::membership::migration::Migration;
 use crate::consensus::membership::{bootstrap, identity};
 use crate::consensus::node::{LogState, Raft, RaftNode};
 use crate::consensus::raft::compaction::Compactor;
@@ -196,6 +197,8 @@ impl Metadata {
         let proposer = Proposer::new(node.clone(), leader.clone(), placement.clone());
         let proposer = Arc::new(proposer);
         let writes = Arc::new(WritePath::new(node.clone(), proposer.clone()));
+        let migration = Migration::new(node.clone(), writes.clone(), placement.clone());
+        let migration = Arc::new(migration);
         let compactor = Arc::new(Compactor::new(node.clone(), snapshot_sender.clone()));
         let change_lock = Arc::new(tokio::sync::Mutex::new(()));
         let reconciler = Reconciler {
@@ -227,9 +230,10 @@ impl Metadata {
             ReadPath::send_read_index_requests,
         );
         restarting("read-lease").run(reads.clone(), ReadPath::renew_lease);
-        restarting("boot").run((node.clone(), writes.clone()), |(node, writes)| {
-            announce_start(node, writes)
+        restarting("boot").run((node.clone(), writes.clone(), migration.clone()), |(node, writes, migration)| {
+            announce_start(node, writes, migration)
         });
+        restarting("migration").run(migration.clone(), Migration::run);
         stopping("log-compaction").run(compactor.clone(), Compactor::compact_log);
         restarting("membership").run(reconciler, Reconciler::apply_member_changes);
         restarting("leader-placement").run(
@@ -280,6 +284,7 @@ impl Metadata {
             placement,
             proposer,
             writes,
+            migration,
             compactor,
         });
         Ok(Metadata { inner })
@@ -415,8 +420,7 @@ fn raft_config(timing: Timing) -> Result<Config, openraft::ConfigError> {
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 256,
         replication_lag_threshold: 1000,
-        // The field is optional only in the stable release.
-        backoff: "200ms 400ms ...5s".to_owned().into(),
+        backoff: Some("200ms 400ms ...5s".to_owned()),
         ..Config::default()
     }
     .validate()

@@ -161,6 +161,16 @@ impl Metadata {
         }
     }
 
+    /// Fails with the reason while the data of an older release is not migrated (A29).
+    pub(crate) fn check_migrated(&self) -> Result<(), String> {
+        self.inner.migration.check()
+    }
+
+    /// Waits until [`Self::check_migrated`] succeeds. Returns `false` if Raft stops first.
+    pub(crate) async fn wait_until_migrated(&self) -> bool {
+        self.inner.migration.wait().await
+    }
+
     /// Like [`Self::check_not_halted`], with an error that names the entry.
     pub(crate) fn check_writes(&self) -> Result<(), Error> {
         self.inner.node.check_not_halted()

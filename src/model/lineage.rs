@@ -13,6 +13,8 @@ const RANDOM_DIGITS: usize = 12;
 const MAX_RECOVERIES: u64 = 0xfff;
 /// The actor of the pause of garbage collection that a restore leaves.
 pub const RESTORE_ACTOR: &str = "backup restore";
+/// The actor of the pause of garbage collection that the migration of an older cluster leaves.
+pub const MIGRATION_ACTOR: &str = "the upgrade";
 
 /// How a lineage came about. It is part of the lineage's ID, which every release stores and sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

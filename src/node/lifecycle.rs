@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 use crate::api::admin::{Api, Walks};
 use crate::api::ops::{Health, Purpose};
-use crate::api::{admin, distribution, ops};
+use crate::api::{admin, distribution, migration, ops};
 use crate::auth;
 use crate::auth::installer::Start;
 use crate::auth::{Login, ReverseProxies};
@@ -285,6 +285,7 @@ impl Node {
                 }
                 _ => (None, admin::routes(api)),
             };
+            let local_routes = migration::guard(local_routes, metadata.clone());
             let socket = server::admin_socket::socket_path(&config.data_dir);
             if let Err(error) = server::admin_socket::serve(&socket, local_routes, &tasks) {
                 // Some file systems do not support sockets. The node can serve without one.
@@ -325,8 +326,7 @@ impl Node {
         })
     }
 
-    /// Bootstraps or joins the cluster, then starts the background jobs. May wait for peers
-    /// indefinitely.
+    /// Bootstraps or joins the cluster. May wait for peers indefinitely.
     pub async fn enter_cluster(&self) -> Result<(), NodeError> {
         self.member.enter().await?;
         let registry = self.registry.clone();
@@ -339,25 +339,11 @@ impl Node {
             metrics: self.metrics.clone(),
         };
         gauges::start(gauges, &self.tasks);
-        under_replicated::start(&metadata, &self.tasks);
-        gc::start(&metadata, &self.tasks);
-        untagged::start(&metadata, &self.audit, &self.tasks);
-        cached_images::start(&metadata, &self.audit, &self.tasks);
-        recycle_bin::start(&metadata, &self.tasks);
-        tags::start(&metadata, &self.audit, &self.tasks);
-        webhooks::start(&metadata, &self.tasks);
-        webhooks::start_pullable_events(registry.as_ref(), &self.tasks);
-        scanning::start(&metadata, registry.as_ref(), &self.tasks);
-        replication_rules::start(&metadata, &self.tasks);
-        replication_rules::start_metrics(&metadata, &self.metrics, &self.tasks);
-        if registry.is_some() {
-            replication_rules::start_worker(&metadata, self.admin_socket.clone(), &self.tasks);
-        }
-        let (peers, repair) = (self.member.peers(), self.member.repair());
-        replication::start(&metadata, peers, registry.as_ref(), repair, &self.tasks);
         // From here on, health checks report whether the node can serve pulls or pushes.
-        self.health
-            .mark_started(move |purpose| check_readiness(&metadata, registry.as_ref(), purpose));
+        self.health.mark_started(move |purpose| {
+            metadata.check_migrated()?;
+            Ok(check_readiness(&metadata, registry.as_ref(), purpose)?)
+        });
         let identity = self.member.identity();
         tracing::info!(
             node = %identity.node(),
@@ -369,6 +355,31 @@ impl Node {
             "node is running as a cluster member"
         );
         Ok(())
+    }
+
+    /// Starts the background jobs, once the cluster is migrated.
+    pub async fn start_jobs(&self) {
+        let metadata = self.member.metadata();
+        if !metadata.wait_until_migrated().await {
+            return;
+        }
+        let registry = self.registry.as_ref();
+        under_replicated::start(metadata, &self.tasks);
+        gc::start(metadata, &self.tasks);
+        untagged::start(metadata, &self.audit, &self.tasks);
+        cached_images::start(metadata, &self.audit, &self.tasks);
+        recycle_bin::start(metadata, &self.tasks);
+        tags::start(metadata, &self.audit, &self.tasks);
+        webhooks::start(metadata, &self.tasks);
+        webhooks::start_pullable_events(registry, &self.tasks);
+        scanning::start(metadata, registry, &self.tasks);
+        replication_rules::start(metadata, &self.tasks);
+        replication_rules::start_metrics(metadata, &self.metrics, &self.tasks);
+        if registry.is_some() {
+            replication_rules::start_worker(metadata, self.admin_socket.clone(), &self.tasks);
+        }
+        let (peers, repair) = (self.member.peers(), self.member.repair());
+        replication::start(metadata, peers, registry, repair, &self.tasks);
     }
 
     /// Waits until the metadata store is found to be corrupt.

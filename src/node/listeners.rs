@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tower::Service;
 
 use crate::api::admin::Api;
-use crate::api::{admin, console, peer};
+use crate::api::{admin, console, migration, peer};
 use crate::cluster::introductions;
 use crate::consensus::Metadata;
 use crate::net::certs::{ClientHello, ListenerTls, PeerTls, Wire, rejection_reason};
@@ -47,6 +47,7 @@ pub fn serve_registry(
 ) -> Result<Server, NodeError> {
     // A failover drill simulates an outage of this region, during which clients get a 503.
     let isolation = api.peers.isolation().clone();
+    let metadata = api.metadata.clone();
     let proxies = api.login.proxies().clone();
     let trusted = proxies.trusted.clone();
     let frontend = Frontend {
@@ -58,6 +59,10 @@ pub fn serve_registry(
     let all_routes = admin::router(api, registry.clone()).merge(pages);
     let routes = Routes::new(move |request| match request.uri().path() {
         _ if isolation.refuses_clients() => any(refuse_clients).call(request),
+        path if let Err(reason) = metadata.check_migrated() => {
+            let path = path.to_owned();
+            any(async move || migration::rejection(&path, &reason)).call(request)
+        }
         // Nearly all requests match here, so they bypass the general router.
         path if path.starts_with("/v2/") => registry.clone().call(request),
         _ => all_routes.clone().call(request),

@@ -35,9 +35,12 @@ pub async fn run(config: Config) -> Result<(), NodeError> {
     let result = match entered {
         Err(error) => Err(error),
         Ok(()) => {
+            // A node can learn of its removal while it waits for the migration.
+            let jobs = node.start_jobs().then(|()| std::future::pending());
             tokio::select! {
                 () = &mut shutdown => Ok(()),
                 error = node.wait_for_fatal_error() => Err(error),
+                result = jobs => result,
             }
         }
     };

@@ -45,7 +45,9 @@ impl Registry {
 
     /// Fails with the reason if this node cannot serve pulls.
     pub(crate) fn check_pulls(&self) -> Result<(), &'static str> {
-        if self.takes_pulls() {
+        if self.metadata().check_migrated().is_err() {
+            Err("this node is waiting to migrate the cluster")
+        } else if self.takes_pulls() {
             Ok(())
         } else {
             Err("this node has not received the cluster's metadata yet")

@@ -1,7 +1,7 @@
 //! Announces this start of the node, called a *boot*, to the cluster. Boots are numbered, and the
 //! `Boot` log entry records the new number in the replicated state.
 //!
-//! Until that entry is applied, the node proposes nothing else, deletes no blobs and issues no
+//! Until that entry is applied and the cluster is migrated, the node proposes nothing else, deletes no blobs and issues no
 //! receipts, which are its promises to keep a blob (invariants A5 and A10). If the state records a
 //! later boot of this node, a clone of its data directory is running elsewhere, and this process
 //! exits.
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::consensus::membership::bootstrap::{create_cluster, encrypt_new_cluster};
+use crate::consensus::membership::migration::Migration;
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::watch::exit_with_lost_log;
 use crate::consensus::write::{PendingRequest, WritePath};
@@ -26,7 +27,7 @@ const CLONE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Announces this boot once the node is a member, creates the cluster if it is new, and then
 /// watches for clones until the node stops.
-pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>) {
+pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>, migration: Arc<Migration>) {
     let mut updates = node.applied();
     while !node.is_member(node.id()) {
         tokio::select! {
@@ -61,6 +62,9 @@ pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>) 
         if node.sleep_or_stop(Duration::from_secs(1)).await {
             return;
         }
+    }
+    if !migration.wait().await {
+        return;
     }
     // First, so that no write can store a secret in plain text.
     while let Err(error) = encrypt_new_cluster(&node, &writes).await {

@@ -1,5 +1,5 @@
 //! Cluster membership: node identity, creating a cluster, announcing each start of a node, joins,
-//! membership changes, and the detection of nodes whose state has diverged.
+//! membership changes, the detection of nodes whose state has diverged, and the migration of old data.
 
 pub(super) mod boot;
 pub(super) mod bootstrap;
@@ -9,3 +9,4 @@ pub(super) mod divergence;
 pub mod identity;
 pub(super) mod join;
 pub(crate) mod known_members;
+pub(super) mod migration;

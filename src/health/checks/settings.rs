@@ -4,7 +4,7 @@ use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::JobState;
 use crate::health::{jobs, secrets};
 use crate::model::conditions::{Condition, codes};
-use crate::model::lineage::RESTORE_ACTOR;
+use crate::model::lineage::{MIGRATION_ACTOR, RESTORE_ACTOR};
 use crate::model::policy::Prefix;
 use crate::model::topology::RegionName;
 use crate::state::query::{GcPause, NodeInfo};
@@ -193,10 +193,10 @@ impl StatusInputs {
 /// Reports that garbage collection is paused, because a forgotten pause fills the disks.
 fn describe_pause(pause: &GcPause) -> Condition {
     let actor = &pause.actor;
-    let review = if actor == RESTORE_ACTOR {
-        "revoke again the secrets that were revoked after the backup, then "
-    } else {
-        ""
+    let review = match actor.as_str() {
+        RESTORE_ACTOR => "revoke again the secrets that were revoked after the backup, then ",
+        MIGRATION_ACTOR => "check what `roadstead retention plan '*'` would delete, then ",
+        _ => "",
     };
     codes::GC_PAUSED.of_cluster(format!(
         "garbage collection was paused in all regions by {actor}; {review}resume it with \

@@ -25,6 +25,9 @@ const IMPLIED_CLUSTER_VERSION: u32 = 4;
 /// The highest command version that this release supports.
 pub const COMMAND_VERSION: u32 = 18;
 
+/// The lowest cluster version at which a node serves. A cluster below it is migrated first.
+pub const MIN_SERVING_VERSION: u32 = 18;
+
 /// The base version, which every release supports.
 const BASE_VERSION: u32 = 1;
 /// Adds pushes that omit blobs or link them later.
