@@ -24,11 +24,12 @@ pub(crate) fn rejection(path: &str, reason: &str) -> Response {
 
 /// Makes `routes` reject every request until the migration is complete.
 pub(crate) fn guard(routes: axum::Router, metadata: Metadata) -> axum::Router {
-    let check = async |State(metadata): State<Metadata>, request: Request, next: Next| {
-        match metadata.check_migrated() {
+    let check =
+        async |State(metadata): State<Metadata>, request: Request, next: Next| match metadata
+            .check_migrated()
+        {
             Ok(()) => next.run(request).await,
             Err(reason) => rejection(request.uri().path(), &reason),
-        }
-    };
+        };
     routes.layer(axum::middleware::from_fn_with_state(metadata, check))
 }

@@ -16,7 +16,6 @@ use crate::auth::state::Login;
 use crate::model::access::{CiLogin, CredentialId, Principal, Who};
 use crate::model::proto::state::v1::{AccountKind, CiTrust};
 use crate::model::validation::check_name;
-use crate::state::machine::version::VERSION_WITH_SEPARATE_RIGHTS;
 use crate::state::query::accounts::Account;
 
 /// The username that marks the password as a CI token.
@@ -81,16 +80,13 @@ impl Login {
             return Err(rejection);
         };
         let mut login = CiLogin::default();
-        // Nodes of earlier releases would reject a credential ID that contains the namespace.
-        if view.supports(VERSION_WITH_SEPARATE_RIGHTS)? {
-            login.subject = claims["sub"]
-                .as_str()
-                .map(|subject| format!("{subject:.MAX_SUBJECT_CHARS$}"));
-            let namespace = claims["kubernetes.io"]["namespace"].as_str();
-            login.namespace = namespace
-                .filter(|name| check_name(name).is_ok())
-                .map(str::to_owned);
-        }
+        login.subject = claims["sub"]
+            .as_str()
+            .map(|subject| format!("{subject:.MAX_SUBJECT_CHARS$}"));
+        let namespace = claims["kubernetes.io"]["namespace"].as_str();
+        login.namespace = namespace
+            .filter(|name| check_name(name).is_ok())
+            .map(str::to_owned);
         for account in others {
             login
                 .others

@@ -17,7 +17,6 @@ use crate::auth::state::Login;
 use crate::model::conditions::codes;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::{CiTrust, PutIssuerKeys};
-use crate::state::machine::version::VERSION_WITH_ISSUER_KEYS;
 use crate::util::budget::Budget;
 use crate::util::loops::Loop;
 use crate::util::telemetry::Metrics;
@@ -99,9 +98,7 @@ impl Login {
     /// Proposes the result of a fetch once, unless the replicated state already has these keys.
     fn record_keys(&self, url: &str, issuer: &Arc<Issuer>) -> io::Result<()> {
         let view = self.view();
-        if !view.supports(VERSION_WITH_ISSUER_KEYS)?
-            || issuer.is_shared.swap(true, Ordering::Relaxed)
-        {
+        if issuer.is_shared.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
         let jwks = serde_json::to_string(&issuer.keys)?;

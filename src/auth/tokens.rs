@@ -17,7 +17,6 @@ use crate::auth::state::Login;
 use crate::auth::token_cache::CachedToken;
 use crate::model::access::{CredentialId, Principal, Rights, Scope, Who};
 use crate::model::proto::state::v1::{AccountKind, Identity};
-use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 use crate::state::query::accounts::{Account, password_id};
 
 const ACCESS_TOKEN_SECONDS: u64 = 300;
@@ -184,21 +183,15 @@ impl Login {
         Ok(identity.map(|identity| password_id(&identity.password).0))
     }
 
-    /// Signs a refresh token or a session. From cluster version 13 on, an LDAP user's token becomes
-    /// invalid when the password changes.
+    /// Signs a refresh token or a session. An LDAP user's token becomes invalid when the password
+    /// changes.
     pub(super) fn long_lived_token(
         &self,
         principal: &Principal,
         usage: TokenUse,
         seconds: u64,
     ) -> Result<SecretString, Denied> {
-        // At earlier cluster versions, nodes may store a
-        // new hash at each login, which would look like a changed password.
-        let ldap_password = if self.view().supports(VERSION_WITH_STABLE_IDENTITIES)? {
-            self.ldap_password_id(principal)?
-        } else {
-            None
-        };
+        let ldap_password = self.ldap_password_id(principal)?;
         self.sign_token(&Claims {
             ldap_password,
             ..self.claims(principal, usage, seconds)

@@ -89,12 +89,6 @@ async fn admit(
     if !needs_token {
         return Ok(Answer::Admitted { role, token: None });
     }
-    // Earlier versions do not record which regions were removed.
-    if !metadata.view().can_block_regions()? {
-        return Err(
-            "the join secret needs cluster version 14; run `roadstead upgrade finalize`".into(),
-        );
-    }
     let actor = format!("join secret at {}", candidate.address);
     let (token, create) = new_join_token(metadata, (region, role), TOKEN_LIFETIME_MS, &actor)?
         .ok_or("the cluster has no CA of its own")?;

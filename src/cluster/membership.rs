@@ -142,7 +142,11 @@ pub async fn join(
             match older_release_at(peers, address).await {
                 Ok(None) | Err(PeerError::Refused(..)) => {}
                 Ok(Some(release)) => {
-                    tracing::warn!(address, release, "waiting to join, because the cluster runs a release before 0.8.0; upgrade the cluster first");
+                    tracing::warn!(
+                        address,
+                        release,
+                        "waiting to join, because the cluster runs a release before 0.8.0; upgrade the cluster first"
+                    );
                     continue;
                 }
                 Err(error) => {

@@ -103,7 +103,7 @@ impl Job for ReplicationPolicy {
     }
 }
 
-/// Runs the migrations that `upgrade finalize` started, one bounded step per log entry.
+/// Runs the migrations that a raise of the cluster version started, one bounded step per log entry.
 #[derive(Clone)]
 struct Migration(Metadata);
 

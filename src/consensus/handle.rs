@@ -227,9 +227,8 @@ impl Metadata {
         actor: &str,
         on_deleted: impl Fn(&pb::DeleteStep, u64),
     ) -> Result<Result<(), pb::Refused>, Error> {
-        let version = self.view().cluster_version()?.unwrap_or_default();
         let mut steps = plan.steps.iter();
-        for body in plan.commands(version, actor, self.wall_ms()) {
+        for body in plan.commands(actor, self.wall_ms()) {
             let count = match &body {
                 Body::DeleteImages(batch) => batch.steps.len(),
                 _ => 1,

@@ -230,9 +230,10 @@ impl Metadata {
             ReadPath::send_read_index_requests,
         );
         restarting("read-lease").run(reads.clone(), ReadPath::renew_lease);
-        restarting("boot").run((node.clone(), writes.clone(), migration.clone()), |(node, writes, migration)| {
-            announce_start(node, writes, migration)
-        });
+        restarting("boot").run(
+            (node.clone(), writes.clone(), migration.clone()),
+            |(node, writes, migration)| announce_start(node, writes, migration),
+        );
         restarting("migration").run(migration.clone(), Migration::run);
         stopping("log-compaction").run(compactor.clone(), Compactor::compact_log);
         restarting("membership").run(reconciler, Reconciler::apply_member_changes);

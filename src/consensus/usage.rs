@@ -17,8 +17,7 @@ impl Metadata {
     /// Makes every node that serves clients report its pulls. Returns the period for which all
     /// pulls are then known, so that an image without any can be considered idle.
     ///
-    /// Returns `None` if a node does not answer in time, or before cluster version 13, which
-    /// introduced the `CollectPulls` command.
+    /// Returns `None` if a node does not answer in time.
     pub async fn collect_pulls(&self) -> Option<PullCoverage> {
         let collect = async {
             let (at_ms, mut applied) = (self.wall_ms(), self.applied());

@@ -12,7 +12,6 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::machine::deletion::gc::MAX_BLOBS_PER_ENTRY;
-use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::tasks::Tasks;
 use crate::util::worklist::Worklist;
 
@@ -44,7 +43,7 @@ impl Job for BlobRecords {
 
     async fn run(&mut self) -> Result<(), JobError> {
         let view = self.metadata.view();
-        if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? || view.collection_pause()?.is_some() {
+        if view.collection_pause()?.is_some() {
             return Ok(());
         }
         if let Some(candidates) = self.candidates.begin() {

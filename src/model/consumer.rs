@@ -58,7 +58,7 @@ pub struct NodeSetup {
     pub address: Option<std::net::IpAddr>,
     /// The refreshed pull secrets that need attention.
     pub pull_secrets: Vec<SecretProblem>,
-    /// What was observed on the nodes. Ignored below cluster version 17.
+    /// What was observed on the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub survey: Option<NodeSurvey>,
 }

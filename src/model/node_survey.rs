@@ -49,7 +49,7 @@ pub struct NodeSurvey {
     /// The source addresses that each server sees from the nodes. Null stands for a trusted proxy.
     /// A server is absent unless the address of every node is known.
     pub sources: BTreeMap<String, BTreeSet<Option<IpAddr>>>,
-    /// Absent unless the nodes log in to the mirror. Ignored below cluster version 18.
+    /// Absent unless the nodes log in to the mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<NodeLogin>,
 }

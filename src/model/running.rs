@@ -46,7 +46,7 @@ pub struct RunningImage {
     pub platforms: BTreeSet<String>,
     /// Whether Roadstead, its Gateway or every Pod needs the image to start.
     pub is_bootstrap: bool,
-    /// The worst state among the nodes that run the image. Ignored below cluster version 17.
+    /// The worst state among the nodes that run the image.
     #[serde(skip_serializing_if = "Files::is_read")]
     pub files: Files,
     /// The workload without a Pod that names the image, as `KIND NAMESPACE/NAME`. Empty if it runs.

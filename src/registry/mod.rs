@@ -63,7 +63,6 @@ pub(crate) use delta::bases::MAX_CANDIDATES;
 pub(crate) use delta::records::FramesRequest;
 pub use error::Error;
 pub use handle::Registry;
-pub(crate) use placement::drain::Uncommitted;
 pub use range::{RangeSpec, resolve_all};
 pub(crate) use readiness::DRAINING;
 pub(crate) use repository::copy::CopyRequest;

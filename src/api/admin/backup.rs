@@ -21,7 +21,6 @@ use crate::api::types::{BLOB_IS_LOST, BackupReport, BackupState, RegionBlobStore
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Error;
-use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
 use crate::state::query::Absence;
 use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
@@ -78,14 +77,6 @@ async fn record(
     JsonBody(report): JsonBody<BackupReport>,
 ) -> ApiResult<BackupState> {
     let view = api.metadata.view();
-    // Earlier releases cannot apply `RecordBackup`.
-    if !view.supports(VERSION_WITH_BACKUP_RECORDS)? {
-        let message = "recording backups requires cluster version 13";
-        return Err(ApiError::conflict(
-            message,
-            "run `roadstead upgrade finalize`",
-        ));
-    }
     let (now_ms, last) = (api.metadata.wall_ms(), view.last_backups()?);
     let taken_at_ms = now_ms.saturating_sub(report.age_ms).max(1);
     let recorded_ms = if report.with_blobs {
@@ -117,7 +108,7 @@ fn backup_state(api: &Api) -> io::Result<BackupState> {
         }
     }
     Ok(BackupState {
-        records_backups: view.supports(VERSION_WITH_BACKUP_RECORDS)?,
+        records_backups: true,
         blob_stores,
     })
 }

@@ -14,7 +14,6 @@ use crate::health::secrets::describe;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
-use crate::state::machine::version::{VERSION_WITH_ENCRYPTION, VERSION_WITH_REDACTION};
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 
@@ -80,14 +79,7 @@ async fn first_key(api: &Api) -> Result<String, ApiError> {
 
 async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffects<Secrets>> {
     // A stale member list could hide a node that lacks the key.
-    let version = api
-        .metadata
-        .confirm(Budget::default(), View::cluster_version)
-        .await?;
-    let (needed, now) = (VERSION_WITH_ENCRYPTION, version.unwrap_or(0));
-    if now < needed {
-        return Err(consensus::Error::NotRaised { needed, now }.into());
-    }
+    api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     let key = first_key(&api).await?;
     let (mut secrets, erase_up_to) = read(&api).await?;
     let is_new = secrets.key.as_ref() != Some(&key) || api.metadata.view().has_unredacted_text()?;
@@ -143,10 +135,7 @@ async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffect
             node.region
         ))
     };
-    let mut effects = Vec::from_iter(secrets.nodes.iter().filter_map(disagrees));
-    if now < VERSION_WITH_REDACTION && secrets.is_finished {
-        effects.push("stored responses of webhook receivers may still quote secrets; run this command again after `roadstead upgrade finalize`".to_owned());
-    }
+    let effects = Vec::from_iter(secrets.nodes.iter().filter_map(disagrees));
     Ok(Json(WithEffects {
         value: secrets,
         effects,

@@ -3,7 +3,6 @@
 //! The cluster version determines which log commands may be used, so that nodes of different
 //! releases can run together. A node's `reads` is the highest version that it supports.
 
-use std::collections::BTreeSet;
 use std::io;
 
 use axum::Json;
@@ -11,13 +10,10 @@ use axum::extract::State;
 
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, node_statuses};
 use crate::api::types::{NodeRelease, Upgrade};
-use crate::model::access::Action;
-use crate::model::oci::Manifest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::COMMAND_VERSION;
-use crate::state::machine::version::VERSION_WITH_UNSCANNABLE_FORMATS;
 use crate::state::query::NodeInfo;
 use crate::util::budget::Budget;
 
@@ -35,25 +31,18 @@ pub fn routes() -> Vec<Route> {
         .response::<Upgrade>()
         .query_param(
             "yes",
-            "`true` to finalize although the new version blocks pulls that work now",
+            "`true` to finalize even if the new version blocks pulls that work now",
         )
         .errors(&[409]),
     ]
 }
-
-/// The version assumed for a node that reports none: the last one before cluster versions existed.
-const LEGACY_VERSION: u32 = 4;
 
 async fn show(State(api): State<Api>, _caller: Caller) -> ApiResult<Upgrade> {
     Ok(Json(upgrade_state(&api).await?))
 }
 
 /// Raises the cluster version to the newest one that every node supports.
-async fn finalize(
-    State(api): State<Api>,
-    caller: Caller,
-    uri: axum::http::Uri,
-) -> ApiResult<Upgrade> {
+async fn finalize(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
     // A stale or empty member list could hide a node of an earlier release.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     let state = upgrade_state(&api).await?;
@@ -66,72 +55,12 @@ async fn finalize(
         let reason = state.obstacles.join("; ");
         return Err(ApiError::conflict(reason, hint));
     };
-    if (state.cluster_version + 1..=to).contains(&VERSION_WITH_UNSCANNABLE_FORMATS)
-        && uri.query() != Some("yes=true")
-    {
-        let affected = newly_blocked(&api, &caller).await?.join(", ");
-        if !affected.is_empty() {
-            return Err(ApiError::conflict(
-                format!(
-                    "the `findings` policy would block artifacts in these repositories: {affected}"
-                ),
-                "add FORMAT:YYYY-MM-DD to their `excepted` policy, or finalize with `--yes`",
-            ));
-        }
-    }
     let raise = Body::RaiseVersion(pb::RaiseVersion { to });
     let detail = format!("{} -> {to}", state.cluster_version);
     caller
         .commit("upgrade-finalize", "cluster", detail, raise)
         .await?;
     Ok(Json(upgrade_state(&api).await?))
-}
-
-/// Lists the repositories with a runnable format that their policy only warns about so far.
-async fn newly_blocked(api: &Api, caller: &Caller) -> Result<Vec<String>, ApiError> {
-    let artifacts = api.walk(|view| {
-        let mut found = Vec::new();
-        for name in view.repositories_under(&"*".parse().map_err(io::Error::other)?)? {
-            let findings = view.policy(&(&name).into())?.findings.value;
-            if findings.from.is_none() || findings.only_warns {
-                continue;
-            }
-            for (digest, _) in view.held_manifests(&name)? {
-                let is_artifact = |it: Manifest| {
-                    !(it.is_index || it.is_container_image() || it.has_attachment_types())
-                };
-                let stored = view.manifest(&name, &digest)?.filter(|it| {
-                    Manifest::parse(Some(&it.media_type), &it.bytes).is_ok_and(is_artifact)
-                });
-                found.extend(stored.map(|stored| (name.clone(), stored)));
-            }
-        }
-        Ok(found)
-    });
-    let (mut affected, deadline) = (BTreeSet::new(), Budget::default().deadline());
-    for (name, stored) in artifacts.await? {
-        let check = async {
-            api.registry
-                .as_ref()?
-                .authorize(&caller.principal, Action::Pull, &name)
-                .ok()?
-                .unscannable_format(&stored)
-                .await
-                .ok()
-        };
-        let format = tokio::time::timeout_at(deadline, check)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or(Some("could not be checked"));
-        let excepted = api.metadata.view().policy(&(&name).into())?.excepted.value;
-        affected.extend(
-            format
-                .filter(|format| !excepted.has(format, caller.now_ms()))
-                .map(|format| format!("{name} ({format})")),
-        );
-    }
-    Ok(affected.into_iter().collect())
 }
 
 async fn upgrade_state(api: &Api) -> io::Result<Upgrade> {
@@ -148,10 +77,7 @@ async fn upgrade_state(api: &Api) -> io::Result<Upgrade> {
             release: status
                 .map_or(&node.version, |status| &status.version)
                 .clone(),
-            reads: status.map(|status| match status.command_version {
-                0 => LEGACY_VERSION,
-                version => version,
-            }),
+            reads: status.map(|status| status.command_version),
         }
     };
     Ok(evaluate_upgrade(

@@ -39,10 +39,7 @@ pub fn routes(registry: Registry) -> Router {
         .route("/blobs/{digest}", get(read))
         .route("/blobs/{digest}/check", post(check))
         .route("/blobs/{digest}/frames", post(read_frames))
-        .route(
-            "/copies/{id}",
-            post(append).put(receive_range).delete(cancel),
-        )
+        .route("/copies/{id}", put(receive_range).delete(cancel))
         .route("/copies/{id}/frames/{base}", put(receive_range))
         .route("/copies/{id}/finish", post(finish))
         .with_state(registry)
@@ -169,22 +166,9 @@ async fn check(
 #[derive(Deserialize)]
 struct ReceiveQuery {
     offset: u64,
-    /// Whether this node has already confirmed data of the transfer. Sent only with ranges.
+    /// Whether this node has already confirmed data of the transfer.
     #[serde(default)]
     exists: bool,
-}
-
-/// Appends the body to the incoming transfer `id`, and responds with the transfer's length. An
-/// earlier release sends a whole blob this way.
-async fn append(
-    State(registry): State<Registry>,
-    Path(id): Path<String>,
-    Query(query): Query<ReceiveQuery>,
-    body: Body,
-) -> Result<String, ErrorResponse> {
-    let (replicator, body) = (registry.replicator(), with_idle_timeout(body));
-    let received = replicator.receive_replica(&id, query.offset, body).await;
-    Ok(received.map_err(error_response)?.to_string())
 }
 
 #[derive(Deserialize)]

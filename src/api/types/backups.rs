@@ -9,7 +9,7 @@ pub(crate) const BLOB_IS_LOST: &str = "the blob is lost: no region stores it";
 /// Response of `GET` and `PUT /api/v1/backup`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BackupState {
-    /// Whether the cluster can record backups, which requires cluster version 13.
+    /// Whether the cluster can record backups. Always true.
     pub records_backups: bool,
     /// The bucket prefixes that regions have recorded as their blob stores. Backups must not overlap them.
     pub blob_stores: Vec<RegionBlobStore>,

@@ -378,8 +378,6 @@ macro_rules! impl_secrets {
 
 impl_secrets!(Configuration);
 
-pub(crate) use {impl_secrets, sparse_structs};
-
 /// The policy keys of one prefix, with the same values as in `roadstead policy set`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -57,10 +57,10 @@ pub(crate) struct ReportChange {
     pub ignored_images: Vec<String>,
     /// Warnings, for example about images that the reporter may not protect.
     pub effects: Vec<String>,
-    /// The test pulls for `PUT /api/v1/in-use/NAME/paths`. Absent below cluster version 15.
+    /// The test pulls for `PUT /api/v1/in-use/NAME/paths`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<ProbePlan>,
-    /// Whether the registry accepts `PUT /api/v1/in-use/NAME/running`, which needs cluster version 16.
+    /// Whether the registry accepts `PUT /api/v1/in-use/NAME/running`. Always true.
     #[serde(default)]
     pub accepts_running: bool,
 }
@@ -69,7 +69,6 @@ pub(crate) struct ReportChange {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PathReport {
     pub probes: Vec<PathProbe>,
-    /// Ignored below cluster version 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeSetup>,
 }
@@ -129,7 +128,7 @@ pub(crate) struct Report {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningReport {
     pub images: Vec<RunningImage>,
-    /// The images of workloads that have no Pod. Ignored below cluster version 17.
+    /// The images of workloads that have no Pod.
     #[serde(default)]
     pub idle: Vec<RunningImage>,
     /// The URLs under which the cluster knows this registry.
@@ -150,7 +149,7 @@ pub(crate) struct Coverage {
     /// The workloads without a Pod that are not known to start after the loss, each with its images.
     #[serde(default)]
     pub idle_workloads: BTreeMap<String, Vec<CoverageGap>>,
-    /// Null unless the agent chart's installer has observed the nodes, which needs cluster version 17.
+    /// Null unless the agent chart's installer has observed the nodes.
     #[serde(default)]
     pub nodes: Option<NodeCounts>,
 }

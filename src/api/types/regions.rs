@@ -228,9 +228,9 @@ pub(crate) struct Replacement {
     pub role: Role,
     /// False once the failed node has been removed.
     pub is_member: bool,
-    /// Whether the remote setting and the map location are kept, which needs cluster version 15.
+    /// Whether the remote setting and the map location are kept. Always true.
     pub keeps_settings: bool,
-    /// Whether the region counts as down until its new node joins, which needs cluster version 16.
+    /// Whether the region counts as down until its new node joins. Always true.
     #[serde(default)]
     pub is_awaited: bool,
     /// Whether the new node can join only after a request for a join token.

@@ -20,7 +20,6 @@ use crate::consensus::WriteError;
 use crate::model::access::{Principal, Provider};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
 
@@ -211,22 +210,12 @@ impl Login {
         let (issuer, now_ms) = (&provider.settings.issuer, self.inner.metadata.wall_ms());
         let existing = self.view().account_of_identity(issuer, &profile.subject)?;
         let is_valid = |account: &Account| !account.is_expired(now_ms);
-        // From cluster version 13 on, all of the provider's groups are stored.
-        // Earlier versions store only those that are mapped to a local group.
-        let stores_unmapped_groups = self.view().supports(VERSION_WITH_STABLE_IDENTITIES)?;
         let is_up_to_date = |account: &Account| {
             let identity = account.record.identity.clone().unwrap_or_default();
-            let comparable = |groups: &[String]| -> BTreeSet<String> {
-                if stores_unmapped_groups {
-                    groups.iter().cloned().collect()
-                } else {
-                    provider.groups_of(groups).map(str::to_owned).collect()
-                }
-            };
             password.is_none()
                 && identity.provider == provider.name.as_str()
                 && identity.at_ms + RECORD_INTERVAL_MS > now_ms
-                && comparable(&identity.groups) == comparable(&profile.groups)
+                && BTreeSet::from_iter(&identity.groups) == BTreeSet::from_iter(&profile.groups)
         };
         let current = existing.as_ref().filter(|account| is_valid(account));
         if current.is_some_and(is_up_to_date) {

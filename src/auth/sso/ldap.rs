@@ -417,13 +417,7 @@ impl Connection<'_> {
             }
         }
         names.extend(short_names);
-        // Add each matching mapping's own spelling of the name, because a cluster below version 13
-        // stores only the names that a mapping contains literally.
-        let literal = provider.mappings_of(&names);
-        let mut all_names: BTreeSet<String> =
-            literal.map(|mapping| mapping.theirs.clone()).collect();
-        all_names.extend(names);
-        Ok(all_names.into_iter().collect())
+        Ok(BTreeSet::from_iter(names).into_iter().collect())
     }
 
     /// Returns the normalized `names` that belong to more than one group. The user's own groups

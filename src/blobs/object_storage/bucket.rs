@@ -362,11 +362,6 @@ impl Bucket {
     /// Fails with `ResourceBusy` unless this node holds the lease on the prefix (A26).
     pub async fn delete(&self, digest: &Digest) -> io::Result<()> {
         let deleted = async {
-            if let Some(store) = self.fence.legacy_store()
-                && self.owner().await? != Some(store.to_string())
-            {
-                self.fence.state().permit = Permit::Waiting;
-            }
             self.delete_under_lease(&self.blob_key(digest)).await?;
             self.delete_under_lease(&self.checksums_key(digest)).await
         };

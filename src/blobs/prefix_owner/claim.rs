@@ -45,8 +45,6 @@ pub(crate) struct RegionState {
     pub store: NodeId,
     /// The node is the region's active node.
     pub is_active: bool,
-    /// The cluster is at version 13 or later, so markers name their cluster and support leases.
-    pub is_finalized: bool,
     /// The region's recorded bucket location and ownership claims.
     pub record: BucketRecord,
     /// The store ID and name of every other data region.
@@ -270,8 +268,7 @@ async fn check_marker(
         return Ok((check_standby(bucket, &marker, startup)?, None));
     };
     let Some(marker) = read_marker(bucket).await? else {
-        // A joining node does not know the cluster version yet, and every version reads this
-        // format.
+        // A joining node cannot record a claim yet, and this format needs none.
         let marker = Marker::Legacy(store);
         let created = bucket.replace_marker(None, &marker).await;
         if !created.map_err(|error| unavailable(bucket, &error))? {

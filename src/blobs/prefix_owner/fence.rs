@@ -38,9 +38,6 @@ pub(in crate::blobs) enum Permit {
     Lease {
         /// When the node started to read the marker.
         since: Duration,
-        /// The content of a legacy marker, which is used below cluster version 13 and holds only a
-        /// node ID. Another node may replace it without waiting, so each delete reads it again.
-        legacy_store: Option<NodeId>,
     },
 }
 
@@ -112,7 +109,7 @@ impl Fence {
         let reason = match &self.state().permit {
             Permit::Unfenced => return Ok(Duration::MAX),
             _ if Fault::DeletesAfterTheLease.is_injected() => return Ok(Duration::MAX),
-            Permit::Lease { since, .. } if self.clock.now() < *since + margin * 4 => {
+            Permit::Lease { since } if self.clock.now() < *since + margin * 4 => {
                 return Ok(*since + margin * 5);
             }
             Permit::Lease { .. } => {
@@ -124,14 +121,6 @@ impl Fence {
             Permit::Conflict(reason) => reason.clone(),
         };
         Err(io::Error::new(io::ErrorKind::ResourceBusy, reason))
-    }
-
-    /// Returns the content that a legacy marker must have before each delete.
-    pub fn legacy_store(&self) -> Option<NodeId> {
-        match self.state().permit {
-            Permit::Lease { legacy_store, .. } => legacy_store,
-            _ => None,
-        }
     }
 
     /// Lets this process replace a marker without watching it again.

@@ -118,8 +118,6 @@ pub(in crate::blobs) struct ClaimInputs<'a> {
     pub store: NodeId,
     /// The claim ID of this process.
     pub claim_id: u64,
-    /// The cluster is at version 13 or later, so it writes `Fenced` markers.
-    pub is_finalized: bool,
     /// The replicated state names this prefix as the region's location.
     pub is_location_recorded: bool,
     /// The region's claims in the replicated state, as read after the marker.
@@ -162,13 +160,11 @@ pub(super) fn decide(evidence: &ClaimInputs) -> Decision {
     };
     let is_recorded = evidence.claims.iter().any(covers);
     let is_own_legacy = *marker == Marker::Legacy(evidence.store);
-    // After the migration, a legacy marker comes from a copy of this cluster that is not finalized.
+    // After the migration, a legacy marker comes from a copy of this cluster below version 13.
     let needs_migration = is_own_legacy && !evidence.is_location_recorded;
     if evidence.names_other_member {
         Decision::Conflict
-    } else if (is_own_legacy && !evidence.is_finalized)
-        || (is_recorded && seen.id == evidence.claim_id)
-    {
+    } else if is_recorded && seen.id == evidence.claim_id {
         Decision::Renew
     } else if is_recorded || needs_migration || evidence.may_replace {
         after_watch
@@ -215,9 +211,6 @@ mod tests {
         let replace: Change = |e| e.may_replace = true;
         let member: Change = |e| (e.may_replace, e.names_other_member) = (true, true);
         let unmigrated: Change = |e| (e.claims, e.is_location_recorded) = (&[], false);
-        let version_12: Change = |e| {
-            (e.claims, e.is_location_recorded, e.is_finalized) = (&[], false, false);
-        };
         let (own, other) = (Marker::Legacy(NodeId(1)), Marker::Legacy(NodeId(2)));
         // This process has claim 20, and an earlier one had claim 10.
         let claims = [(20, 9), (10, 5)].map(|(id, generation)| BucketClaim { id, generation });
@@ -236,10 +229,9 @@ mod tests {
             ("adopting from a member", Some(fenced(30, 1)), member, [Conflict, Conflict]),
             ("unrecognized", Some(Marker::Unrecognized), same, [Conflict, Conflict]),
             ("migration", Some(own.clone()), unmigrated, [Wait, Claim]),
-            ("legacy after migration", Some(own.clone()), same, [Conflict, Conflict]),
-            ("version 12", Some(own), version_12, [Renew, Renew]),
-            ("version 12, adopted", Some(other), version_12, [Conflict, Conflict]),
-            ("version 12 copy", Some(fenced(10, 1)), version_12, [Conflict, Conflict]),
+            ("legacy after migration", Some(own), same, [Conflict, Conflict]),
+            ("adopted before the migration", Some(other), unmigrated, [Conflict, Conflict]),
+            ("copy from before the migration", Some(fenced(10, 1)), unmigrated, [Conflict, Conflict]),
         ];
         for (name, marker, change, expected) in cases {
             let decisions = [false, true].map(|is_unchanged_for_lease| {
@@ -247,7 +239,6 @@ mod tests {
                     marker: marker.as_ref(),
                     store: NodeId(1),
                     claim_id: 20,
-                    is_finalized: true,
                     is_location_recorded: true,
                     claims: &claims,
                     names_other_member: false,

@@ -4,8 +4,8 @@
 //!
 //! Only the region's active node, which stores its blobs, claims the prefix, by writing its own
 //! marker once the previous one has stayed unchanged for a full lease. Its standbys only read the
-//! marker. Below cluster version 13 (`is_finalized` is false), the marker has the legacy format,
-//! which holds only the store ID: the node ID under which the region's replicas are recorded.
+//! marker. A new prefix, and that of a cluster below version 13, has a marker in the legacy format,
+//! which the first claim replaces.
 //!
 //! One round has four steps, of which the caller performs the two that need the replicated state:
 //! [`Ownership::observe`], read the state, [`Ownership::plan`] and record its command, and
@@ -126,7 +126,6 @@ impl Ownership {
                 marker,
                 store: region.store,
                 claim_id: fence.claim_id,
-                is_finalized: region.is_finalized,
                 is_location_recorded: region.record.location == self.bucket.name(),
                 claims: &region.record.claims,
                 names_other_member: marker.and_then(|m| region.other_member(m)).is_some(),
@@ -143,11 +142,10 @@ impl Ownership {
             _ => fence.state().permit = Permit::Waiting,
         }
         let (record, marker) = match decision {
-            Decision::Claim | Decision::Renew if region.is_finalized => {
+            Decision::Claim | Decision::Renew => {
                 let (record, next) = self.next_marker(marker, region);
                 (Some(record), Some(next))
             }
-            Decision::Claim => (None, Some(Marker::Legacy(region.store))),
             _ => (None, None),
         };
         Plan {
@@ -232,10 +230,8 @@ impl Ownership {
         if plan.decision == Decision::Claim {
             tracing::info!(bucket, "claimed the bucket prefix");
         } else {
-            let legacy = observation.found.as_ref().filter(|_| plan.marker.is_none());
             fence.state().permit = Permit::Lease {
                 since: observation.started,
-                legacy_store: legacy.and_then(|(marker, _)| marker.store()),
             };
         }
         let root = self.store.root().to_owned();

@@ -54,18 +54,8 @@ fn region(store: u64) -> RegionState {
         name: "r1".parse().unwrap(),
         store: NodeId(store),
         is_active: true,
-        is_finalized: true,
         record: BucketRecord::default(),
         others: Vec::new(),
-    }
-}
-
-/// Returns the state of a cluster whose upgrade to version 13 is not finalized. It uses the legacy
-/// marker, which holds only a node ID.
-fn version_12(store: u64) -> RegionState {
-    RegionState {
-        is_finalized: false,
-        ..region(store)
     }
 }
 
@@ -307,9 +297,12 @@ async fn adoption_requires_flag_and_stopped_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn rejects_standby_on_foreign_prefix() {
-    for other in [region(1), version_12(1)] {
+    for is_claimed in [true, false] {
         let objects = memory();
-        Node::owner(&objects, other).await;
+        let mut other = Node::start(&objects, &region(1), false).await.unwrap();
+        if is_claimed {
+            assert_eq!(other.round().await, Decision::Claim);
+        }
         let mut state = region(2);
         state.is_active = false;
         let started = Node::start(&objects, &state, true).await;
@@ -318,26 +311,15 @@ async fn rejects_standby_on_foreign_prefix() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn legacy_marker_guards_deletes_until_finalized() {
+async fn legacy_marker_is_replaced_after_one_lease() {
     let objects = memory();
-    let owner = Node::owner(&objects, version_12(1)).await;
+    let earlier = Node::start(&objects, &region(1), false).await.unwrap();
     assert_eq!(marker(&objects).await, "0000000000000001\n");
-    let (garbage, kept) = (owner.push(b"garbage").await, owner.push(b"kept").await);
-    assert!(owner.store.delete(&garbage).await.unwrap());
-
-    let mut adopter = Node::start(&objects, &version_12(2), true).await.unwrap();
-    assert_eq!(adopter.round().await, Decision::Claim);
-    assert_eq!(marker(&objects).await, "0000000000000002\n");
-    assert!(owner.store.delete(&kept).await.is_err());
-    assert!(exists(&objects, &kept).await);
-    owner.copy().await.assert_stays_in_conflict().await;
-
-    let mut finalized = adopter.copy().await;
-    finalized.state.is_finalized = true;
-    finalized.assert_acquires_lease().await;
+    let (mut restarted, mut copy) = (earlier.copy().await, earlier.copy().await);
+    restarted.assert_acquires_lease().await;
     let migrated = Marker::parse(&marker(&objects).await);
     assert!(matches!(migrated, Marker::Fenced(owner) if owner.region == "r1"));
-    adopter.assert_stays_in_conflict().await;
+    copy.assert_stays_in_conflict().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,15 +1,10 @@
 //! Chooses the node that runs a job. Each node decides from its own state, without coordination.
 //!
-//! The leader normally runs every job. A job that needs a registry runs on the first reachable data
-//! node, ordered by region name, in two cases:
-//!
-//! - The leader is a witness, which stores no blobs, has no registry and can lead indefinitely.
-//! - The upgrade to cluster version 13 is not finalized, so the leader may run an older release
-//!   that leaves these jobs to the first region.
+//! The leader runs every job. If it is a witness, which stores no blobs and can lead indefinitely, a
+//! job that needs a registry runs on the first reachable data node, ordered by region name.
 
 use crate::consensus::Metadata;
 use crate::model::topology::NodeId;
-use crate::state::machine::version::VERSION_WITH_JOBS_ON_THE_LEADER;
 use crate::state::query::NodeInfo;
 
 /// The assignment of a job to this node.
@@ -29,11 +24,9 @@ pub(super) fn current(metadata: &Metadata, needs_registry: bool) -> Option<Assig
         let view = metadata.view();
         let is_reachable = |node| node == this_node || metadata.peers().is_reachable(node);
         // If the state is unreadable, the leader runs the job and reports the error.
-        match (view.supports(VERSION_WITH_JOBS_ON_THE_LEADER), view.nodes()) {
-            (Ok(is_finalized), Ok(nodes)) => {
-                data_node(&nodes, is_finalized.then_some(leader), is_reachable)?
-            }
-            _ => leader,
+        match view.nodes() {
+            Ok(nodes) => data_node(&nodes, leader, is_reachable)?,
+            Err(_) => leader,
         }
     } else {
         leader
@@ -48,12 +41,12 @@ pub(super) fn current(metadata: &Metadata, needs_registry: bool) -> Option<Assig
 /// Returns `preferred` if it stores blobs, or else the first live and reachable node that does.
 pub(super) fn data_node(
     nodes: &[NodeInfo],
-    preferred: Option<NodeId>,
+    preferred: NodeId,
     is_reachable: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let is_preferred = |node: &NodeInfo| Some(node.id) == preferred && node.keeps_blobs();
+    let is_preferred = |node: &NodeInfo| node.id == preferred && node.keeps_blobs();
     if nodes.iter().any(is_preferred) {
-        return preferred;
+        return Some(preferred);
     }
     let available = |node: &&NodeInfo| node.is_live() && is_reachable(node.id);
     let candidates = nodes.iter().filter(available);

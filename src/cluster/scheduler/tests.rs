@@ -216,13 +216,12 @@ fn falls_back_to_reachable_data_node() {
         node(2, "us", Role::Voter),
         node(3, "eu", Role::Voter),
     ];
-    let choose = |leader: Option<u64>, down: &[u64]| {
-        let chosen = data_node(&nodes, leader.map(NodeId), |id| !down.contains(&id.0));
+    let choose = |leader: u64, down: &[u64]| {
+        let chosen = data_node(&nodes, NodeId(leader), |id| !down.contains(&id.0));
         chosen.map(|id| id.0)
     };
-    assert_eq!(choose(Some(2), &[]), Some(2));
-    assert_eq!(choose(Some(1), &[]), Some(3));
-    assert_eq!(choose(Some(1), &[3]), Some(2));
-    assert_eq!(choose(Some(1), &[2, 3]), None);
-    assert_eq!(choose(None, &[]), Some(3), "as in earlier releases");
+    assert_eq!(choose(2, &[]), Some(2));
+    assert_eq!(choose(1, &[]), Some(3));
+    assert_eq!(choose(1, &[3]), Some(2));
+    assert_eq!(choose(1, &[2, 3]), None);
 }

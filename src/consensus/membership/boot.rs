@@ -27,7 +27,11 @@ const CLONE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Announces this boot once the node is a member, creates the cluster if it is new, and then
 /// watches for clones until the node stops.
-pub(crate) async fn announce_start(node: Arc<RaftNode>, writes: Arc<WritePath>, migration: Arc<Migration>) {
+pub(crate) async fn announce_start(
+    node: Arc<RaftNode>,
+    writes: Arc<WritePath>,
+    migration: Arc<Migration>,
+) {
     let mut updates = node.applied();
     while !node.is_member(node.id()) {
         tokio::select! {

@@ -25,7 +25,6 @@ use crate::model::proto::state::v1::Blank;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{Node, NodeId, Role};
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::version::VERSION_WITH_STANDBYS;
 use crate::util::budget::Budget;
 use crate::util::keyring::MISSING_KEY_REMEDY;
 
@@ -34,9 +33,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long the leader tries to reach the joining node at its advertised address.
 const REACHABILITY_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_VOTERS: usize = 7;
-/// The first cluster version at which joining nodes report the highest version that they support.
-const FIRST_REPORTED_VERSION: u32 = 5;
-
 /// The reason that a join did not complete.
 enum JoinError {
     NotLeader,
@@ -109,18 +105,11 @@ impl Admission {
             return Err(JoinError::failed("the cluster has not been created yet"));
         };
         let supported_version = request.command_version;
-        if version >= FIRST_REPORTED_VERSION && supported_version < version {
+        if supported_version < version {
             return Err(refused(format!(
                 "the cluster is at version {version}, but the joining node supports versions \
-                 up to {}; start the node with the release that the cluster runs",
-                supported_version.max(FIRST_REPORTED_VERSION - 1)
+                 up to {supported_version}; start the node with the release that the cluster runs"
             )));
-        }
-        if node.role == Role::Standby && version < VERSION_WITH_STANDBYS {
-            return Err(refused(
-                "multiple nodes per region require cluster version 9; run `roadstead upgrade \
-                 finalize` first",
-            ));
         }
         // An existing member keeps its recorded role, whatever role it was started with.
         let existing = self.node.view().node(id)?;

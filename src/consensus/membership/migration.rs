@@ -131,7 +131,9 @@ impl Migration {
         Err(format!(
             "this node serves nothing until the cluster is migrated from version {version} to \
              {MIN_SERVING_VERSION}: {}",
-            obstacle.as_deref().unwrap_or("the migration is in progress")
+            obstacle
+                .as_deref()
+                .unwrap_or("the migration is in progress")
         ))
     }
 
@@ -160,7 +162,9 @@ impl Migration {
             };
             match self.node.stop.run_until_cancelled(step).await {
                 None | Some(Err(Error::Stopping)) => return,
-                Some(Err(error)) => tracing::warn!(%error, "failed to migrate the cluster; will retry"),
+                Some(Err(error)) => {
+                    tracing::warn!(%error, "failed to migrate the cluster; will retry")
+                }
                 Some(Ok(())) => {}
             }
             if self.is_done.load(Ordering::Relaxed) {

@@ -15,7 +15,6 @@ use crate::model::access::has_expired;
 use crate::model::expiry::{Expiry, ExpiryKind, Lifetime};
 use crate::model::proto::state::v1::{AccountKind, GrantRecord};
 use crate::net::certs::chain::bundle_lifetime;
-use crate::state::machine::version::VERSION_WITH_SEPARATE_LIFETIMES;
 use crate::state::query::View;
 use crate::state::query::access::extent::Extent;
 use crate::state::query::accounts::Account;
@@ -77,8 +76,7 @@ impl Expiries<'_> {
 
     /// Returns the writes that store the lifetimes of this scan.
     pub fn unsaved_lifetimes(&self) -> io::Result<Changes> {
-        let are_separate = self.view.supports(VERSION_WITH_SEPARATE_LIFETIMES)?;
-        self.known.changes_to(&self.seen, are_separate)
+        self.known.changes_to(&self.seen)
     }
 
     /// Records the lifetime of an account, grant or exception, and lists its expiry if that is due.

@@ -1,7 +1,7 @@
 //! Stores when this node first saw the expiry date of each account, grant and exception.
 //!
-//! Each lifetime has its own key, so that extending one account writes one record. Until the cluster
-//! is finalized, they share the one record that earlier releases read.
+//! Each lifetime has its own key, so that extending one account writes one record. Below cluster
+//! version 17 they shared one record, which the first write replaces.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -46,21 +46,17 @@ impl Stored {
     }
 
     /// Returns the writes that replace the stored lifetimes with `seen`.
-    pub fn changes_to(&self, seen: &Lifetimes, are_separate: bool) -> io::Result<Changes> {
+    pub fn changes_to(&self, seen: &Lifetimes) -> io::Result<Changes> {
         let key = |subject: &str| [PREFIX, subject.as_bytes()].concat();
         let mut writes = Vec::new();
-        if are_separate {
-            writes.extend(self.shared.as_ref().map(|_| (SHARED_KEY.to_vec(), None)));
-            for (subject, lifetime) in seen {
-                if self.separate.get(subject) != Some(lifetime) {
-                    writes.push((key(subject), Some(serde_json::to_vec(lifetime)?)));
-                }
+        writes.extend(self.shared.as_ref().map(|_| (SHARED_KEY.to_vec(), None)));
+        for (subject, lifetime) in seen {
+            if self.separate.get(subject) != Some(lifetime) {
+                writes.push((key(subject), Some(serde_json::to_vec(lifetime)?)));
             }
-            let gone = self.separate.keys().filter(|it| !seen.contains_key(*it));
-            writes.extend(gone.map(|subject| (key(subject), None)));
-        } else if self.shared.as_ref().unwrap_or(&Lifetimes::new()) != seen {
-            writes.push((SHARED_KEY.to_vec(), Some(serde_json::to_vec(seen)?)));
         }
+        let gone = self.separate.keys().filter(|it| !seen.contains_key(*it));
+        writes.extend(gone.map(|subject| (key(subject), None)));
         Ok(writes)
     }
 }
@@ -80,25 +76,26 @@ mod tests {
     use crate::db::kv::store::Kv;
 
     #[test]
-    fn finalizing_keeps_the_lifetimes_and_then_one_change_is_one_write() {
+    fn the_shared_record_is_converted_and_then_one_change_is_one_write() {
         let local = Kv::memory().tree("local").unwrap();
-        let save = |seen: &Lifetimes, are_separate| {
-            let changes = Stored::read(&local).unwrap().changes_to(seen, are_separate);
+        let save = |seen: &Lifetimes| {
+            let changes = Stored::read(&local).unwrap().changes_to(seen);
             let changes = changes.unwrap();
             save(&local, changes.clone()).unwrap();
             changes.len()
         };
         let lifetime = |n| (format!("account {n}"), Lifetime::new(n, 1000));
         let mut seen = Lifetimes::from_iter((0..100).map(lifetime));
-        assert_eq!([save(&seen, false), save(&seen, false)], [1, 0]);
-        let released: Lifetimes = decode_json(&local.get(b"lifetimes").unwrap().unwrap()).unwrap();
-        assert!(released == seen && local.all(PREFIX).unwrap().is_empty());
+        let shared = vec![(b"lifetimes".to_vec(), serde_json::to_vec(&seen).ok())];
+        super::save(&local, shared).unwrap();
+        let stored = Stored::read(&local).unwrap();
+        assert_eq!(stored.get("account 7"), seen.get("account 7"));
 
-        assert_eq!([save(&seen, true), save(&seen, true)], [101, 0]);
+        assert_eq!([save(&seen), save(&seen)], [101, 0]);
         seen.insert("account 7".to_owned(), Lifetime::new(500, 2000));
-        assert_eq!(save(&seen, true), 1);
+        assert_eq!(save(&seen), 1);
         seen.remove("account 8");
-        assert_eq!(save(&seen, true), 1);
+        assert_eq!(save(&seen), 1);
         let stored = Stored::read(&local).unwrap();
         assert!(stored.shared.is_none() && stored.separate == seen);
     }

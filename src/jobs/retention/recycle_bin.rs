@@ -16,7 +16,6 @@ use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_HISTORY_PRUNING;
 use crate::state::machine::{MAX_FORGOTTEN_TAGS, MAX_RECYCLED_PER_ENTRY};
 use crate::state::query::Binned;
 use crate::util::tasks::Tasks;
@@ -108,7 +107,7 @@ impl RecycleBinExpiry {
 
     async fn prune_histories(&self, failures: &mut Failures) -> io::Result<()> {
         let view = self.metadata.view();
-        if !view.supports(VERSION_WITH_HISTORY_PRUNING)? {
+        if view.collection_pause()?.is_some() {
             return Ok(());
         }
         let (mut changed, mut after) = (self.histories.begin(), None);
@@ -138,9 +137,6 @@ pub async fn prune_history(
     repository: &RepositoryName,
 ) -> io::Result<()> {
     let (view, name) = (metadata.view(), repository.clone());
-    if !view.supports(VERSION_WITH_HISTORY_PRUNING)? {
-        return Ok(());
-    }
     let obsolete = tasks.spawn_blocking(move || view.obsolete_histories(&name));
     let obsolete = obsolete.await.map_err(io::Error::other)??;
     for tags in obsolete.chunks(MAX_FORGOTTEN_TAGS) {

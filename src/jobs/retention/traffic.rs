@@ -17,7 +17,6 @@ use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::policy::{Keep, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::state::machine::extension::{Extension, RetentionRun};
-use crate::state::machine::version::VERSION_WITH_RETENTION_RUNS;
 use crate::state::{Provenance, View};
 
 /// The largest change of `clock_offset_ms` that does not count as a change of the clock. The offset
@@ -160,21 +159,16 @@ pub(crate) fn completed_run(
     Ok(Some((prefix, run)))
 }
 
-/// Stores the last completed run of the rule of `prefix`, or deletes it if `run` is `None`. Does
-/// nothing at a cluster version that lacks the command.
+/// Stores the last completed run of the rule of `prefix`, or deletes it if `run` is `None`.
 pub(super) async fn record(
     metadata: &Metadata,
     prefix: String,
     run: Option<RetentionRun>,
 ) -> io::Result<()> {
-    if metadata.view().supports(VERSION_WITH_RETENTION_RUNS)? {
-        submit(
-            metadata,
-            Extension::RecordRetentionRun { prefix, run }.into(),
-        )
+    let command = Extension::RecordRetentionRun { prefix, run };
+    submit(metadata, command.into())
         .await
         .map_err(io::Error::other)?;
-    }
     Ok(())
 }
 

@@ -19,7 +19,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_ATTACHED_TAG_EXPIRY;
 use crate::state::query::Untagged;
 use crate::state::{Cause, Deletion, View};
 use crate::util::audit::{Audit, Event, Outcome};
@@ -173,7 +172,7 @@ pub(crate) async fn expire(
             let digest = &untagged.digest;
             marked.push((digest, view.tags_expiring_with(repository, digest)?));
         }
-        let body = command(metadata, repository, days, batch)?;
+        let body = command(metadata, repository, days, batch);
         let index = submit(metadata, body).await.map_err(io::Error::other)?;
         let view = metadata.view();
         for (digest, attached) in marked {
@@ -204,22 +203,14 @@ fn command(
     repository: &RepositoryName,
     days: u32,
     batch: &[&Untagged],
-) -> io::Result<Body> {
+) -> Body {
     let manifests = batch.iter().map(|it| (it.digest.to_string(), it.since_ms));
-    if metadata.view().supports(VERSION_WITH_ATTACHED_TAG_EXPIRY)? {
-        return Ok(Body::from(Extension::ExpireImages {
-            repository: repository.to_string(),
-            manifests: manifests.collect(),
-            days,
-            at_ms: metadata.wall_ms(),
-        }));
-    }
-    let manifests = manifests.map(|(digest, since_ms)| pb::Untagged { digest, since_ms });
-    Ok(Body::ExpireUntagged(pb::ExpireUntagged {
+    Body::from(Extension::ExpireImages {
         repository: repository.to_string(),
         manifests: manifests.collect(),
         days,
-    }))
+        at_ms: metadata.wall_ms(),
+    })
 }
 
 /// Returns the untagged manifests of a repository, each with the log time until it expires, if it ever does.

@@ -2,7 +2,6 @@
 //! status.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,14 +11,12 @@ use crate::cluster::scheduler::{Job, JobError, Jobs};
 use crate::consensus::Metadata;
 use crate::jobs::scanning::addresses::Discovery;
 use crate::jobs::scanning::scan::Context;
-use crate::jobs::scanning::signers;
 use crate::jobs::scanning::sweep::Criteria;
 use crate::jobs::scanning::worker::Worker;
 use crate::model::proto::peer::v1::ScannerStatus;
 use crate::model::proto::state::v1::ScannerRecord;
 use crate::model::scanner::Scanner;
 use crate::registry::Registry;
-use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
@@ -39,15 +36,10 @@ struct Scanning {
     tasks: Tasks,
     discovery: Discovery,
     workers: BTreeMap<String, RunningWorker>,
-    /// Stops the task that records image signers for nodes on older releases.
-    _signers: DropGuard,
 }
 
 struct RunningWorker {
     settings: ScannerRecord,
-    /// Whether the worker was started below cluster version 13, where an image has a single result
-    /// instead of one per scanner.
-    is_legacy: bool,
     status: watch::Receiver<Option<ScannerStatus>>,
     _stop: DropGuard,
 }
@@ -55,15 +47,11 @@ struct RunningWorker {
 impl Scanning {
     fn new(registry: Registry, tasks: Tasks) -> Scanning {
         let discovery = Discovery::default();
-        let (recorder, guard) = Loop::restarting(&tasks, "signer-records").with_guard();
-        recorder.run(registry.clone(), signers::record);
         Scanning {
-            _signers: guard,
             context: Context {
                 metadata: registry.metadata().clone(),
                 registry,
                 addresses: discovery.subscribe(),
-                legacy_writes: Arc::default(),
             },
             tasks,
             discovery,
@@ -71,21 +59,16 @@ impl Scanning {
         }
     }
 
-    fn spawn(&self, scanner: Scanner, is_legacy: bool) -> RunningWorker {
+    fn spawn(&self, scanner: Scanner) -> RunningWorker {
         let settings = scanner.settings.clone();
         let (sender, status) = watch::channel(None);
         let (worker, guard) = Loop::restarting(&self.tasks, "scan-worker").with_guard();
-        let state = (
-            self.context.clone(),
-            Criteria::new(scanner, is_legacy),
-            sender,
-        );
+        let state = (self.context.clone(), Criteria::new(scanner), sender);
         worker.run(state, |(context, criteria, sender)| {
             Worker::new(context, criteria).run(sender)
         });
         RunningWorker {
             settings,
-            is_legacy,
             status,
             _stop: guard,
         }
@@ -102,22 +85,18 @@ impl Job for Scanning {
 
     async fn run(&mut self) -> Result<(), JobError> {
         let metadata = self.context.metadata.clone();
-        let view = metadata.view();
-        let (scanners, is_legacy) = (
-            view.scanners()?,
-            !view.supports(VERSION_WITH_SCANS_PER_SCANNER)?,
-        );
+        let scanners = metadata.view().scanners()?;
         if !scanners.is_empty() {
             self.discovery.refresh(&self.context.registry).await?;
         }
         // Changed settings restart the worker, which then checks every image under its prefix.
         let mut previous = std::mem::take(&mut self.workers);
         for scanner in scanners {
-            let unchanged = previous.remove(&scanner.name).filter(|worker| {
-                worker.is_legacy == is_legacy && worker.settings == scanner.settings
-            });
+            let unchanged = previous
+                .remove(&scanner.name)
+                .filter(|worker| worker.settings == scanner.settings);
             let name = scanner.name.clone();
-            let worker = unchanged.unwrap_or_else(|| self.spawn(scanner, is_legacy));
+            let worker = unchanged.unwrap_or_else(|| self.spawn(scanner));
             self.workers.insert(name, worker);
         }
         let workers = self.workers.values();

@@ -2,15 +2,13 @@
 //!
 //! The `job` runs one `worker` per scanner. A worker fills its `queue` from recent pushes and from
 //! a `sweep` of the catalog, and starts a `scan` for each image. A scan calls the scanner through
-//! the `client` and gives it one of the registry's `addresses` to pull from. Until an upgrade to
-//! cluster version 13 is finalized, the job also records `signers` for older nodes.
+//! the `client` and gives it one of the registry's `addresses` to pull from.
 
 mod addresses;
 mod client;
 mod job;
 mod queue;
 mod scan;
-mod signers;
 mod sweep;
 mod worker;
 

@@ -1,8 +1,5 @@
 //! Scans one image for vulnerabilities: stores the result or the failure, and then attaches the
 //! report and the SBOM.
-//!
-//! From cluster version 13 on, `NoteScan` stores a result or failure for each
-//! scanner. Below it, `NoteVerdict` stores a single *legacy* result per digest, and no failures.
 
 use std::error::Error;
 use std::io;
@@ -18,10 +15,9 @@ use crate::jobs::scanning::queue::{Image, Lane, Task};
 use crate::jobs::scanning::sweep::Criteria;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::model::scanner::{MAX_UNGROUPED_FINDINGS, REPORT_ARTIFACT_TYPE, findings};
+use crate::model::scanner::{REPORT_ARTIFACT_TYPE, findings};
 use crate::registry::{Registry, Report};
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_SCANS_PER_SCANNER;
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 
@@ -35,8 +31,6 @@ pub struct Context {
     pub metadata: Metadata,
     pub registry: Registry,
     pub addresses: watch::Receiver<Addresses>,
-    /// Serializes updates of the single result that a digest has below cluster version 13.
-    pub legacy_writes: Arc<Mutex<()>>,
 }
 
 /// The result of one scan attempt.
@@ -136,19 +130,12 @@ impl Scan {
         let result = blocking(move || Ok(findings(&text, &name, &database, now_ms))).await?;
         let result =
             result.map_err(|error| format!("the scanner returned an invalid report: {error}"))?;
-        let conflict = if metadata.view().supports(VERSION_WITH_SCANS_PER_SCANNER)? {
-            self.store(Some(result), None).await?;
-            None
-        } else {
-            self.store_legacy(result).await?
-        };
+        self.store(Some(result), None).await?;
         let attached = self.attach_all(&info, &artifact, report).await;
         let error = attached
             .err()
             .map(|error| format!("failed to attach the report or SBOM: {error}"));
-        Ok(Outcome::Scanned {
-            error: conflict.or(error),
-        })
+        Ok(Outcome::Scanned { error })
     }
 
     async fn is_due(&self) -> io::Result<bool> {
@@ -180,7 +167,7 @@ impl Scan {
     async fn store_failure(&self, message: String) -> Result<(), ScanError> {
         let metadata = &self.context.metadata;
         // A scan of the same digest in another repository may have succeeded meanwhile.
-        if !metadata.view().supports(VERSION_WITH_SCANS_PER_SCANNER)? || !self.is_due().await? {
+        if !self.is_due().await? {
             return Ok(());
         }
         let failure = pb::ScanFailure {
@@ -206,38 +193,6 @@ impl Scan {
             }),
         };
         self.write(Body::NoteScan(command)).await
-    }
-
-    /// Stores a result below cluster version 13. Returns a message if another scanner's result
-    /// prevents this and leaves the image without one.
-    async fn store_legacy(
-        &self,
-        mut result: pb::FindingsRecord,
-    ) -> Result<Option<String>, ScanError> {
-        let Image { repository, digest } = &self.task.image;
-        let _guard = self.context.legacy_writes.lock().await;
-        let view = self.context.metadata.view();
-        if let Some(stored) = view.scan_record(digest)?.findings
-            && let Some(owner) = view
-                .scanners()?
-                .iter()
-                .find(|scanner| scanner.name == stored.scanner)
-            && !replaces(&result, &stored)
-        {
-            return Ok((!owner.covers(repository)).then(|| {
-                format!(
-                    "cannot store a result next to that of scanner {}; run `roadstead upgrade finalize`",
-                    owner.name
-                )
-            }));
-        }
-        result.worst.truncate(MAX_UNGROUPED_FINDINGS);
-        let command = pb::NoteVerdict {
-            digest: digest.to_string(),
-            findings: Some(result),
-            signers: Vec::new(),
-        };
-        self.write(Body::NoteVerdict(command)).await.map(|()| None)
     }
 
     async fn write(&self, body: Body) -> Result<(), ScanError> {
@@ -285,13 +240,6 @@ impl Scan {
     }
 }
 
-/// Returns whether `new` may overwrite a digest's only result. Another scanner's result is replaced
-/// only by a more severe one, so two scanners cannot keep overwriting each other, and a clean
-/// result never hides another scanner's findings.
-fn replaces(new: &pb::FindingsRecord, stored: &pb::FindingsRecord) -> bool {
-    new.scanner == stored.scanner || new.counts.iter().rev().gt(stored.counts.iter().rev())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -305,18 +253,5 @@ mod tests {
             ),
             "REPOSITORY@sha256:0: GET /v2/REPOSITORY/blobs: no application/json"
         );
-    }
-
-    #[test]
-    fn only_worse_result_replaces_other_scanners() {
-        let result = |scanner: &str, low, critical| pb::FindingsRecord {
-            scanner: scanner.to_owned(),
-            counts: vec![0, 0, low, 0, 0, critical],
-            ..Default::default()
-        };
-        assert!(replaces(&result("a", 0, 0), &result("a", 0, 1)));
-        assert!(replaces(&result("b", 0, 1), &result("a", 9, 0)));
-        assert!(!replaces(&result("b", 9, 0), &result("a", 0, 1)));
-        assert!(!replaces(&result("b", 0, 1), &result("a", 0, 1)));
     }
 }

@@ -22,19 +22,19 @@ pub struct Criteria {
     pub scanner: Arc<Scanner>,
     /// The version of the scanner's database, once it is known.
     pub database: Option<String>,
-    /// A hash of the scanner's URL. It is 0 below cluster version 13, which does not store it.
+    /// A hash of the scanner's URL.
     pub adapter_hash: u64,
 }
 
 impl Criteria {
-    /// Creates the criteria of `scanner`. `is_legacy` means that the cluster version is below 13.
-    pub fn new(scanner: Scanner, is_legacy: bool) -> Criteria {
+    /// Creates the criteria of `scanner`.
+    pub fn new(scanner: Scanner) -> Criteria {
         let hash = Digest::of(Algorithm::Sha256, scanner.settings.url.as_bytes()).bytes();
         let hash = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
         Criteria {
             scanner: Arc::new(scanner),
             database: None,
-            adapter_hash: if is_legacy { 0 } else { hash },
+            adapter_hash: hash,
         }
     }
 

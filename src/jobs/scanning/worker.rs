@@ -196,11 +196,6 @@ impl Worker {
                 let before = self.criteria.database.replace(info.database_version());
                 if before != self.criteria.database {
                     self.sweeps[1].request();
-                    // Below cluster version 13, an image with another scanner's result counts as
-                    // unscanned.
-                    if before.is_some() && self.criteria.adapter_hash == 0 {
-                        self.sweeps[0].request();
-                    }
                 }
                 self.info = Some(Ok(Arc::new(info)));
             }

@@ -21,7 +21,6 @@ use crate::jobs::webhooks::endpoint::Endpoint;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::webhook::{RequestBody, Webhook};
-use crate::state::machine::version::VERSION_WITH_REJECTED_EVENTS;
 use crate::util::backoff::Backoff;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
@@ -160,13 +159,7 @@ impl Sender<'_> {
             clear_rejection(self.metadata, name, number).await;
             return Ok(Duration::ZERO);
         };
-        // Below cluster version 13, a rejection cannot be recorded, so
-        // it is retried like any other failure.
-        let is_rejection = attempt.is_rejection()
-            && self
-                .metadata
-                .view()
-                .supports(VERSION_WITH_REJECTED_EVENTS)?;
+        let is_rejection = attempt.is_rejection();
         let previous = self.progress.failure.take().unwrap_or_default();
         let failure = pb::Trouble {
             answer: error,

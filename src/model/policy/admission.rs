@@ -170,8 +170,8 @@ pub(crate) struct ManifestEvidence {
     pub is_signed: Result<bool, String>,
     /// Present if keyless signers apply: why they reject the image's signatures, if it has any.
     pub keyless_rejection: Option<String>,
-    /// The runnable format of an artifact, and whether the cluster version blocks it.
-    pub format: (Result<Option<&'static str>, String>, bool),
+    /// The runnable format of an artifact.
+    pub format: Result<Option<&'static str>, String>,
     /// One entry for each scanner that covers the repository, except new scanners that are still
     /// catching up.
     pub scans: Vec<Scan>,
@@ -309,20 +309,16 @@ fn vulnerability_objections(
             .map(|result| objection(Effect::Deny, format!("{} {source}", describe(&result)))),
     };
     let (effect, reason) = match &evidence.kind {
-        Ok(Kind::Index | Kind::Attachment | Kind::Artifact) => {
-            let (format, is_enforced) = &evidence.format;
-            let (effect, reason) = match format {
-                Ok(Some(name)) if !policy.excepted.value.has(name, evidence.now_ms) => (
-                    Effect::Deny,
-                    format!(
-                        "has the runnable format {name}, which no scanner reads {source}; to allow it, add {name}:YYYY-MM-DD to the `excepted` policy"
-                    ),
+        Ok(Kind::Index | Kind::Attachment | Kind::Artifact) => match &evidence.format {
+            Ok(Some(name)) if !policy.excepted.value.has(name, evidence.now_ms) => (
+                Effect::Deny,
+                format!(
+                    "has the runnable format {name}, which no scanner reads {source}; to allow it, add {name}:YYYY-MM-DD to the `excepted` policy"
                 ),
-                Ok(_) => return Vec::new(),
-                Err(cause) => unreadable(cause),
-            };
-            (if *is_enforced { effect } else { Effect::Warn }, reason)
-        }
+            ),
+            Ok(_) => return Vec::new(),
+            Err(cause) => unreadable(cause),
+        },
         Ok(Kind::Image) if evidence.scans.is_empty() => (
             unscanned,
             format!(

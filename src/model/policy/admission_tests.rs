@@ -56,7 +56,7 @@ fn failed_scan() -> Scan {
 
 fn evidence(kind: Kind, is_signed: bool, scans: Vec<Scan>) -> ManifestEvidence {
     ManifestEvidence {
-        format: (Ok(None), true),
+        format: Ok(None),
         image: "app@digest".to_owned(),
         kind: Ok(kind),
         is_signed: Ok(is_signed),

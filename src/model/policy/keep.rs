@@ -181,13 +181,6 @@ impl Keep {
         self.is_per_image
     }
 
-    /// Returns whether the policy uses `@images` or `A!B`. Older releases cannot parse these, so
-    /// they are accepted only from cluster version 13 on.
-    pub fn uses_extended_syntax(&self) -> bool {
-        let has_both = |rule: &Rule| !rule.include.is_empty() && !rule.exclude.is_empty();
-        self.is_per_image || self.rules.iter().any(has_both)
-    }
-
     /// Returns the rules that select none of `tags`.
     pub fn unmatched_rules(&self, tags: &[&Tag]) -> Vec<&str> {
         let unmatched = self

@@ -114,18 +114,6 @@ impl Signers {
         keys.iter().any(has_signed)
     }
 
-    /// Returns whether `keys` include a P-521 key. Older releases cannot parse one, so it is
-    /// accepted only from cluster version 13 on.
-    pub(crate) fn has_p521_key(keys: &[String]) -> bool {
-        let Ok(Some(Signers::Of(keys))) = Signers::from_keys(keys) else {
-            return false;
-        };
-        keys.iter().any(|key| {
-            let der = STANDARD.decode(key).unwrap_or_default();
-            ParsedPublicKey::new(&ECDSA_P521_SHA512_ASN1, der).is_ok()
-        })
-    }
-
     /// Reverses `to_keys` for keys that were validated before they were stored.
     pub(crate) fn from_stored(keys: Vec<String>) -> Option<Signers> {
         match keys.first()?.as_str() {

@@ -188,23 +188,8 @@ impl Peers {
         }
     }
 
-    /// Streams `body` into the transfer `id` at `offset`, and waits until the receiver has it all.
-    pub async fn send_copy(
-        &self,
-        to: NodeId,
-        id: &str,
-        offset: u64,
-        body: reqwest::Body,
-    ) -> Result<(), PeerError> {
-        let request = self.http_request(to, Method::POST, &format!("/copies/{id}"))?;
-        let request = request.query(&[("offset", offset)]);
-        send_data(to, request, body).await.map(drop)
-    }
-
     /// Sends one range of a transfer, and waits until the receiver has written it. Calls `confirm`
     /// with the bytes of `body` that have arrived, whenever the receiver reports them.
-    ///
-    /// An earlier release rejects the request.
     pub(crate) async fn send_range(
         &self,
         to: NodeId,

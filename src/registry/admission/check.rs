@@ -17,7 +17,6 @@ use crate::model::policy::{Effective, Trust, Unsigned};
 use crate::registry::error::Error;
 use crate::registry::repository::handle::Repository;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_UNSCANNABLE_FORMATS;
 use crate::state::query::StoredManifest;
 use crate::state::query::accounts::password_id;
 use crate::util::audit::{Event, Outcome};
@@ -231,7 +230,7 @@ impl Repository {
             format = split_unavailable(self.unscannable_format(manifest).await)?;
         }
         Ok(ManifestEvidence {
-            format: (format, view.supports(VERSION_WITH_UNSCANNABLE_FORMATS)?),
+            format,
             image: format!("{}@{}", self.name, manifest.digest),
             kind,
             is_signed,

@@ -228,7 +228,7 @@ impl Repository {
             || layers
                 .iter()
                 .any(|layer| layer.size > MAX_CONFIG_BYTES as u64);
-        if is_slow && self.registry.view().records_inspections()? {
+        if is_slow {
             let note = Body::NoteInspection(pb::NoteInspection {
                 digest: digest.to_string(),
                 config_has_rootfs: inspection.config_has_rootfs,

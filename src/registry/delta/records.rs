@@ -4,7 +4,7 @@
 //! big-endian), and then the frame. The fetching node requests a segment without a frame, and
 //! everything after the last record, as plain ranges.
 //!
-//! From cluster version 14, a record of length 0 changes the base. Its frame is the new base's digest.
+//! A record of length 0 changes the base. Its frame is the new base's digest.
 
 use std::io;
 use std::num::NonZero;
@@ -23,7 +23,6 @@ use crate::registry::delta::codec::MAX_SEGMENT_BYTES;
 use crate::registry::delta::encoder::{Encoder, Input, Piece};
 use crate::registry::delta::service::Deltas;
 use crate::registry::engine::paced_body::PacedBody;
-use crate::state::machine::version::VERSION_WITH_BASE_CHANGES;
 
 const MAX_DIGEST_BYTES: u32 = 256;
 
@@ -91,15 +90,7 @@ impl Deltas {
         let to = request.from;
         let input = Input::open(bytes).await;
         let encoder = self.encoder(input.head()?, &request.candidates, request.min_rate);
-        let mut encoder = encoder.await?;
-        if !self
-            .node
-            .view()
-            .supports(VERSION_WITH_BASE_CHANGES)
-            .unwrap_or(false)
-        {
-            encoder.alternatives.clear();
-        }
+        let encoder = encoder.await?;
         let (base, mut current) = (encoder.base().clone(), encoder.base().clone());
         let next = |(mut encoder, mut input): (Encoder, Input)| async move {
             let piece = encoder.next(&mut input).await?;

@@ -29,7 +29,6 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::push::replicator::Replicator;
-use crate::state::machine::version::VERSION_WITH_GARBAGE_COLLECTION;
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::worklist::Worklist;
 
@@ -191,11 +190,6 @@ impl GarbageCollector {
         if self.is_stopped() {
             return Ok(Some(STOPPED_REASON.to_owned()));
         }
-        let view = self.node.view();
-        if !view.supports(VERSION_WITH_GARBAGE_COLLECTION)? {
-            let reason = "the upgrade is not finalized, and nodes on the previous release cannot pause garbage collection";
-            return Ok(Some(reason.to_owned()));
-        }
         if let Some(reason) = self.node.deletion_blocker()? {
             return Ok(Some(reason));
         }
@@ -209,6 +203,7 @@ impl GarbageCollector {
                 "the node's metadata is stale: it is catching up or cannot reach the leader";
             return Ok(Some(reason.to_owned()));
         }
+        let view = self.node.view();
         // The previous active node may have promised blobs based on links that only it has.
         let took_over_ms = self.node.record()?.map_or(0, |own| own.took_over_ms);
         let keep_until_ms = took_over_ms + self.grace_ms;

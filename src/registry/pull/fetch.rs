@@ -1,7 +1,7 @@
 //! Fetches a blob from other regions or an upstream registry, and stores it on this node.
 //!
-//! One background task runs per digest. Current peers deliver ranges in parallel. Suspect nodes,
-//! earlier releases and upstreams deliver one at a time, each from the first missing byte.
+//! One background task runs per digest. Peers deliver ranges in parallel. Suspect nodes and
+//! upstreams deliver one at a time, each from the first missing byte.
 //!
 //! Holders, the nodes that are recorded as storing the blob, are tried before the upstream. So that
 //! the upstream sends a blob only once, one node claims that download and the others read from it.
@@ -28,7 +28,6 @@ use crate::registry::pull::fetcher::{
 use crate::registry::pull::parallel::read_in_parallel;
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
-use crate::state::machine::version::VERSION_WITH_RANGE_TRANSFERS;
 
 /// How long other regions read a blob from the node that claimed its upstream fetch.
 const CLAIM_TTL: Duration = Duration::from_secs(600);
@@ -305,16 +304,11 @@ impl BlobFetcher {
     /// Fetches from `nodes` until the blob is complete or each of them has failed.
     async fn transfer_from(&self, download: &Arc<Download>, nodes: &[NodeId]) -> Result<(), Error> {
         let (mut parallel, mut sequential) = (Vec::new(), Vec::new());
-        let is_upgraded = self.node.view().supports(VERSION_WITH_RANGE_TRANSFERS)?;
         for node in nodes {
-            // The releases that report their health also serve bounded ranges. A node that has yet
-            // to answer its first ping is assumed to, which at worst transfers some bytes twice.
-            let peers = &self.node.peers;
-            let is_new = peers.may_be_reachable(*node) && !peers.is_reachable(*node);
-            let serves_ranges =
-                download.fetch.size > 0 && (is_upgraded || is_new || peers.health(*node).is_some());
             // A holder suspected of corruption is read alone, so it cannot spoil a parallel fetch.
-            if serves_ranges && self.fetches.suspected_at(*node, &download.digest).is_none() {
+            if download.fetch.size > 0
+                && self.fetches.suspected_at(*node, &download.digest).is_none()
+            {
                 parallel.push(*node);
             } else {
                 sequential.push(*node);

@@ -30,7 +30,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::local::node::LocalNode;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_PULL_COVERAGE;
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 use crate::util::last_used::LastUsed;
@@ -297,7 +296,7 @@ impl PullTracker {
     async fn answer_pull_round(self: &Arc<Self>) -> Result<(), Error> {
         let (view, metadata) = (self.node.view(), &self.node.metadata);
         let body = match view.pull_coverage_record()? {
-            None if view.supports(VERSION_WITH_PULL_COVERAGE)? => {
+            None => {
                 let at_ms = metadata.wall_ms();
                 Body::CollectPulls(pb::CollectPulls { at_ms })
             }

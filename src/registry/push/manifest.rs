@@ -22,7 +22,6 @@ use crate::registry::local::node::LocalNode;
 use crate::registry::push::receipts::{Ack, UnderReplicated, Wait};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::types::{ManifestPut, PutManifest};
-use crate::state::machine::version::VERSION_WITH_PROVENANCE;
 use crate::util::budget::Budget;
 
 /// A pull waits this long for receipts. After that, its manifest is cached without blobs, which are
@@ -276,12 +275,7 @@ impl ManifestWriter {
             import: actor.import,
             internal: actor.is_internal,
         };
-        // Below cluster version 13, cached manifests follow the policy too.
-        let ack = if is_fetched && self.node.view().supports(VERSION_WITH_PROVENANCE)? {
-            actor.ack
-        } else {
-            Ack::Policy
-        };
+        let ack = if is_fetched { actor.ack } else { Ack::Policy };
         self.links.unfinished.record_activity(&name);
         let is_pull = is_fetched && !is_recommit;
         loop {

@@ -182,7 +182,6 @@ mod tests {
     use super::*;
     use crate::model::topology::NodeId;
     use crate::registry::engine::pacer::{OpenFlow, Pacers};
-    use crate::registry::push::transfer::{DRAIN_TIMEOUT, wait_for_drain_timeout};
 
     const PAUSE: Duration = Duration::from_secs(7);
 
@@ -194,11 +193,6 @@ mod tests {
         transfer.send_modify(|transfer| transfer.start(NodeId(2), open.0.clone()));
         let bytes = stream::iter(chunks.into_iter().map(Ok));
         (Box::pin(bytes), open, transfer)
-    }
-
-    async fn drains_within(time: Duration, transfer: &watch::Sender<Transfer>) -> bool {
-        let expired = wait_for_drain_timeout(transfer.subscribe());
-        tokio::time::timeout(time, expired).await.is_ok()
     }
 
     #[tokio::test(start_paused = true)]
@@ -232,7 +226,6 @@ mod tests {
         tokio::time::sleep(PAUSE).await;
         assert!(parts.next().await.is_none());
         assert_eq!(transfer.borrow().waited(), PAUSE, "only buffered");
-        assert!(!drains_within(DRAIN_TIMEOUT * 2, &transfer).await);
         part.ticket.confirm(2);
         assert!(transfer.borrow().is_advancing() && !transfer.borrow().is_storing());
         part.ticket.confirm(3);
@@ -250,12 +243,9 @@ mod tests {
         assert_eq!(chunks.next().await.unwrap().unwrap(), "abc");
         tokio::time::sleep(PAUSE).await;
         assert_eq!(transfer.borrow().waited(), PAUSE);
-        assert!(!drains_within(DRAIN_TIMEOUT * 2, &transfer).await);
         assert!(chunks.next().await.is_none());
         tokio::time::sleep(PAUSE).await;
         assert!(transfer.borrow().is_storing() && !transfer.borrow().is_advancing());
         assert_eq!(transfer.borrow().waited(), PAUSE);
-        assert!(!drains_within(DRAIN_TIMEOUT / 2, &transfer).await);
-        assert!(drains_within(DRAIN_TIMEOUT, &transfer).await);
     }
 }

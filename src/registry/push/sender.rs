@@ -1,7 +1,6 @@
 //! Runs the transfers that send a growing upload or a stored blob to a receiver.
 //!
-//! Each part of the data is sent in its own request, and several run concurrently. A receiver of an
-//! earlier release gets one sequential body instead.
+//! Each part of the data is sent in its own request, and several run concurrently.
 //!
 //! Invariant: a transfer is abandoned when its receiver stalls or reports a storage failure, but
 //! never for being slow. An upload is then sent to another region from the beginning (A12). Without
@@ -26,9 +25,6 @@ use crate::registry::push::requests::should_repeat;
 use crate::registry::push::transfer::MAX_OUTAGE;
 use crate::registry::push::transfer::{
     LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
-};
-use crate::state::machine::version::{
-    VERSION_WITH_EARLY_RECEIPT_REQUESTS, VERSION_WITH_RANGE_TRANSFERS,
 };
 use crate::util::budget::Budget;
 use crate::util::locks::Locked;
@@ -162,21 +158,8 @@ impl Replicator {
             self.request_receipt(to, &id, repository, &blob, &flow.0)
                 .await
         };
-        let copy = async {
-            // Sending both requests concurrently saves a round trip. Below cluster version 5,
-            // the receiver may run a release that does not wait for the data.
-            if self
-                .node
-                .view()
-                .supports(VERSION_WITH_EARLY_RECEIPT_REQUESTS)
-                .unwrap_or(false)
-            {
-                tokio::try_join!(sent, finished).map(|((), receipt)| receipt)
-            } else {
-                sent.await?;
-                finished.await
-            }
-        };
+        // Sending both requests concurrently saves a round trip.
+        let copy = async { tokio::try_join!(sent, finished).map(|((), receipt)| receipt) };
         let result = tokio::select! {
             result = copy => result,
             reason = self.wait_until_futile(to, upload, transfer) => Err(reason.to_owned()),
@@ -222,32 +205,15 @@ impl Replicator {
         flow: &Flow,
         transfer: &watch::Sender<Transfer>,
     ) -> Result<(), String> {
-        let (peers, is_local) = (&self.node.peers, to == self.node.id());
-        // The releases that support cluster version 13 accept ranges. Until the cluster has that
-        // version, they are recognized by the health report in their ping responses.
-        let is_upgraded = self
-            .node
-            .view()
-            .supports(VERSION_WITH_RANGE_TRANSFERS)
-            .unwrap_or(false);
-        if !is_local && (is_upgraded || peers.health(to).is_some()) {
-            let (pieces, delta) = self.encode(to, repository, bytes, flow).await;
-            transfer.send_modify(|transfer| transfer.is_encoded = delta.is_some());
-            let parts = split(pieces, u64::MAX, flow.clone(), transfer.clone());
-            return self.send_parts(to, id, parts, delta.as_deref(), flow).await;
-        }
-        let bytes = sequential(bytes, flow.clone(), transfer.clone());
-        if is_local {
+        if to == self.node.id() {
+            let bytes = sequential(bytes, flow.clone(), transfer.clone());
             let received = self.receive_replica(id, 0, bytes).await;
             return received.map(drop).map_err(|error| error.to_string());
         }
-        let send = peers.send_copy(to, id, 0, self.metered_body(to, bytes));
-        tokio::select! {
-            sent = send => sent.map_err(|error| error.to_string()),
-            () = wait_for_drain_timeout(transfer.subscribe()) => {
-                Err("the receiver did not acknowledge the end of the data".to_owned())
-            }
-        }
+        let (pieces, delta) = self.encode(to, repository, bytes, flow).await;
+        transfer.send_modify(|transfer| transfer.is_encoded = delta.is_some());
+        let parts = split(pieces, u64::MAX, flow.clone(), transfer.clone());
+        self.send_parts(to, id, parts, delta.as_deref(), flow).await
     }
 
     /// Has the receiver verify and store the transfer `id`, and returns its receipt.

@@ -25,10 +25,6 @@ pub(super) const MAX_OUTAGE: Duration = Duration::from_secs(120);
 const MAX_CHUNK_BYTES: usize = 256 << 10;
 /// A transfer is advancing if the receiver has confirmed bytes within this time.
 const ADVANCING_WITHIN: Duration = Duration::from_secs(2);
-/// How long a data request may stay open after its last byte counts as confirmed. For a receiver
-/// that confirms nothing, this includes the time that buffered bytes take to cross the link.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The blob that a receiver is to verify, and to link: to make readable for the repository.
 #[derive(Clone)]
@@ -133,18 +129,6 @@ pub(super) type TransferWatch = watch::Receiver<Transfer>;
 pub(super) async fn wait_until_all_sent(mut transfer: TransferWatch) {
     let all_sent = |transfer: &Transfer| transfer.all_sent_at.is_some();
     let _ = transfer.wait_for(all_sent).await;
-}
-
-/// Waits until every byte has counted as confirmed for `DRAIN_TIMEOUT`.
-pub(super) async fn wait_for_drain_timeout(transfer: TransferWatch) {
-    let is_overdue =
-        |transfer: &Transfer| transfer.is_storing() && transfer.waited() >= DRAIN_TIMEOUT;
-    loop {
-        tokio::time::sleep(DRAIN_CHECK_INTERVAL).await;
-        if is_overdue(&transfer.borrow()) {
-            return;
-        }
-    }
 }
 
 /// Streams an upload while it is written, until the completed blob's size is announced.

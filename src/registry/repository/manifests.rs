@@ -25,8 +25,6 @@ use crate::registry::types::{ManifestPut, Precondition, PutManifest};
 use crate::registry::upstream::completion::Platforms;
 use crate::registry::upstream::origin::{Origin, not_recorded};
 use crate::registry::upstream::tags::{Checked, Lookup};
-use crate::state::machine::version::VERSION_WITH_UNCOUNTED_RULE_READS;
-use crate::state::machine::version::{VERSION_WITH_BATCHED_DELETIONS, VERSION_WITH_PROVENANCE};
 use crate::state::machine::{MAX_DELETE_STEPS, is_precondition_met};
 use crate::state::query::{Referrer, StoredManifest};
 use crate::state::{Provenance, Scope, View};
@@ -74,12 +72,8 @@ impl Repository {
     /// Counts a read of the manifest as a pull, for retention and eviction. The reads of probes and
     /// replication rules are not use.
     pub(crate) fn count_for_retention(&self, digest: &Digest) -> Result<(), Error> {
-        let is_uncounted_rule = matches!(self.principal.who, Who::Rule(_))
-            && self
-                .registry
-                .view()
-                .supports(VERSION_WITH_UNCOUNTED_RULE_READS)?;
-        if !self.is_probe && !is_uncounted_rule {
+        let is_rule = matches!(self.principal.who, Who::Rule(_));
+        if !self.is_probe && !is_rule {
             let tracker = self.registry.pull_tracker();
             let has_others = !self.principal.ci_login().others.is_empty();
             let scanner = if has_others {
@@ -150,14 +144,13 @@ impl Repository {
             Box::pin(self.fetch_references(&put, budget)).await?;
         }
         let (writer, name) = (self.registry.manifest_writer(), self.name.clone());
-        let records_provenance = self.registry.view().supports(VERSION_WITH_PROVENANCE)?;
         let actor = Actor {
             name: self.actor().to_owned(),
             rights: self.rights,
             ack: Ack::Policy,
             is_from_upstream: false,
             is_internal: false,
-            import: self.import.filter(|_| records_provenance),
+            import: self.import,
             copied_from: self.copied_from.clone(),
         };
         let mut pushed = writer.push(name, actor, put, false, budget).await?;
@@ -222,7 +215,7 @@ impl Repository {
     async fn delete_excess_tags(&self, digest: &Digest) -> Result<(), Error> {
         let (node, view) = (self.registry.node(), self.registry.view());
         let tags = || view.manifest_tags(&self.name, digest, MAX_DELETE_STEPS + 1);
-        if !view.supports(VERSION_WITH_BATCHED_DELETIONS)? || tags()?.len() <= MAX_DELETE_STEPS {
+        if tags()?.len() <= MAX_DELETE_STEPS {
             return Ok(());
         }
         let (name, scope) = (self.name.clone(), Scope::TagsOf(digest.clone()));

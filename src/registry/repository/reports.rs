@@ -19,7 +19,6 @@ use crate::registry::push::manifest::Actor;
 use crate::registry::push::receipts::Ack;
 use crate::registry::repository::handle::Repository;
 use crate::registry::types::{Precondition, PutManifest};
-use crate::state::machine::version::VERSION_WITH_INTERNAL_MANIFESTS;
 use crate::util::budget::Budget;
 
 const EMPTY_CONFIG: &str = "application/vnd.oci.empty.v1+json";
@@ -49,11 +48,6 @@ impl Registry {
             return Ok(());
         };
         let earlier = view.scan_reports(name, image, report.artifact_type, report.scanner)?;
-        let is_internal = view.supports(VERSION_WITH_INTERNAL_MANIFESTS)?;
-        // Below cluster version 13, deleting a report would send an event and fill the recycle bin.
-        if !is_internal && !earlier.is_empty() {
-            return Ok(());
-        }
         let repository = self.for_peer(ACTOR, name);
         let repository = repository.ok_or_else(|| Error::internal("invalid internal principal"))?;
         let config = upload(&repository, EMPTY_CONFIG, Bytes::from_static(EMPTY_JSON)).await?;
@@ -77,7 +71,7 @@ impl Registry {
             precondition: Precondition::default(),
         };
         let mut actor = Actor::system(ACTOR, Ack::Policy, false);
-        actor.is_internal = is_internal;
+        actor.is_internal = true;
         self.manifest_writer()
             .push(name.clone(), actor, put, false, Budget::default())
             .await?;
@@ -96,10 +90,6 @@ impl Registry {
         image: &Digest,
     ) -> Result<(), Error> {
         let (view, artifact_type) = (self.view(), REPORT_ARTIFACT_TYPE);
-        // Below cluster version 13, a report cannot be told from one that a client pushed.
-        if !view.supports(VERSION_WITH_INTERNAL_MANIFESTS)? {
-            return Ok(());
-        }
         for scanner in view
             .scanners()?
             .iter()

@@ -8,7 +8,6 @@ use crate::model::conditions::codes;
 use crate::registry::error::Error;
 use crate::registry::storage::backend::StorageBackend;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_FOREIGN_BLOBS;
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 
@@ -19,9 +18,7 @@ impl StorageBackend {
         node.metadata
             .findings()
             .set_notice(codes::ADOPTED_BLOBS, node.foreign_blobs_warning()?);
-        if may_block(|| foreign::is_marked(node.blobs.root()))?
-            && node.view().supports(VERSION_WITH_FOREIGN_BLOBS)?
-        {
+        if may_block(|| foreign::is_marked(node.blobs.root()))? {
             self.record_foreign_blobs(true).await?;
         }
         Ok(())
@@ -32,17 +29,9 @@ impl StorageBackend {
         let Some(own) = node.record()? else {
             return Ok(());
         };
-        if node.view().supports(VERSION_WITH_FOREIGN_BLOBS)? {
-            node.commit(
-                Extension::MarkForeign {
-                    store: own.store.0,
-                    is_foreign,
-                }
-                .into(),
-                Budget::default(),
-            )
-            .await?;
-        }
+        let store = own.store.0;
+        let command = Extension::MarkForeign { store, is_foreign };
+        node.commit(command.into(), Budget::default()).await?;
         // The local state may lag behind the commit. The next round then removes the file.
         if !is_foreign || node.view().has_foreign_blobs(own.store)? {
             may_block(|| foreign::set_marked(node.blobs.root(), false))?;

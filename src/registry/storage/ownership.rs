@@ -21,7 +21,6 @@ use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::storage::backend::StorageBackend;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_BUCKET_RECORDS;
 use crate::util::budget::Budget;
 
 /// How long one round may delay a shutdown.
@@ -46,7 +45,6 @@ pub(crate) fn region_state(view: &View, node: NodeId) -> io::Result<Option<Regio
         name: own.region.clone(),
         store,
         is_active: own.keeps_blobs(),
-        is_finalized: view.supports(VERSION_WITH_BUCKET_RECORDS)?,
         record: view.bucket_record(store)?,
         others: others
             .map(|node| (node.store, node.region.clone()))
@@ -133,7 +131,7 @@ impl StorageBackend {
         let region = region_state(&self.node.view(), self.node.id())
             .ok()
             .flatten();
-        let can_renew = region.is_some_and(|region| region.is_active && region.is_finalized)
+        let can_renew = region.is_some_and(|region| region.is_active)
             && *metadata.boot_applied().borrow()
             && metadata.has_recent_quorum();
         let Some(ownership) = self.node.blobs.ownership().filter(|_| can_renew) else {

@@ -53,10 +53,6 @@ impl UpstreamCache {
         match (reference, previous) {
             (Reference::Digest(_), _) => {}
             (Reference::Tag(_), Some(previous)) => {
-                // Below cluster version 17, the state machine does not check this.
-                if let Some(reason) = self.node.view().freeze_of(&origin.repository)? {
-                    return Err(Error::Denied(reason));
-                }
                 precondition.if_match = vec![previous.to_string()]
             }
             (Reference::Tag(_), None) => precondition.if_none_match = vec!["*".to_owned()],

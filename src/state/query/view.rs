@@ -185,20 +185,8 @@ impl View {
         Ok(self.cluster_version()? >= Some(feature))
     }
 
-    /// Returns whether the cluster version is 13 or later. Among other changes, that version
-    /// records whether items were pushed, imported or cached (their provenance).
-    pub fn is_at_least_v13(&self) -> io::Result<bool> {
-        self.supports(version::VERSION_WITH_PROVENANCE)
-    }
-
     /// Returns whether records from before cluster version 13 are still being migrated.
     pub fn is_migrating_provenance(&self) -> io::Result<bool> {
         Ok(self.tree.get(keys::PROVENANCE_MIGRATION)?.is_some())
-    }
-
-    /// Returns whether the cluster version is 5 or later, which excludes the releases that predate
-    /// cluster versions.
-    pub fn is_at_least_v5(&self) -> io::Result<bool> {
-        self.supports(version::VERSION_WITH_DRAINS)
     }
 }

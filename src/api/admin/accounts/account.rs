@@ -217,8 +217,7 @@ async fn create(
     if session_seconds.is_some() {
         check_field(true, "session_seconds", AccountKind::Ci)?;
     }
-    let session =
-        session_seconds.map(|seconds| ci_session(&api.metadata.view(), name.as_str(), seconds));
+    let session = session_seconds.map(|seconds| ci_session(name.as_str(), seconds));
     let session = session
         .transpose()
         .map_err(|error| error.into_response(HINT))?;

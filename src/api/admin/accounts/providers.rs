@@ -150,17 +150,12 @@ async fn set(
     Path(name): Path<String>,
     Body(request): Body<ProviderRequest>,
 ) -> ApiResult<WithEffects<types::Provider>> {
-    let view = api.metadata.view();
     let mut edit = Edit::<ProviderSpec>::open(&api, &caller, &name, None)?;
-    let old_issuer = edit.old.as_ref().map(|old| old.0.issuer.clone());
     apply_request(&mut edit, request);
     let checked = edit.check(&api, HINT).await?;
-    if old_issuer.is_some_and(|issuer| issuer != checked.record.0.issuer) {
-        check_no_account_is_revived(&view, &name, caller.now_ms())?;
-    }
     let detail = audit_detail(&checked.record.0);
     let effects = checked.commit(&api, &caller, &detail).await?;
-    respond(describe_stored(&view, &name)?.0, effects)
+    respond(describe_stored(&api.metadata.view(), &name)?.0, effects)
 }
 
 /// Describes the settings that decide who can sign in, and with which permissions.
@@ -227,18 +222,6 @@ fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
     );
 }
 
-/// Below cluster version 13, removing a provider or changing its issuer clears the expiry of every
-/// linked account that has a password. Refuses the change if such an account has already expired.
-fn check_no_account_is_revived(view: &View, provider: &str, now_ms: u64) -> Result<(), ApiError> {
-    let Some(account) = view.account_revived_without(provider, now_ms)? else {
-        return Ok(());
-    };
-    Err(ApiError::conflict(
-        format!("this change would reactivate the expired account {account}"),
-        "run `roadstead upgrade finalize` first, or remove the provider's expired users",
-    ))
-}
-
 async fn remove(
     State(api): State<Api>,
     caller: Caller,
@@ -246,7 +229,6 @@ async fn remove(
 ) -> ApiResult<Changed> {
     let view = api.metadata.view();
     find(&view, &name)?;
-    check_no_account_is_revived(&view, &name, caller.now_ms())?;
     let remove = Command::RemoveProvider(pb::RemoveProvider {
         name: name.clone(),
         now_ms: caller.now_ms(),

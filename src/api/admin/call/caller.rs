@@ -402,7 +402,7 @@ impl Caller {
             .collect()
     }
 
-    /// Commits a command. Checks the access guards first, because the state machine lacks them at older cluster versions.
+    /// Commits a command. Checks the access guards first, because the state machine does not know which administrators have expired.
     async fn write(&self, command: Command) -> Result<u64, WriteError> {
         let (metadata, budget) = (&self.api.metadata, Budget::default());
         if changes_access(&command) || sets_networks(&command) {

@@ -3,14 +3,13 @@
 use std::io;
 
 use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, conflict, invalid, require_version,
+    Context, Error, Kind, Object, Placeholders, conflict, invalid,
 };
 use crate::api::types::BlockSpec;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::machine::extension::Extension;
 use crate::state::machine::images::blocks::BlockRecord;
-use crate::state::machine::version::VERSION_WITH_BLOCKS;
 use crate::state::{View, keys};
 
 const MAX_REASON_BYTES: usize = 500;
@@ -46,7 +45,6 @@ impl Kind for BlockSpec {
         object: &mut Object,
         old: Option<&BlockRecord>,
     ) -> Result<(BlockRecord, Vec<Step>), Error> {
-        require_version(&object.context.view, VERSION_WITH_BLOCKS)?;
         let digest: Digest = object.name.parse().map_err(|error| invalid("", error))?;
         let reason = self.reason.trim();
         if reason.is_empty() || reason.len() > MAX_REASON_BYTES || reason.contains(char::is_control)

@@ -7,9 +7,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, JwkSet};
 use crate::api::admin::configuration::accounts::{
     Stored, accounts_of, remove_account, with_networks,
 };
-use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, invalid, require_version,
-};
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::admin::configuration::values::{
     format_duration, format_grants, format_time, parse_duration, parse_grants, parse_time,
 };
@@ -18,17 +16,15 @@ use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_CI_SESSIONS;
 use crate::state::{View, keys};
 
 const MAX_SESSION_SECONDS: u64 = 6 * 3600;
 
 /// Validates the session length of the CI identity `name`, and returns the command that sets it.
-pub(crate) fn ci_session(view: &View, name: &str, seconds: u64) -> Result<Extension, Error> {
+pub(crate) fn ci_session(name: &str, seconds: u64) -> Result<Extension, Error> {
     if !(1..=MAX_SESSION_SECONDS).contains(&seconds) {
         return Err(invalid("session", "the length must be between 1s and 6h"));
     }
-    require_version(view, VERSION_WITH_CI_SESSIONS)?;
     let name = name.to_owned();
     Ok(Extension::SetCiSession { name, seconds })
 }
@@ -137,7 +133,7 @@ impl Kind for CiSpec {
         }));
         let seconds = parse_duration("session", self.session.as_deref())? / 1000;
         if self.session.is_some() {
-            steps.push(ci_session(&context.view, object.name, seconds)?.into());
+            steps.push(ci_session(object.name, seconds)?.into());
         }
         with_networks(
             object,

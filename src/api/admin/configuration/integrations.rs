@@ -3,8 +3,8 @@
 use std::io;
 
 use crate::api::admin::configuration::accounts::remove_account;
+use crate::api::admin::configuration::kind::conflict;
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
-use crate::api::admin::configuration::kind::{conflict, require_version};
 use crate::api::admin::configuration::scanner_account::{self, Provisioning};
 use crate::api::admin::configuration::values::{
     format_duration, format_size, or_default, parse_ca, parse_duration, parse_size,
@@ -23,9 +23,6 @@ use crate::model::upstream::{check_acr_login, check_token_hosts};
 use crate::model::webhook::default_events;
 use crate::model::webhook::{Format, Webhook};
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_ACR_LOGIN;
-use crate::state::machine::version::{VERSION_WITH_PREFIX_LIKE_PINS, VERSION_WITH_TOKEN_HOSTS};
-use crate::state::machine::version::{VERSION_WITH_RUNNING_IMAGES, VERSION_WITH_SCANS_PER_SCANNER};
 use crate::state::{View, keys};
 
 /// Returns the base URL and the host name of a registry.
@@ -195,7 +192,6 @@ impl Kind for UpstreamSpec {
             ecr,
         };
         if self.acr {
-            require_version(&object.context.view, VERSION_WITH_ACR_LOGIN)?;
             check_acr_login(&record).map_err(|error| invalid("acr", error))?;
             if !self.token_hosts.is_empty() {
                 let reason =
@@ -205,13 +201,6 @@ impl Kind for UpstreamSpec {
         }
         let new = Upstream::from_record(object.name, record).map_err(|error| invalid("", error))?;
         check_upstream(object.context, &new, old)?;
-        if new.pins().any(|pin| {
-            pin.repository
-                .as_str()
-                .starts_with(&format!("{0}/{0}/", new.prefix))
-        }) {
-            require_version(&object.context.view, VERSION_WITH_PREFIX_LIKE_PINS)?;
-        }
         let step = Step::PutUpstream(pb::PutUpstream {
             name: new.name,
             upstream: Some(new.settings.clone()),
@@ -231,7 +220,6 @@ impl Kind for UpstreamSpec {
             );
         }
         if running != before.running {
-            require_version(&object.context.view, VERSION_WITH_RUNNING_IMAGES)?;
             steps.push(
                 Extension::SetRunningCache {
                     name: object.name.to_owned(),
@@ -242,7 +230,6 @@ impl Kind for UpstreamSpec {
         }
         let hosts = self.token_hosts.clone();
         if hosts != before.token_hosts {
-            require_version(&object.context.view, VERSION_WITH_TOKEN_HOSTS)?;
             let (name, hosts) = (object.name.to_owned(), hosts.clone());
             steps.push(Extension::SetTokenHosts { name, hosts }.into());
         }
@@ -416,9 +403,8 @@ impl Kind for ScannerSpec {
             ca: parse_ca(&self.ca, &old.ca)?,
             prefix: Prefix::normalize(or_default(self.prefix.as_ref(), ALL)),
             registry: or_default(declared, default_registry),
-            // The flag forbids falling back to other regions. Older clusters cannot store it.
-            registry_fixed: declared.is_some()
-                && context.view.supports(VERSION_WITH_SCANS_PER_SCANNER)?,
+            // The flag forbids falling back to other regions.
+            registry_fixed: declared.is_some(),
             ..old
         };
         let mut new =

@@ -6,13 +6,12 @@ use std::io;
 use serde_json::Value;
 
 use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, invalid, is_prunable, require_version,
+    Context, Error, Kind, Object, Placeholders, invalid, is_prunable,
 };
 use crate::api::types::PolicySpec;
 use crate::model::policy::{Delegate, Immutable, Key, Prefix, Settings, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::version::of_command;
 use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::state::{View, keys};
 
@@ -207,12 +206,7 @@ impl Kind for PolicySpec {
             match key.storage {
                 // The policy must not be empty in between, which would end its management.
                 Storage::WithPolicy(_) if value.is_some() => steps.insert(0, step),
-                Storage::WithPolicy(_) => steps.push(step),
-                Storage::Extension(command) => {
-                    let version = of_command(&command(prefix.to_string(), value).into());
-                    require_version(&object.context.view, version)?;
-                    steps.push(step);
-                }
+                Storage::WithPolicy(_) | Storage::Extension(_) => steps.push(step),
             }
         }
         Ok((new, steps))

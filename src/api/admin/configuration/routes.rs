@@ -15,7 +15,6 @@ use crate::api::types::{
 use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_APPLY;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
@@ -52,11 +51,9 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Waits until this node has every acknowledged write. Returns whether the cluster version allows
-/// applying a configuration.
-async fn catch_up(api: &Api) -> Result<bool, ApiError> {
-    let read = |view: &View| view.supports(VERSION_WITH_APPLY);
-    Ok(api.metadata.confirm(Budget::default(), read).await?)
+/// Waits until this node has every acknowledged write.
+async fn catch_up(api: &Api) -> Result<(), ApiError> {
+    Ok(api.metadata.confirm(Budget::default(), |_| Ok(())).await?)
 }
 
 async fn show(
@@ -90,12 +87,7 @@ async fn plan_request(
         Body::<ConfigurationRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
     // The plan must see `admin`, which the file may declare too.
     api.await_first_account().await?;
-    if !catch_up(api).await? {
-        return Err(ApiError::conflict(
-            "applying a configuration requires cluster version 13",
-            "upgrade every node, then run `roadstead upgrade finalize`",
-        ));
-    }
+    catch_up(api).await?;
     let context = Context::new(api, caller, origin, request.secrets, request.prune);
     let configuration = request.configuration;
     let caller = caller.clone();

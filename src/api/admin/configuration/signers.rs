@@ -2,9 +2,7 @@
 
 use std::io;
 
-use crate::api::admin::configuration::kind::{
-    Context, Error, Kind, Object, Placeholders, invalid, require_version,
-};
+use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders, invalid};
 use crate::api::types::{FileContent, SignerSpec};
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, matches_glob};
@@ -12,7 +10,6 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::validation::{check_name, is_http_url};
 use crate::registry::normalize_roots;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_KEYLESS_SIGNERS;
 use crate::state::{View, keys};
 
 pub(crate) const MAX_ROOT_BYTES: usize = 128 << 10;
@@ -113,7 +110,6 @@ impl Kind for SignerSpec {
         object: &mut Object,
         old: Option<&KeylessSigner>,
     ) -> Result<(KeylessSigner, Vec<Step>), Error> {
-        require_version(&object.context.view, VERSION_WITH_KEYLESS_SIGNERS)?;
         check_name(object.name).map_err(|error| invalid("", error))?;
         let prefix = Prefix::from_input(&self.prefix).map_err(|error| invalid("prefix", error))?;
         check_claims(self)?;

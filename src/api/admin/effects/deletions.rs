@@ -77,7 +77,7 @@ pub(super) async fn preview(
         if coverage.is_none() {
             warnings.push(
                 "pulled= currently keeps every matching tag, because a node has not reported its \
-                 pulls or the upgrade is not finalized; more tags may be deleted later"
+                 pulls; more tags may be deleted later"
                     .to_owned(),
             );
         }

@@ -12,7 +12,6 @@ use crate::api::types::{Hold, Holds, NewHold};
 use crate::model::access::Pattern;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::machine::version::VERSION_WITH_EXTENDED_HOLDS;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
@@ -83,7 +82,7 @@ async fn update_hold(
     remaining_ms: u64,
 ) -> ApiResult<Hold> {
     let (name, digest, _) = resolve_image_path(&api, path).await?;
-    // Below cluster version 13, only this node compares the dates, so it needs the latest hold.
+    // The checks below need the latest hold.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
     let view = api.metadata.view();
     // Holds expire by log time, a replicated clock that only the leader advances.
@@ -127,7 +126,7 @@ async fn update_hold(
         until_ms,
         actor: actor.clone(),
         ends_at_ms,
-        extend_only: extend_only && view.supports(VERSION_WITH_EXTENDED_HOLDS)?,
+        extend_only,
     });
     caller.commit("hold", &name, ends_at_ms, command).await?;
     Ok(Json(Hold {

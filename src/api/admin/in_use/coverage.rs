@@ -313,8 +313,7 @@ impl Assessor {
             });
         }
         let unknown = "it is unknown from which addresses the nodes connect; use the agent \
-                       chart's installer on the nodes, report.hostNetwork or `--node-network`; below \
-                       cluster version 17, also run `roadstead upgrade finalize`";
+                       chart's installer on the nodes, report.hostNetwork or `--node-network`";
         Ok(Some(
             gap.map_or(Gap::Unknown(unknown.to_owned()), Gap::Known),
         ))

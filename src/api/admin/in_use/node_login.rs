@@ -7,7 +7,6 @@ use crate::model::consumer::{MAX_TEXT_CHARS, NodeSetup};
 use crate::model::node_survey::NodeLogin;
 use crate::model::policy::Prefix;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_NODE_LOGINS;
 
 /// Prepares the state of the tokens in `setup` for storage, and adds the problem that only the
 /// registry can see.
@@ -16,7 +15,7 @@ pub fn complete(view: &View, setup: &mut NodeSetup, has_accounts: bool) -> io::R
         return Ok(());
     };
     // Without accounts, the tokens make no difference.
-    if !view.supports(VERSION_WITH_NODE_LOGINS)? || !has_accounts {
+    if !has_accounts {
         survey.login = None;
     }
     let Some(login) = &mut survey.login else {

@@ -10,7 +10,6 @@ use crate::model::consumer::{Consumer, PathProbe, ProbePlan, ProbeTarget};
 use crate::model::node_survey::Files;
 use crate::model::oci::ImageName;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_CONSUMER_PATHS;
 use crate::state::query::{NodeInfo, Serving};
 
 /// The number of images, and of parts of each, that are considered for the test pulls.
@@ -25,8 +24,7 @@ pub(super) const UNKNOWN_FILES: &str = "it is unknown whether all nodes read the
 /// Chooses one of `images` for each region. Prefers a private image, which tests the login, and a
 /// large blob that the region stores, which tests a redirect to its bucket.
 pub fn plan(view: &View, images: &HashSet<ImageName>) -> io::Result<Option<ProbePlan>> {
-    let (true, Some(cluster)) = (view.supports(VERSION_WITH_CONSUMER_PATHS)?, view.cluster()?)
-    else {
+    let Some(cluster) = view.cluster()? else {
         return Ok(None);
     };
     let mut candidates = Vec::new();
@@ -151,7 +149,7 @@ pub fn describe(consumer: Consumer, nodes: &[NodeInfo], serving: &Serving) -> Co
             Some("no recent probe; check that the reporter runs, and may pull its images")
         }
         None => Some(
-            "it is unknown whether the nodes fail over and their pull secrets work; install the agent chart, or report with `--node-failover`; below cluster version 16, also run `roadstead upgrade finalize`",
+            "it is unknown whether the nodes fail over and their pull secrets work; install the agent chart, or report with `--node-failover`",
         ),
         Some(setup) if setup.servers.is_empty() && serving.regions(nodes).len() > 1 => Some(
             "the nodes use only the host in each image reference; set nodes.enabled without nodes.remove in the agent chart, and check the logs of its DaemonSet",

@@ -23,9 +23,6 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::{
-    VERSION_WITH_NODE_SETUP, VERSION_WITH_NODE_SURVEYS, VERSION_WITH_RUNNING_IMAGES,
-};
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -256,7 +253,7 @@ async fn replace(
         ignored_images: resolved.ignored,
         effects,
         probe,
-        accepts_running: api.metadata.view().supports(VERSION_WITH_RUNNING_IMAGES)?,
+        accepts_running: true,
         ..change
     }))
 }
@@ -327,16 +324,6 @@ async fn replace_paths(
     let statuses = node_statuses(&api, &Vec::from_iter(nodes.iter().map(|node| node.id))).await?;
     for probe in &mut probes {
         paths::classify(probe, &earlier, &nodes, &statuses);
-    }
-    if !view.supports(VERSION_WITH_NODE_SETUP)? {
-        setup = None;
-    }
-    if let Some(setup) = &mut setup
-        && !view.supports(VERSION_WITH_NODE_SURVEYS)?
-        && setup.survey.take().is_some_and(|it| !it.files.is_read())
-    {
-        // The earlier form can only say that no node fails over.
-        setup.servers.clear();
     }
     if let Some(setup) = &mut setup {
         node_login::complete(&view, setup, api.login.has_accounts())?;

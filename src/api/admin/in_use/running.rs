@@ -17,7 +17,6 @@ use crate::model::oci::ImageName;
 use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
 use crate::model::upstream::{RemoteName, Upstream, canonical_name};
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_NODE_SURVEYS;
 use crate::transfer::reference::parse_runtime_reference;
 
 const MAX_IMAGE_BYTES: usize = 1200;
@@ -106,14 +105,9 @@ async fn replace(
             HINT,
         ));
     }
-    if api.metadata.view().supports(VERSION_WITH_NODE_SURVEYS)? {
-        idle.retain(|it| it.is_idle() && !is_too_long(it));
-        idle.truncate(MAX_RUNNING_IMAGES - images.len());
-        images.extend(idle);
-    } else {
-        images.retain(|it| !it.is_idle());
-        images.iter_mut().for_each(|it| it.files = Files::Read);
-    }
+    idle.retain(|it| it.is_idle() && !is_too_long(it));
+    idle.truncate(MAX_RUNNING_IMAGES - images.len());
+    images.extend(idle);
     addresses.extend(api.login.origins(&parts));
     let (report, principal, now_ms, references) = (
         name.clone(),

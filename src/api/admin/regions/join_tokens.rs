@@ -19,7 +19,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{RegionName, Role};
 use crate::net::certs::JoinToken;
 use crate::state::machine::extension::{Extension, RegionSettings};
-use crate::state::machine::version::VERSION_WITH_REGION_REPLACEMENT;
 use crate::state::query::NodeInfo;
 
 const JOIN_TOKEN_PATH: &str = "/api/v1/regions/{name}/join-token";
@@ -134,7 +133,7 @@ async fn expect_role(
     let is_recorded = view
         .expected_region(region.as_str())?
         .is_some_and(|settings| settings.role == role);
-    if !is_recorded && role != Role::Standby && view.supports(VERSION_WITH_REGION_REPLACEMENT)? {
+    if !is_recorded && role != Role::Standby {
         let settings = Some(RegionSettings {
             role,
             is_remote: false,
@@ -186,8 +185,7 @@ async fn cancel(
             .commit("region-add-cancel", &name, "", command.into())
             .await?;
     }
-    let can_block =
-        active_node(&api, &name)?.is_none() && api.metadata.view().can_block_regions()?;
+    let can_block = active_node(&api, &name)?.is_none();
     let blocked = name.parse::<RegionName>().ok().filter(|_| can_block);
     if let Some(region) = &blocked {
         set_blocked(&caller, "region-add-cancel", region, true).await?;

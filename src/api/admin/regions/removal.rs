@@ -95,15 +95,6 @@ pub(super) async fn plan_removal(
     tolerance.warnings.extend(dependents(inputs, &node));
     tolerance.warnings.extend(describe_drill(&view, name)?);
     tolerance.warnings.extend(inputs.describe_awaited_blobs());
-    if api.peers.tls().and_then(|tls| tls.status()).is_some()
-        && view.ca()?.is_none()
-        && !view.can_block_regions()?
-    {
-        tolerance.warnings.push(format!(
-            "the certificate of {name} can still join after the removal; to prevent that, run \
-             `roadstead upgrade finalize` first"
-        ));
-    }
     let lost = inputs
         .serving()
         .cost(&inputs.placements, &BTreeSet::<NodeId>::from([node.id]));

@@ -11,9 +11,6 @@ use crate::api::admin::regions::node::{describe_drill, unknown_region};
 use crate::api::types::Replacement;
 use crate::cluster::enrollment::signing_ca;
 use crate::state::machine::extension::{Extension, RegionSettings};
-use crate::state::machine::version::{
-    VERSION_WITH_AWAITED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
-};
 
 const PATH: &str = "/api/v1/regions/{name}/replacement";
 const ACTION: &str = "region-replace";
@@ -99,11 +96,9 @@ async fn plan(api: &Api, name: &str) -> Result<(Replacement, RegionSettings), Ap
     let replacement = Replacement {
         role: settings.role,
         is_member: current.is_some(),
-        is_awaited: view.supports(VERSION_WITH_AWAITED_REGIONS)?,
-        keeps_settings: view.supports(VERSION_WITH_REGION_REPLACEMENT)?,
-        needs_approval: has_tokens
-            || view.is_region_blocked(name)?
-            || (current.is_some() && view.can_block_regions()?),
+        is_awaited: true,
+        keeps_settings: true,
+        needs_approval: has_tokens || view.is_region_blocked(name)? || current.is_some(),
         needs_token: has_tokens && !api.metadata.identity().is_listed(),
     };
     Ok((replacement, settings))

@@ -136,15 +136,6 @@ async fn record_progress(
         report: serde_json::to_vec(&stored).map_err(invalid)?.into(),
     };
     let status = command_status(&name, &record, at_ms).unwrap_or_default();
-    // The number of stored reports is limited. Below cluster version 13, a new one always evicts
-    // the oldest, even one that this author may not evict.
-    if view.evicts_protected_transfer(&name, &record)? {
-        let hint = "ask an administrator to run `roadstead upgrade finalize`";
-        return Err(ApiError::conflict(
-            refusal::transfers_full().to_string(),
-            hint,
-        ));
-    }
     let command = pb::NoteTransfer {
         name,
         record: Some(record),

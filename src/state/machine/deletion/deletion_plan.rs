@@ -14,7 +14,6 @@ use crate::state::machine::context::Apply;
 use crate::state::machine::deletion::deletes::MAX_DELETE_STEPS;
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded, Protection};
 use crate::state::machine::deletion::removal::Request;
-use crate::state::machine::version::VERSION_WITH_BATCHED_DELETIONS;
 
 /// The maximum number of blob references that one log entry releases, unless a single manifest has
 /// more. It keeps each entry quick to apply.
@@ -47,7 +46,7 @@ pub struct DeletionPlan {
 
 impl DeletionPlan {
     /// Returns the log commands that execute the plan at the given cluster version.
-    pub fn commands(&self, cluster_version: u32, actor: &str, at_ms: u64) -> Vec<Body> {
+    pub fn commands(&self, actor: &str, at_ms: u64) -> Vec<Body> {
         let batch = |steps: &[pb::DeleteStep]| {
             Body::DeleteImages(pb::DeleteImages {
                 repository: self.repository.to_string(),
@@ -56,36 +55,8 @@ impl DeletionPlan {
                 at_ms,
             })
         };
-        // Older cluster versions have no batch command, and need one command for each step.
-        if cluster_version >= VERSION_WITH_BATCHED_DELETIONS {
-            let size = (MAX_BLOBS_PER_ENTRY / self.max_blobs.max(1)).clamp(1, MAX_DELETE_STEPS);
-            return self.steps.chunks(size).map(batch).collect();
-        }
-        let single = |pb::DeleteStep { tag, digest, .. }: pb::DeleteStep| {
-            let (repository, actor) = (self.repository.to_string(), actor.to_owned());
-            let precondition = Some(pb::Precondition {
-                if_match: vec![digest.clone()],
-                if_none_match: Vec::new(),
-            });
-            if tag.is_empty() {
-                Body::DeleteManifest(pb::DeleteManifest {
-                    repository,
-                    digest,
-                    precondition,
-                    actor,
-                    at_ms,
-                })
-            } else {
-                Body::DeleteTag(pb::DeleteTag {
-                    repository,
-                    tag,
-                    precondition,
-                    actor,
-                    at_ms,
-                })
-            }
-        };
-        self.steps.iter().cloned().map(single).collect()
+        let size = (MAX_BLOBS_PER_ENTRY / self.max_blobs.max(1)).clamp(1, MAX_DELETE_STEPS);
+        self.steps.chunks(size).map(batch).collect()
     }
 }
 

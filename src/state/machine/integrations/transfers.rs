@@ -66,20 +66,6 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    /// Returns whether the report would evict a protected one. That happens only below cluster
-    /// version 13, which always evicts the oldest report.
-    pub(crate) fn evicts_protected_transfer(
-        &self,
-        name: &str,
-        new: &pb::TransferRecord,
-    ) -> io::Result<bool> {
-        if self.supports(VERSION_WITH_FAIR_TRANSFER_REPORTS)? {
-            return Ok(false);
-        }
-        let others = self.other_transfers(name)?;
-        Ok(others.len() >= MAX_REPORTS && eviction_rank(&others, &others[0].1, new).is_none())
-    }
-
     /// Returns all reports except `name`, oldest first.
     fn other_transfers(&self, name: &str) -> io::Result<Vec<StoredReport>> {
         let own_key = keys::transfer(name);

@@ -3,7 +3,6 @@
 
 use crate::model::proto::state::v1 as pb;
 use crate::state::machine::tests::replica::Replica;
-use crate::state::machine::version::of_command;
 
 pub fn record_backup(taken_at_ms: u64, with_blobs: bool) -> pb::command::Body {
     pb::command::Body::RecordBackup(pb::RecordBackup {
@@ -14,8 +13,6 @@ pub fn record_backup(taken_at_ms: u64, with_blobs: bool) -> pb::command::Body {
 
 #[test]
 fn metadata_backup_keeps_time_of_last_full_backup() {
-    // The command needs cluster version 13.
-    assert_eq!(of_command(&record_backup(1, true)), 13);
     let mut replica = Replica::new();
     for (at_ms, with_blobs, full_ms) in [(5, false, None), (6, true, Some(6)), (7, false, Some(6))]
     {

@@ -6,7 +6,6 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 fn children(manifest: u8) -> &'static [u8] {
     match manifest {
@@ -25,7 +24,6 @@ proptest! {
         let mut model = BTreeMap::<u8, BTreeSet<u8>>::new();
         for (action, m) in steps {
             let set = |block| extension(json!({"SetBlock": {"digest": digest(m).to_string(), "block": block}}));
-            prop_assert_eq!(of_command(&set(None)), 15);
             let body = match action {
                 0 => put(index("a", m, &[], children(m))),
                 1 => delete_manifest("a", m),

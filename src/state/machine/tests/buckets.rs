@@ -7,7 +7,6 @@
 use pb::command::Body;
 
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 const LOCATION: &str = "s3://images/r1";
 
@@ -29,8 +28,6 @@ fn claims(replica: &Replica) -> Vec<(u64, u64)> {
 
 #[test]
 fn claims_are_merged_and_bounded() {
-    // The command needs cluster version 13.
-    assert_eq!(of_command(&record_bucket(&[])), 13);
     let mut replica = Replica::new();
     for (recorded, expected) in [
         (vec![(10, 1), (1, 0)], vec![(10, 1), (1, 0)]),

@@ -4,7 +4,6 @@ use pb::command::Body;
 
 use crate::model::access::Grant;
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 fn trust(namespace: &str) -> pb::CiTrust {
     pb::CiTrust {
@@ -53,17 +52,6 @@ fn earlier_identities_stay_exclusive_and_changes_of_their_order_warn() {
             .unwrap()
             .contains("shop and all, it now gets")
     );
-}
-
-#[test]
-fn new_permissions_need_version_14() {
-    for (grant, version) in [
-        ("a/*:admin", 1),
-        ("a/*:pull-namespace", 14),
-        ("a:report", 14),
-    ] {
-        assert_eq!(of_command(&add("ci", "*", grant)), version, "{grant}");
-    }
 }
 
 #[test]

@@ -9,7 +9,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::tests::accounts::{grants, put_user, record, remove, root_authority};
 use crate::state::machine::tests::replica::{Replica, is_done, refusal};
-use crate::state::machine::version::of_command;
 
 /// Builds a command in which every removal is a pruning step.
 fn configure(steps: Vec<Step>) -> Body {
@@ -102,7 +101,6 @@ pub fn check(replica: &Replica) {
 
 #[test]
 fn refused_step_undoes_the_others() {
-    assert_eq!(of_command(&configure(Vec::new())), 13);
     let mut replica = Replica::new();
     let steps = vec![create("ann", User, &[]), update("ann", &[], &["ops"], 0)];
     assert!(!is_done(&replica.propose(1, configure(steps))));

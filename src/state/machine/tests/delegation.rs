@@ -6,7 +6,6 @@ use proptest::sample::{select, subsequence};
 use crate::model::policy::{Key, Settings};
 use crate::state::machine::tests::policies::{set, unset};
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 /// Parses space-separated `KEY=VALUE` pairs.
 fn record(pairs: &str) -> pb::PolicyRecord {
@@ -111,15 +110,4 @@ fn a_change_never_reaches_a_prefix_without_delegation() {
 
     replica.propose_ok(set("a/b/prod", record("keep=all")));
     replica.propose_ok(change("a/b", "", &["keep"]));
-}
-
-#[test]
-fn delegation_needs_version_13() {
-    for body in [
-        set("a", record("delegate=none keep=v* findings=high")),
-        unset("a", &["keep", "findings", "delegate"]),
-        change("a", "keep=v*", &[]),
-    ] {
-        assert_eq!(of_command(&body), 13);
-    }
 }

@@ -5,7 +5,6 @@ use pb::command::Body;
 use crate::state::View;
 use crate::state::machine::secrets::has_plain_text;
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 use crate::util::keyring::Keyring;
 
 fn view(replica: &Replica, seeds: &[u8]) -> View {
@@ -75,9 +74,4 @@ fn earlier_key_is_needed_until_the_last_entry_is_erased() {
             expected
         );
     }
-}
-
-#[test]
-fn encryption_needs_version_14() {
-    assert_eq!(of_command(&encrypt(&Replica::new(), 1)), 14);
 }

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 fn step(json: Value, prune: bool) -> Body {
     let name = format!("+extension{json}");
@@ -84,7 +83,6 @@ fn retention_runs_are_recorded_from_version_16() {
     ] {
         let json = json!({"RecordRetentionRun": {"prefix": "a", "run": run}});
         let body = serde_json::from_value::<Extension>(json).unwrap().into();
-        assert_eq!(of_command(&body), 16);
         replica.propose_ok(body);
         assert_eq!(json!(replica.view().retention_run("a").unwrap()), run);
     }
@@ -103,7 +101,6 @@ fn a_changed_retention_rule_is_unconfirmed_until_its_run() {
     for (keep, is_unconfirmed) in [("9", true), ("10", false)] {
         let json = json!({"ConfirmRetentionRule": {"prefix": "a", "keep": keep}});
         let body = serde_json::from_value::<Extension>(json).unwrap().into();
-        assert_eq!(of_command(&body), 17);
         replica.propose_ok(body);
         assert_eq!(
             replica.view().is_rule_unconfirmed("a").unwrap(),
@@ -163,7 +160,6 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
         let body = serde_json::from_value::<Extension>(json.clone())
             .unwrap()
             .into();
-        assert_eq!(of_command(&body), 16);
         assert_eq!(
             is_done(&replica.propose(1, body)),
             is_valid,
@@ -259,7 +255,6 @@ fn running_images_belong_to_their_report_and_reporter() {
         let body = serde_json::from_value::<Extension>(json.clone())
             .unwrap()
             .into();
-        assert_eq!(of_command(&body), 16);
         assert_eq!(
             is_done(&replica.propose(1, body)),
             is_valid,
@@ -284,7 +279,6 @@ fn a_freeze_admits_only_cache_fills_and_test_images() {
             is_frozen,
         })
     };
-    assert_eq!(of_command(&freeze("a", true)), 16);
     assert!(!is_done(&replica.propose(1, freeze("not a prefix", true))));
     for (case, prefix, repository, fetched, is_accepted) in [
         ("a push under the frozen prefix", "a", "a/b", false, false),
@@ -365,7 +359,6 @@ fn the_acr_login_ends_with_its_upstream() {
             is_enabled,
         })
     };
-    assert_eq!(of_command(&set(true)), 18);
     assert!(!is_done(&replica.propose(1, set(true))));
     let upstream = pb::UpstreamRecord {
         prefix: name(),
@@ -395,7 +388,6 @@ fn token_hosts_end_with_their_upstream() {
             hosts: vec!["auth.example".into()],
         })
     };
-    assert_eq!(of_command(&approve()), 17);
     assert!(!is_done(&replica.propose(1, approve())));
     let upstream = pb::UpstreamRecord {
         prefix: name(),

@@ -177,7 +177,7 @@ fn concurrent_push_cancels_deletion_batch() {
         .unwrap();
     replica.propose_ok(put(index(APP, 104, &["v2"], &[100])));
     assert!(!is_done(
-        &replica.propose(1, plan.commands(COMMAND_VERSION, "ann", 0).remove(0))
+        &replica.propose(1, plan.commands("ann", 0).remove(0))
     ));
     assert_eq!(replica.manifests(APP), [100, 101, 102, 103, 104]);
     assert_eq!(replica.tags(APP).len(), 3);

@@ -6,7 +6,6 @@ use crate::state::machine::tests::accounts::{
     admin_of, put, put_user, record, remove, root_authority,
 };
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 fn limit(account: &str, networks: &str, authority: Option<pb::Authority>) -> Body {
     Body::SetNetworks(pb::SetNetworks {
@@ -76,9 +75,4 @@ fn last_administrator_at_an_address_is_neither_limited_nor_removed() {
         &replica,
         limit("here", "10.0.0.0/8", root_authority())
     ));
-}
-
-#[test]
-fn rules_need_version_14() {
-    assert_eq!(of_command(&limit("ann", "10.0.0.0/8", None)), 14);
 }

@@ -7,6 +7,7 @@ use pb::command::Body;
 use crate::model::oci::Tag;
 use crate::state::machine::deletion::deletion_plan::Scope;
 use crate::state::machine::tests::replica::*;
+use crate::state::machine::version::VERSION_WITH_BATCHED_DELETIONS;
 use crate::state::query::RestoreScope;
 
 pub fn tag(text: &str) -> Tag {
@@ -20,6 +21,31 @@ pub fn fetched(push: pb::PutManifest) -> Body {
         pushed_at_ms: 1000,
         ..push
     })
+}
+
+/// Returns the command that releases before cluster version 13 logged for one step of a deletion.
+fn single_deletion(repository: &str, step: &pb::DeleteStep) -> Body {
+    let precondition = Some(pb::Precondition {
+        if_match: vec![step.digest.clone()],
+        if_none_match: Vec::new(),
+    });
+    if step.tag.is_empty() {
+        Body::DeleteManifest(pb::DeleteManifest {
+            repository: repository.to_owned(),
+            digest: step.digest.clone(),
+            precondition,
+            actor: "ann".to_owned(),
+            at_ms: 8000,
+        })
+    } else {
+        Body::DeleteTag(pb::DeleteTag {
+            repository: repository.to_owned(),
+            tag: step.tag.clone(),
+            precondition,
+            actor: "ann".to_owned(),
+            at_ms: 8000,
+        })
+    }
 }
 
 impl Replica {
@@ -66,11 +92,21 @@ impl Replica {
     /// Plans and applies a deletion. Fails with the label of the protection that blocks it.
     pub fn delete(&mut self, repository: &str, scope: Scope) -> Result<(), &'static str> {
         let plan = self.view().plan_delete(&name(repository), &scope).unwrap();
-        let version = self.view().cluster_version().unwrap().unwrap();
-        for body in plan
-            .map_err(|protection| protection.label())?
-            .commands(version, "ann", 8000)
+        let plan = plan.map_err(|protection| protection.label())?;
+        let commands = if self
+            .view()
+            .supports(VERSION_WITH_BATCHED_DELETIONS)
+            .unwrap()
         {
+            plan.commands("ann", 8000)
+        } else {
+            Vec::from_iter(
+                plan.steps
+                    .iter()
+                    .map(|step| single_deletion(repository, step)),
+            )
+        };
+        for body in commands {
             self.propose_ok(body);
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! expires (`stay_ms` after it happened).
 //!
 //! An identity is an OpenID Connect issuer and subject. An administrator can *link* an existing
-//! account to a provider. `of_command` returns the cluster version that a command needs.
+//! account to a provider.
 
 use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
@@ -13,7 +13,6 @@ use crate::state::machine::tests::accounts::{
     put, put_group, put_user, record, rights, root_authority,
 };
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 const ISSUER: &str = "https://login.example.com";
 const HOUR_MS: u64 = 3600 * 1000;
@@ -163,10 +162,6 @@ fn removing_or_replacing_a_provider_does_not_revive_expired_accounts() {
         let mut key = record(pb::AccountKind::Key, 7, &[]);
         key.owner = "left".to_owned();
         replica.propose_ok(put("laptop", key, root_authority()));
-        // Version 12 must keep its behavior, so the API refuses the change there.
-        let revived = replica.view().account_revived_without("corp", now_ms);
-        let expected = (version == 12).then(|| "left".parse().unwrap());
-        assert_eq!(revived.unwrap(), expected);
 
         replica.propose_ok(change);
         let expiry = if version == 12 { 0 } else { 1 + HOUR_MS };
@@ -211,18 +206,6 @@ fn a_link_with_a_subject_admits_only_that_subject() {
     replica.propose_ok(sign_in("corp", "7", "another-name", &[], 5));
     assert_eq!(stored(&replica, "boss").identity.unwrap().at_ms, 5);
     check(&replica);
-}
-
-#[test]
-fn subjects_and_cli_clients_need_version_13() {
-    assert_eq!(of_command(&link("ann", "corp")), 12);
-    assert_eq!(of_command(&link_subject("ann", "corp", "7")), 13);
-    let mut put = provider("corp", ISSUER, &[], 1);
-    assert_eq!(of_command(&put), 12);
-    if let Body::PutProvider(put) = &mut put {
-        put.provider.as_mut().unwrap().cli_client_id = "cli".to_owned();
-    }
-    assert_eq!(of_command(&put), 13);
 }
 
 #[test]

@@ -22,7 +22,7 @@ use crate::state::machine::commands::apply;
 use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::Replica;
 use crate::state::machine::transaction::Pending;
-use crate::state::machine::version::of_command;
+use crate::state::machine::version::{MIN_SERVING_VERSION, of_command};
 
 const VERSIONS: RangeInclusive<u32> = 4..=COMMAND_VERSION;
 const LAST_RELEASED: u32 = 18;
@@ -58,7 +58,8 @@ impl Replica {
         let mut log = Vec::<u8>::new();
         for mut entry in self.log.iter().cloned() {
             if let Some(Payload::Command(command)) = &mut entry.payload {
-                command.version = of_command(command.body.as_ref().unwrap());
+                let needed = of_command(command.body.as_ref().unwrap());
+                command.version = needed.max(MIN_SERVING_VERSION);
             }
             log.extend(entry.encode_length_delimited_to_vec());
         }

@@ -285,13 +285,11 @@ pub fn refusal(outcome: pb::Outcome) -> String {
     }
 }
 
-/// Returns a command of cluster version 15 in its stored form.
+/// Returns an extension in its stored form.
 pub fn extension(json: serde_json::Value) -> pb::command::Body {
-    let body = pb::command::Body::UpdateInUse(pb::UpdateInUse {
+    pb::command::Body::UpdateInUse(pb::UpdateInUse {
         name: "+extension".into(),
         added: vec![json.to_string()],
         ..Default::default()
-    });
-    assert_eq!(crate::state::machine::version::of_command(&body), 15);
-    body
+    })
 }

@@ -8,7 +8,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::machine::context::Apply;
 use crate::state::machine::tests::replica::{Replica, is_done, reason};
 use crate::state::machine::transaction::Pending;
-use crate::state::machine::version::of_command;
 
 fn put(name: &str, every_seconds: u64, paused: bool) -> Body {
     Body::PutReplicationRule(pb::PutReplicationRule {
@@ -140,8 +139,7 @@ fn new_lineage_pauses_only_exports_that_overwrite() {
 }
 
 #[test]
-fn rules_are_limited_and_need_version_13() {
-    assert_eq!(of_command(&put("a", 0, false)), 13);
+fn rules_are_limited() {
     let mut replica = Replica::new();
     assert!(!is_done(&replica.propose(1, put("a/b", 0, false))));
     for n in 0..=100 {

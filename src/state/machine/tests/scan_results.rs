@@ -264,7 +264,7 @@ fn only_a_scan_deletes_a_report_during_a_freeze() {
             .plan_delete(&name("a"), &Scope::Manifest(digest(101)))
             .unwrap()
     };
-    let deletion = plan(&replica).unwrap().commands(16, "local", 0).remove(0);
+    let deletion = plan(&replica).unwrap().commands("local", 0).remove(0);
     replica.propose_ok(Body::from(Extension::SetFrozen {
         prefix: "a".into(),
         is_frozen: true,
@@ -300,7 +300,7 @@ fn cache_eviction_sends_no_events() {
     replica.propose(1, put(cached));
     let (view, repository) = (replica.view(), name("hub/app"));
     let plan = view.plan_delete(&repository, &Scope::Eviction(digest(100)));
-    for command in plan.unwrap().unwrap().commands(13, "roadstead", 2) {
+    for command in plan.unwrap().unwrap().commands("roadstead", 2) {
         replica.propose_ok(command);
     }
     assert!(!view.has_manifest(&repository, &digest(100)).unwrap());

@@ -65,19 +65,12 @@ fn many_accounts_cannot_evict_the_last_recent_report_of_another() {
 }
 
 #[test]
-fn version_12_evicts_the_oldest_report_and_lets_the_api_predict_it() {
+fn version_12_evicts_the_oldest_report() {
     let mut replica = Replica::with_version(12);
     report(&mut replica, "ann", 0);
     for at_ms in 1..50 {
         report(&mut replica, "eve", at_ms);
     }
-    let view = replica.view();
-    let is_refused = |name, actor| {
-        view.evicts_protected_transfer(name, &record(actor, 50))
-            .unwrap()
-    };
-    assert!(is_refused("new", "eve"));
-    assert!(!is_refused("eve-1", "eve") && !is_refused("new", "ann"));
     assert!(is_done(&report(&mut replica, "eve", 50)));
     assert_eq!(["ann", "eve"].map(|actor| count(&replica, actor)), [0, 50]);
 }

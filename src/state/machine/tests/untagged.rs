@@ -202,7 +202,6 @@ fn expire_with_tags(replica: &mut Replica) {
             "repository": "a", "manifests": manifests, "days": 1, "at_ms": 5,
         }});
         let body = serde_json::from_value::<Extension>(json).unwrap().into();
-        assert_eq!(crate::state::machine::version::of_command(&body), 18);
         replica.propose_ok(body);
     }
     assert_eq!(untagged_since(replica, 100), None);

@@ -4,8 +4,6 @@
 //! `trouble` describes the current delivery failure. An event is *rejected* if the receiver keeps
 //! refusing it. A `whole` event says that a region has fully replicated an image. A pushed tag is
 //! *pending* until the pull policies admit it, which creates a `pullable` event.
-//!
-//! `of_command` returns the cluster version that a command needs.
 
 use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
@@ -14,7 +12,6 @@ use proptest::sample::select;
 use crate::state::machine::members::lineage::{first_event_number, renumber_events};
 use crate::state::machine::secrets::has_plain_text;
 use crate::state::machine::tests::replica::*;
-use crate::state::machine::version::of_command;
 
 pub fn webhook(name: &str) -> Body {
     subscribed(name, &[])
@@ -268,19 +265,7 @@ fn a_pushed_tag_is_announced_once_and_only_for_its_current_image() {
 }
 
 #[test]
-fn rejections_and_pullable_events_need_version_13() {
-    for body in [webhook("ci"), report_failure(1, 0)] {
-        assert_eq!(of_command(&body), 12);
-    }
-    for body in [
-        subscribed("ci", &["push", "pullable"]),
-        report_failure(1, 1),
-        reject("ci", 1),
-        forget_rejection("ci", 1),
-        resolve("v1", 100, true),
-    ] {
-        assert_eq!(of_command(&body), 13);
-    }
+fn version_12_applies_a_late_failure_report() {
     let mut replica = with_events(12, 2);
     replica.propose(1, set_position("ci", 2, false));
     replica.propose(1, report_failure(1, 0));

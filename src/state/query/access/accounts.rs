@@ -17,7 +17,6 @@ use crate::model::oci::RepositoryName;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::version::VERSION_WITH_STABLE_IDENTITIES;
 use crate::state::query::view::View;
 
 /// The length of the hash prefix that identifies a credential.
@@ -289,25 +288,6 @@ impl View {
 
     pub fn providers(&self) -> io::Result<Vec<Provider>> {
         self.objects(keys::PROVIDERS, Provider::from_record)
-    }
-
-    /// Returns an expired account that would become valid again if `provider` were removed or its
-    /// issuer changed. That happens only below cluster version 13.
-    pub(crate) fn account_revived_without(
-        &self,
-        provider: &str,
-        now_ms: u64,
-    ) -> io::Result<Option<AccountName>> {
-        if self.supports(VERSION_WITH_STABLE_IDENTITIES)? {
-            return Ok(None);
-        }
-        let revived = self.accounts()?.into_iter().find(|account| {
-            let identity = account.record.identity.as_ref();
-            identity.is_some_and(|identity| identity.provider == provider)
-                && !account.record.password.is_empty()
-                && account.is_expired(now_ms)
-        });
-        Ok(revived.map(|account| account.name))
     }
 
     /// Returns the account that is linked to an external identity.

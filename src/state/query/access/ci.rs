@@ -7,7 +7,6 @@ use bytes::Bytes;
 use crate::model::access::{AccountName, Pattern, Principal, Rights};
 use crate::model::proto::state::v1::CiTrust;
 use crate::state::keys;
-use crate::state::machine::version::{VERSION_WITH_COMBINED_IDENTITIES, VERSION_WITH_ISSUER_INDEX};
 use crate::state::query::access::accounts::Account;
 use crate::state::query::view::View;
 
@@ -25,15 +24,11 @@ impl View {
     /// Returns the CI identities that trust `issuer`, in name order.
     pub(crate) fn ci_identities(&self, issuer: &str) -> io::Result<Vec<Account>> {
         let mut accounts = Vec::new();
-        if self.supports(VERSION_WITH_ISSUER_INDEX)? {
-            let prefix = keys::ci_identity(issuer, "");
-            for (key, _) in self.tree.all(&prefix)? {
-                if let Ok(name) = String::from_utf8_lossy(&key[prefix.len()..]).parse() {
-                    accounts.extend(self.account(&name)?);
-                }
+        let prefix = keys::ci_identity(issuer, "");
+        for (key, _) in self.tree.all(&prefix)? {
+            if let Ok(name) = String::from_utf8_lossy(&key[prefix.len()..]).parse() {
+                accounts.extend(self.account(&name)?);
             }
-        } else {
-            accounts = self.accounts()?;
         }
         accounts.retain(|account| {
             account
@@ -101,17 +96,12 @@ impl View {
                 overlapping.push(account.name.to_string());
             }
         }
-        let consequence = match self.supports(VERSION_WITH_COMBINED_IDENTITIES)? {
-            false => {
-                "only the first identity in name order applies, so the token can lose access; \
-                 identities that are created after `roadstead upgrade finalize` add up"
-            }
-            true if is_earlier => "it now gets the permissions of both",
-            true => return Ok(None),
-        };
         let names = overlapping.join(", ");
-        Ok((!names.is_empty())
-            .then(|| format!("if a token matches both {name} and {names}, {consequence}")))
+        Ok((is_earlier && !names.is_empty()).then(|| {
+            format!(
+                "if a token matches both {name} and {names}, it now gets the permissions of both"
+            )
+        }))
     }
 
     /// Returns the session length of a CI identity in seconds, or 0 if its logins end with their tokens.

@@ -12,7 +12,7 @@ use crate::state::query::access::extent::Extent;
 use crate::state::query::view::View;
 
 impl View {
-    /// Returns the refusal that the guards of cluster version 14 have for `body`, at any version.
+    /// Returns the refusal that the access guards have for `body` at the time `now_ms`.
     pub(crate) fn check_access_change(
         &self,
         body: &Body,

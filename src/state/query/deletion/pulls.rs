@@ -18,7 +18,7 @@ impl View {
         self.message(keys::PULL_COVERAGE)
     }
 
-    /// Returns the period for which all pulls are recorded, or `None` before cluster version 13
+    /// Returns the period for which all pulls are recorded, or `None` before the first round
     /// and while a node has not answered the latest round. Read it before reading any pull time.
     pub fn pull_coverage(&self) -> io::Result<Option<PullCoverage>> {
         if Fault::CountsUnrecordedTimeAsIdle.is_injected() {

@@ -10,7 +10,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
 use crate::state::machine::extension::Extension;
-use crate::state::machine::version::VERSION_WITH_LASTING_REPORTS;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;
@@ -45,9 +44,6 @@ impl StoredReport {
         is_partial: bool,
     ) -> io::Result<HashSet<ImageName>> {
         let (now_ms, mut kept) = (view.log_time_ms()?, HashSet::new());
-        if !view.supports(VERSION_WITH_LASTING_REPORTS)? {
-            return Ok(kept);
-        }
         for image in self.protected().filter(|image| !listed.contains(image)) {
             // Only stored images remain, which bounds the size of a report.
             let exists = match &image.reference {

@@ -7,7 +7,6 @@ use crate::db::decode::decode;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::version::VERSION_WITH_ATTACHED_TAG_EXPIRY;
 use crate::state::query::view::View;
 
 /// A manifest that no tag, index or subject retains.
@@ -39,9 +38,6 @@ impl View {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> io::Result<Vec<Tag>> {
-        if !self.supports(VERSION_WITH_ATTACHED_TAG_EXPIRY)? {
-            return Ok(Vec::new());
-        }
         self.dry_run(|apply| {
             if apply.attached_tags(repository.as_str(), digest)?.is_empty() {
                 return Ok(Vec::new());

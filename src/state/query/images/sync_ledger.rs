@@ -18,7 +18,6 @@ use crate::model::sync::{Origin, SyncState, peer_name};
 use crate::model::upstream::Upstream;
 use crate::state::keys;
 use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
-use crate::state::machine::version::VERSION_WITH_SYNC_LEDGER;
 use crate::state::query::view::View;
 
 /// The maximum number of peers with private entries, per account and repository.
@@ -113,8 +112,7 @@ impl View {
         let history = self.tag_history(repository, tag)?;
         let last_move = history.first().map_or(0, |record| record.index);
         state.is_recorded = entry.as_ref().is_some_and(|(index, _)| *index > last_move);
-        state.can_record =
-            self.supports(VERSION_WITH_SYNC_LEDGER)? && self.ledger_accepts(repository, peer)?;
+        state.can_record = self.ledger_accepts(repository, peer)?;
         let value = |record: &pb::TagRecord| (record.index, record.digest.clone());
         let agreement = match (&record, &history[..]) {
             // Fetching the tag from the peer was an agreement too.
@@ -139,8 +137,7 @@ impl View {
         if let Some(record) = record {
             state.origin = self.tag_origin(repository, &record, &history)?;
             let is_undated = state.origin == Origin::Imported && tagged_at_ms(&record).is_none();
-            state.needs_import = self.supports(VERSION_WITH_SYNC_LEDGER)?
-                && (state.origin == Origin::Cached || is_undated && !state.is_recorded);
+            state.needs_import = state.origin == Origin::Cached || is_undated && !state.is_recorded;
             state.digest = Some(record.digest);
         }
         state.history = history
@@ -233,7 +230,6 @@ impl View {
         root: Digest,
         state: &mut SyncState,
     ) -> io::Result<()> {
-        let can_promote = self.supports(VERSION_WITH_SYNC_LEDGER)?;
         let mut seen = BTreeSet::from([root.clone()]);
         let mut pending = VecDeque::from([(root, false)]);
         while let Some((digest, is_referrer)) = pending.pop_front() {
@@ -251,7 +247,7 @@ impl View {
             if !is_whole && !is_referrer {
                 state.missing.push(digest.to_string());
                 state.is_partial |= repo_manifest.is_some() && !has_all_parts;
-            } else if repo_manifest.is_some() && (!is_whole || is_cached && can_promote) {
+            } else if repo_manifest.is_some() && (!is_whole || is_cached) {
                 state.cached.push(digest.to_string());
             }
             if repo_manifest.is_none() {

@@ -17,10 +17,6 @@ use crate::model::policy::{Prefix, Severity, Signers, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
-use crate::state::machine::version::VERSION_WITH_INSPECTIONS;
-use crate::state::machine::version::{
-    VERSION_WITH_INTERNAL_MANIFESTS, VERSION_WITH_SCANS_PER_SCANNER,
-};
 use crate::state::query::view::View;
 
 /// The results of one scanner for one image.
@@ -119,10 +115,6 @@ impl View {
         }))
     }
 
-    pub(crate) fn records_inspections(&self) -> io::Result<bool> {
-        self.supports(VERSION_WITH_INSPECTIONS)
-    }
-
     pub fn scanners(&self) -> io::Result<Vec<Scanner>> {
         self.objects(keys::SCANNERS, Scanner::from_record)
     }
@@ -159,8 +151,6 @@ impl View {
     }
 
     /// Returns one result for each scanner that covers the repository, ordered by name.
-    ///
-    /// Below cluster version 13 a digest has only one result, so at most one scanner is returned.
     pub fn scan_results(
         &self,
         repository: &RepositoryName,
@@ -207,10 +197,6 @@ impl View {
                     result.findings.is_none() && (is_legacy || repo_manifest.index < index);
             }
         }
-        if results.len() > 1 && !self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
-            results.sort_by_key(|result| result.findings.is_none());
-            results.truncate(1);
-        }
         Ok(results)
     }
 
@@ -240,10 +226,7 @@ impl View {
         let mut reports = Vec::new();
         for referrer in referrers {
             let digest = referrer.digest;
-            // Below cluster version 13, reports are not marked and are never deleted.
-            if !self.supports(VERSION_WITH_INTERNAL_MANIFESTS)?
-                || self.dry_run(|apply| apply.is_internal(repository.as_str(), &digest))?
-            {
+            if self.dry_run(|apply| apply.is_internal(repository.as_str(), &digest))? {
                 reports.push(digest);
             }
         }

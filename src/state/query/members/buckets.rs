@@ -16,7 +16,7 @@ impl View {
     }
 
     /// Returns a region's bucket URL. Returns `None` if its blobs are on disk or it has not
-    /// recorded a location yet, which is always the case below cluster version 13.
+    /// recorded a location yet.
     pub(crate) fn region_location(&self, region: &RegionName) -> io::Result<Option<String>> {
         let mut nodes = self.nodes()?.into_iter();
         let Some(active) = nodes.find(|node| node.region == *region && node.keeps_blobs()) else {

@@ -12,9 +12,6 @@ use crate::state::keys;
 use crate::state::machine::extension::{ExpectedRegion, RegionSettings};
 use crate::state::machine::members::joining;
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::version::{
-    VERSION_WITH_BLOCKED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
-};
 use crate::state::query::view::View;
 
 /// Returns whether `region` has a node other than standbys. Only its removal ends that, because a
@@ -70,8 +67,7 @@ impl View {
             .max_by_key(|token| token.expires_at_ms)
             .map(|token| token.role().into());
         // A token is for a voter by default. An explicit choice of that role is in the expected settings.
-        let records_choice = self.supports(VERSION_WITH_REGION_REPLACEMENT)?;
-        let by_token = by_token.filter(|role| *role != Role::Voter || !records_choice);
+        let by_token = by_token.filter(|role| *role != Role::Voter);
         let role = self
             .expected_region(region)?
             .map(|settings| settings.role)
@@ -143,11 +139,6 @@ impl View {
         pending.sort_by_key(|token| (token.region.clone(), token.key_hash.is_empty()));
         pending.dedup_by(|later, first| later.region == first.region);
         Ok(pending)
-    }
-
-    /// Returns whether the cluster version supports blocked region names.
-    pub(crate) fn can_block_regions(&self) -> io::Result<bool> {
-        self.supports(VERSION_WITH_BLOCKED_REGIONS)
     }
 
     /// Returns whether certificates from the operator's CA are rejected for `region`, because it

@@ -60,15 +60,6 @@ impl View {
         transfers.collect()
     }
 
-    /// Returns whether storing the report would evict one that its author may not evict.
-    pub(crate) fn evicts_protected_transfer(
-        &self,
-        name: &str,
-        new: &pb::TransferRecord,
-    ) -> io::Result<bool> {
-        self.dry_run(|apply| apply.evicts_protected_transfer(name, new))
-    }
-
     /// Returns when a drill last passed, in milliseconds since the Unix epoch, or 0 if none has.
     pub fn drill_passed_at_ms(&self) -> io::Result<u64> {
         Ok(self.cluster_record()?.drill_passed_at_ms)
