@@ -49,6 +49,7 @@ mod pull_policies;
 mod push_pull;
 mod region_loss;
 mod release;
+mod released_buckets;
 mod routing;
 mod runbooks;
 mod several_nodes;

@@ -40,6 +40,7 @@ pub mod provider;
 pub mod proxy;
 pub mod quay;
 pub mod recovery;
+pub mod released;
 pub mod replicas;
 pub mod scanner;
 pub mod sign_in;

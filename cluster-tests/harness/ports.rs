@@ -7,8 +7,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 /// The ports of the upstreams, webhooks and replication rules in the data of earlier releases.
-pub const FIXTURE_PORTS: [u16; 11] = [
-    13_000, 14_900, 15_509, 16_500, 17_400, 18_809, 19_400, 19_509, 20_709, 28_400, 30_200,
+pub const FIXTURE_PORTS: [u16; 13] = [
+    13_000, 14_900, 15_009, 15_509, 16_500, 17_400, 18_809, 19_400, 19_509, 20_700, 20_709, 28_400,
+    30_200,
 ];
 const SLOTS: u16 = 4;
 const PORTS_PER_SLOT: u16 = 2500;

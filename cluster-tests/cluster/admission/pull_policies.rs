@@ -487,8 +487,8 @@ async fn builds_work_and_deployments_stay_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn runnable_artifacts_are_blocked_once_the_upgrade_is_finalized() {
-    let cluster = crate::released::scanning::start_at_version_12().await;
+async fn runnable_artifacts_are_blocked_unless_excepted() {
+    let cluster = Cluster::start(1).await;
     let (admin, sif) = (cluster.client(0), [&[0; 32][..], b"SIF_MAGIC"].concat());
     put_policy(&admin, "team", json!({"findings": "high"})).await;
     let artifacts: [(&str, &str, &[u8]); 4] = [
@@ -514,24 +514,6 @@ async fn runnable_artifacts_are_blocked_once_the_upgrade_is_finalized() {
             );
         }
     };
-    let refused = call(&admin, Method::POST, "/api/v1/upgrade", &Value::Null)
-        .await
-        .1
-        .to_string();
-    assert!(
-        refused.contains(": team/a (wasm), team/b (wasm), team/c (sif)\""),
-        "{refused}"
-    );
-    expect([200; 4]).await;
-    expect_ok(
-        call(
-            &admin,
-            Method::POST,
-            "/api/v1/upgrade?yes=true",
-            &Value::Null,
-        )
-        .await,
-    );
     expect([403, 403, 403, 200]).await;
     put_policy(&admin, "team", json!({"excepted": "wasm:2199-01-01"})).await;
     expect([200, 200, 403, 200]).await;

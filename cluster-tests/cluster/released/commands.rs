@@ -6,7 +6,7 @@ use std::process::Command;
 
 use regex::regex;
 
-use crate::harness::cluster::ROADSTEAD;
+use crate::harness::cluster::node_binary;
 use crate::harness::images::run_checked;
 
 /// Marks a line that states a required argument or option. Later releases may remove such lines,
@@ -66,7 +66,7 @@ pub fn lines() -> CliSurface {
 
 /// Parses the help of the command `path` and, recursively, of its subcommands.
 fn add_command(path: &[String], commands: &mut Commands) {
-    let mut command = Command::new(ROADSTEAD);
+    let mut command = Command::new(node_binary());
     command.args(path).arg("--help").env_clear();
     let help = run_checked(&mut command);
     let mut lines = BTreeSet::new();
@@ -117,7 +117,6 @@ fn options(help: &str, lines: &mut BTreeSet<String>) {
     let mut line = |line: &str| lines.insert(line.to_owned());
     let option = regex!(r"^ {2,6}(?:(-\w), )?(--[a-z][a-z-]*)( <|\[?=)?");
     let mut options: Vec<(String, String)> = Vec::new();
-    // Release 0.1.0 listed all options under the first heading.
     let headings = ["Options:", "Connection options:"];
     for help_line in headings.iter().flat_map(|heading| section(help, heading)) {
         if let Some(captures) = option.captures(help_line) {

@@ -1,7 +1,15 @@
-//! Checks the current binary against the compatibility promises of each release
-//! (`docs/reference/compatibility.md`). Only additions are allowed.
+//! Checks the current binary against the compatibility promises (`docs/reference/compatibility.md`).
 //!
-//! Each release has a fixture directory here, named after its commit:
+//! Each release has a fixture directory here, named after its commit. Its data is never changed or
+//! deleted:
+//!
+//! | File | Content |
+//! |---|---|
+//! | `data.tar.gz`, `backup.tar.gz`, `tags.json` | a data directory, its backup and tag digests |
+//! | `encrypted*` | a data directory with encrypted secrets, its key and tag digests |
+//! | `killed.tar.gz`, `bucket.tar.gz` | nodes that were killed under load; see the script `record` |
+//!
+//! Only the previous release has its interfaces recorded, to which only additions are allowed:
 //!
 //! | File | Content |
 //! |---|---|
@@ -10,9 +18,8 @@
 //! | `metrics.txt` | metrics with their labels |
 //! | `roadstead.toml` | the sample configuration of the release archive, with every key |
 //! | `values.schema.json`, `agent-values.schema.json` | the values of the Helm charts |
-//! | `data.tar.gz`, `backup.tar.gz`, `tags.json` | a data directory, its backup and tag digests |
 //!
-//! Record the directory once, at the release's commit, and never change it:
+//! Record the directory once, at the release's commit:
 //!
 //! ```sh
 //! ROADSTEAD_KEEP=$(git rev-parse --short=7 HEAD) cargo test --locked --test cluster released::
@@ -20,9 +27,9 @@
 
 mod commands;
 mod data;
+mod migration;
 mod providers;
 mod rolling_upgrade;
-pub mod scanning;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +45,7 @@ use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, output_text};
 use crate::harness::images::run;
+use crate::harness::released::{PREVIOUS_RELEASE, fixtures_dir};
 use crate::harness::wait::eventually;
 
 /// The routes that load balancers and metrics collectors rely on. Never remove an entry.
@@ -54,8 +62,17 @@ const ROUTES: &[(Listener, &str)] = &[
     (Listener::Ops, "/metrics"),
 ];
 
-/// The releases that precede the agent's chart.
-const WITHOUT_AGENT: [&str; 3] = ["5f1de2c", "4d9796c", "d91d459"];
+/// The commands of the previous release that were removed, with their subcommands and options. Each
+/// has a step in the changelog.
+const REMOVED_COMMANDS: [&str; 7] = [
+    "roadstead access-key revoke",
+    "roadstead bin",
+    "roadstead group revoke",
+    "roadstead key",
+    "roadstead robot revoke",
+    "roadstead token",
+    "roadstead user revoke",
+];
 
 #[derive(Clone, Copy, Debug)]
 enum Listener {
@@ -65,10 +82,6 @@ enum Listener {
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-fn fixtures_dir() -> PathBuf {
-    root().join("cluster-tests/cluster/released")
 }
 
 /// Returns the directory to record fixtures in, if `ROADSTEAD_KEEP` is set.
@@ -90,40 +103,43 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Asserts that `find_breaks` reports nothing for any release's version of `file`. While recording,
-/// writes `current` as that file instead.
-fn check_releases(file: &str, current: &str, find_breaks: impl Fn(&str) -> Vec<String>) {
+/// Asserts that `find_breaks` reports nothing for the previous release's version of `file`. While
+/// recording, writes `current` as that file instead.
+fn check_release(file: &str, current: &str, find_breaks: impl Fn(&str) -> Vec<String>) {
     if let Some(release) = recording_dir() {
-        std::fs::write(release.join(file), current).unwrap();
+        return std::fs::write(release.join(file), current).unwrap();
     }
-    for release in releases() {
-        let released = release.join(file);
-        if file.starts_with("agent-") && WITHOUT_AGENT.iter().any(|name| release.ends_with(name)) {
-            continue;
-        }
-        let find_breaks = find_breaks(&std::fs::read_to_string(&released).unwrap());
-        assert!(
-            find_breaks.is_empty(),
-            "incompatible with {}:\n{}",
-            released.display(),
-            find_breaks.join("\n")
-        );
-    }
+    let released = fixtures_dir().join(PREVIOUS_RELEASE).join(file);
+    let breaks = find_breaks(&std::fs::read_to_string(&released).unwrap());
+    assert!(
+        breaks.is_empty(),
+        "incompatible with {}:\n{}",
+        released.display(),
+        breaks.join("\n")
+    );
 }
 
 fn joined(lines: &BTreeSet<String>) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
+fn is_removed(line: &str) -> bool {
+    let mut rests = REMOVED_COMMANDS
+        .iter()
+        .filter_map(|command| line.strip_prefix(command));
+    rests.any(|rest| rest.is_empty() || rest.starts_with(' '))
+}
+
 #[test]
 fn released_commands_and_options_still_exist() {
     let current = commands::lines();
-    check_releases("commands.txt", &joined(&current.compact), |released| {
+    check_release("commands.txt", &joined(&current.compact), |released| {
         let released: BTreeSet<&str> = released.lines().collect();
         let is_requirement = |line: &str| line.contains(commands::NEEDS);
         let removed = released
             .iter()
-            .filter(|line| !is_requirement(line) && !current.all.contains(**line));
+            .filter(|line| !is_requirement(line) && !current.all.contains(**line))
+            .filter(|line| !is_removed(line));
         let removed = removed.map(|line| format!("{line}: was removed"));
         let new = current
             .compact
@@ -158,7 +174,7 @@ fn line_errors(config: &str) -> Vec<String> {
 #[test]
 fn accepts_released_configuration_keys() {
     let sample = std::fs::read_to_string(root().join("image/roadstead.toml")).unwrap();
-    check_releases("roadstead.toml", &sample, |released| {
+    check_release("roadstead.toml", &sample, |released| {
         line_errors(&uncomment_keys(released))
     });
 }
@@ -201,7 +217,7 @@ fn accepts_released_chart_values() {
 fn check_chart_values(chart: &str, fixture: &str) {
     let schema = root().join(format!("helm/{chart}/values.schema.json"));
     let current = std::fs::read_to_string(schema).unwrap();
-    check_releases(fixture, &current, |released| {
+    check_release(fixture, &current, |released| {
         let [released, current]: [Value; 2] =
             [released, &current].map(|text| serde_json::from_str(text).unwrap());
         let versions = Versions {
@@ -227,7 +243,7 @@ async fn released_routes_fields_and_metrics_still_exist() {
 
     let document = client.get("/api/v1/openapi.json").await.unwrap();
     let document = document.text().await.unwrap();
-    check_releases("openapi.json", &document, |released| {
+    check_release("openapi.json", &document, |released| {
         let [released, current]: [Value; 2] =
             [released, &document].map(|text| serde_json::from_str(text).unwrap());
         api_breaking_changes(&Versions {
@@ -255,7 +271,7 @@ async fn released_routes_fields_and_metrics_still_exist() {
             .then_some(metrics)
     };
     let current = eventually("every gauge is sampled", Duration::from_secs(30), measured).await;
-    check_releases("metrics.txt", &joined(&current), |released| {
+    check_release("metrics.txt", &joined(&current), |released| {
         let still_exists = |released: &str| {
             current
                 .iter()

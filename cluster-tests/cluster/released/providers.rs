@@ -1,22 +1,22 @@
-//! Identity providers on data from cluster version 12, before and after the upgrade is finalized.
+//! Identity providers on data from cluster version 12.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok};
-use crate::harness::commands::{output_text, roadstead};
 use crate::harness::provider::{CLIENT_ID, Provider};
+use crate::harness::released::{fixtures_dir, unpacked_cluster};
 use crate::harness::wait::eventually;
-use crate::released::scanning::start_at_version_12;
 
 const PROVIDER: &str = "/api/v1/providers/retired";
 const ACCOUNT: &str = "/api/v1/accounts/former";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_account_is_not_revived_before_or_after_finalize() {
-    let cluster = start_at_version_12().await;
+async fn an_expired_account_is_not_revived_after_the_migration() {
+    let mut cluster = unpacked_cluster(&fixtures_dir().join("4d9796c/data.tar.gz"), 1).await;
+    cluster.run_all().await;
     let (admin, provider) = (cluster.client(0), Provider::start().await);
     let settings = json!({"issuer": provider.url, "client_id": CLIENT_ID});
     expect_ok(call(&admin, Method::PUT, PROVIDER, &settings).await);
@@ -35,14 +35,6 @@ async fn an_expired_account_is_not_revived_before_or_after_finalize() {
     })
     .await;
 
-    let new_issuer = json!({"issuer": format!("{}/other", provider.url)});
-    for (method, body) in [(Method::DELETE, Value::Null), (Method::PUT, new_issuer)] {
-        let (status, refusal) = call(&admin, method, PROVIDER, &body).await;
-        assert_eq!(status, StatusCode::CONFLICT, "{refusal}");
-        assert!(refusal.to_string().contains("former"), "{refusal}");
-    }
-    let finalized = roadstead(&cluster, &["upgrade", "finalize"]);
-    assert!(finalized.status.success(), "{}", output_text(&finalized));
     expect_ok(call(&admin, Method::DELETE, PROVIDER, &Value::Null).await);
     assert_eq!(expiry().await, Some(expires_at_ms));
 }

@@ -1,25 +1,26 @@
-//! Tests rolling restarts, upgrades and rollbacks under load. `just long upgrade` builds each
-//! earlier release and runs the upgrade test with it.
+//! Tests rolling restarts, upgrades and rollbacks under load. `just long upgrade` builds the
+//! earlier releases that the upgrade tests need.
 
 use std::path::PathBuf;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use roadstead::state::COMMAND_VERSION;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::harness::admin::{call, expect_ok, put_policy};
 use crate::harness::client::Image;
-use crate::harness::cluster::{Cluster, ROADSTEAD, node_binary};
-use crate::harness::deltas::{DELTA_MODE, delta_transfers, push_base, rebuilt_blob};
-use crate::harness::images::run;
+use crate::harness::cluster::{Cluster, node_binary};
+use crate::harness::commands::run_line;
+use crate::harness::deltas::{DELTA_MODE, push_base, rebuilt_blob};
 use crate::harness::keyless;
 use crate::harness::load::Load;
+use crate::harness::released::{assert_migrated, assert_serves, killed_cluster};
 use crate::harness::scanner::{Adapter, pull};
 use crate::harness::seed;
 use crate::harness::signer::Signer;
 use crate::harness::wait::eventually;
+use crate::released::migration::{wait_for_obstacle, wait_for_same_state};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REGIONS: [usize; 3] = [0, 1, 2];
@@ -67,38 +68,12 @@ async fn stop_and_verify_load(cluster: &Cluster, load: Load) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rolling_restart_fails_no_requests() {
-    let seed = seed("upgrading");
     let mut cluster = Cluster::start(3).await;
-    let load = Load::start(seed);
-    REGIONS
-        .iter()
-        .for_each(|i| load.put_in_service(&cluster, *i));
-    load.wait_for_pushes(10).await;
+    let load = start_load(&cluster, "upgrading").await;
     for i in REGIONS {
         restart(&mut cluster, &load, i).await;
     }
     stop_and_verify_load(&cluster, load).await;
-}
-
-fn roadstead(cluster: &Cluster, args: &str) -> (Option<i32>, String) {
-    let mut command = Command::new(ROADSTEAD);
-    command.args(args.split(' '));
-    let output = run(command.env("ROADSTEAD_SERVER", cluster.servers()));
-    let message = [output.stdout, output.stderr].concat();
-    (
-        output.status.code(),
-        String::from_utf8_lossy(&message).into_owned(),
-    )
-}
-
-/// Waits until all nodes have the same state. Both releases must apply entries identically (I7).
-async fn wait_for_same_state(cluster: &Cluster) {
-    eventually("all nodes have the same state", TIMEOUT, || async {
-        let verified = cluster.client(0).json("/api/v1/verify/metadata").await?;
-        assert_ne!(verified["verdict"], "different", "{verified}");
-        (verified["verdict"] == "equal").then_some(())
-    })
-    .await;
 }
 
 /// A signature policy for `team`, a vulnerability policy for `scan`, and a webhook that fails.
@@ -215,116 +190,106 @@ async fn check_rebuilt_layer(cluster: &Cluster, region: usize, build: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binary of an earlier release: just long upgrade"]
-async fn upgrade_can_be_rolled_back_until_finalized() {
-    let old =
-        PathBuf::from(std::env::var_os("ROADSTEAD_OLD_BINARY").expect("ROADSTEAD_OLD_BINARY"));
-    let new = node_binary();
-    let seed = seed("upgrading, and back");
-    let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
-    let upgrade = cluster.client(0).json("/api/v1/upgrade").await.unwrap();
-    let old_version = upgrade["cluster_version"].as_u64().unwrap();
-    let load = Load::start(seed);
-    REGIONS
-        .iter()
-        .for_each(|i| load.put_in_service(&cluster, *i));
+fn binary(variable: &str) -> PathBuf {
+    std::env::var_os(variable).expect(variable).into()
+}
+
+async fn start_load(cluster: &Cluster, name: &str) -> Load {
+    let load = Load::start(seed(name));
+    for i in REGIONS {
+        load.put_in_service(cluster, i);
+    }
     load.wait_for_pushes(10).await;
-    let mut steps = vec![(0, &new), (1, &new), (1, &old), (0, &old)];
+    load
+}
+
+/// Upgrades two regions from `old`, rolls them back, and then upgrades all three.
+async fn upgrade_with_rollback(cluster: &mut Cluster, load: &Load, old: &PathBuf) {
+    let new = node_binary();
+    let mut steps = vec![(0, &new), (1, &new), (1, old), (0, old)];
     steps.extend(REGIONS.map(|i| (i, &new)));
-    // Release 0.1.0 has no pull policies.
-    let mut policies = None;
-    if old_version >= 12 {
-        policies = Some(PullPolicies::set(&cluster).await);
-    }
-    push_base(&cluster, "rebuilt", &rebuilt_image(0)).await;
-    if old_version >= 15 {
-        check_extensions(&cluster, 0, 0).await;
-    }
+    let policies = PullPolicies::set(cluster).await;
+    push_base(cluster, "rebuilt", &rebuilt_image(0)).await;
+    check_extensions(cluster, 0, 0).await;
     for (step, (i, binary)) in steps.into_iter().enumerate() {
-        let to = if *binary == new {
-            "the new release"
-        } else {
-            "the old release"
-        };
-        println!("  {} to {to}", cluster.name(i));
+        let release = if *binary == new { "new" } else { "old" };
+        println!("  {} to the {release} release", cluster.name(i));
         cluster.set_binary(i, binary.clone());
         let mode = (*binary == new).then(|| (DELTA_MODE.to_owned(), "always".to_owned()));
         cluster.set_region_env(i, mode.into_iter().collect());
-        restart(&mut cluster, &load, i).await;
-        check_rebuilt_layer(&cluster, i, step + 1).await;
-        if step == 0 && old_version < 13 {
-            for result in ["ok", "failed"] {
-                let count = delta_transfers(&cluster, i, result).await;
-                assert_eq!(count, 0, "a delta was sent to the old release");
-            }
-        }
-        if old_version >= 15 {
-            check_extensions(&cluster, i, step + 1).await;
-        }
-        if let Some(policies) = &policies {
-            policies.check(&cluster, i, &format!("v{step}")).await;
-        }
-        wait_for_same_state(&cluster).await;
+        restart(cluster, load, i).await;
+        check_rebuilt_layer(cluster, i, step + 1).await;
+        check_extensions(cluster, i, step + 1).await;
+        policies.check(cluster, i, &format!("v{step}")).await;
+        wait_for_same_state(cluster).await;
     }
-    if old_version == u64::from(COMMAND_VERSION) {
-        return stop_and_verify_load(&cluster, load).await;
-    }
-    // Features that the old release cannot read are rejected until the upgrade is finalized.
-    let new_feature_command = "policy set unused keep=a,@images";
-    if old_version < 13 {
-        let (code, message) = roadstead(&cluster, new_feature_command);
-        assert_eq!(code, Some(2), "{message}");
-        assert!(message.contains("upgrade finalize"), "{message}");
-    }
-    let is_name_blocked = || {
-        assert_eq!(roadstead(&cluster, "region cancel-add r9").0, Some(0));
-        roadstead(&cluster, "region add r9 --dry-run")
-            .1
-            .contains("this name is blocked")
-    };
-    assert_eq!(is_name_blocked(), old_version >= 14);
-    let (code, message) = roadstead(&cluster, "upgrade show");
-    assert_eq!(code, Some(0), "{message}");
-    println!("  {}", message.lines().next().unwrap_or_default());
-    let new_version = format!("cluster version {COMMAND_VERSION}");
-    assert!(!message.starts_with(&new_version), "{message}");
-    let (code, message) = roadstead(&cluster, "upgrade finalize");
-    assert_eq!(code, Some(0), "{message}");
-    assert!(message.starts_with(&new_version), "{message}");
-    assert!(is_name_blocked());
-    let (code, message) = roadstead(&cluster, new_feature_command);
-    assert_eq!(code, Some(0), "{message}");
+    let finalized = run_line(cluster, "upgrade finalize", true);
+    let version = format!("cluster version {COMMAND_VERSION}");
+    assert!(finalized.starts_with(&version), "{finalized}");
     load.wait_for_pushes(10).await;
-    let policies = match policies {
-        Some(policies) => policies,
-        None => PullPolicies::set(&cluster).await,
-    };
-    policies.check(&cluster, 0, "finalized").await;
+    policies.check(cluster, 0, "finalized").await;
+    wait_for_same_state(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of the previous release: just long upgrade"]
+async fn upgrade_can_be_rolled_back_until_finalized() {
+    let old = binary("ROADSTEAD_PREVIOUS_BINARY");
+    let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
+    let load = start_load(&cluster, "upgrading, and back").await;
+    upgrade_with_rollback(&mut cluster, &load, &old).await;
+    assert_migrated(&cluster.client(0), None).await;
+    stop_and_verify_load(&cluster, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of the previous release: just long upgrade"]
+async fn upgrade_is_rolling_if_the_previous_one_was_never_finalized() {
+    let old = binary("ROADSTEAD_PREVIOUS_BINARY");
+    let (mut cluster, tags) = killed_cluster("b68a16b").await;
+    for i in REGIONS {
+        cluster.set_binary(i, old.clone());
+    }
+    cluster.run_all().await;
+    let upgrade = cluster.client(0).json("/api/v1/upgrade").await.unwrap();
+    assert_eq!(upgrade["cluster_version"], 17);
+    let load = start_load(&cluster, "upgrading from version 17").await;
+    upgrade_with_rollback(&mut cluster, &load, &old).await;
+    assert_migrated(&cluster.client(0), Some("the upgrade")).await;
+    assert_serves(&cluster.client(0), &tags).await;
+    stop_and_verify_load(&cluster, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of 0.7.0: just long upgrade"]
+async fn upgrade_from_an_older_release_waits_and_harms_nothing() {
+    let old = binary("ROADSTEAD_OLDER_BINARY");
+    let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
+    let load = start_load(&cluster, "upgrading from 0.7.0 by mistake").await;
+    load.take_out_of_service(0).await;
+    assert!(cluster.stop(0).success());
+    cluster.set_binary(0, node_binary());
+    cluster.run(0);
+    wait_for_obstacle(&cluster, 0, "region r2 runs 0.7.0").await;
+
+    let added = cluster.add_region("r4", "voter").await;
+    eventually("the added node says why it waits", TIMEOUT, || async {
+        let log = std::fs::read_to_string(cluster.log_file(added)).unwrap();
+        log.contains("the cluster runs a release before 0.8.0")
+            .then_some(())
+    })
+    .await;
+    load.wait_for_pushes(30).await;
+    let upgrade = cluster.client(1).json("/api/v1/upgrade").await.unwrap();
+    assert_eq!(upgrade["cluster_version"], 17, "{upgrade}");
+    assert_eq!(upgrade["nodes"].as_array().unwrap().len(), 3, "{upgrade}");
+    let status = cluster.status(1).await.unwrap();
+    assert_eq!(status["healthy"], false, "{status}");
+    cluster.stop(added);
+
+    // The mistake can be undone.
+    cluster.set_binary(0, old);
+    restart(&mut cluster, &load, 0).await;
     wait_for_same_state(&cluster).await;
-    // After finalization, the old release exits with an explanation.
-    load.take_out_of_service(2).await;
-    cluster.stop(2);
-    cluster.set_binary(2, old);
-    cluster.set_region_env(2, Vec::new());
-    cluster.allow_error("is of a kind that this release does not know");
-    cluster.allow_error("Raft has ended");
-    cluster.run(2);
-    let exit_status = cluster.wait_for_exit(2, TIMEOUT).await;
-    assert!(!exit_status.success());
-    let log = std::fs::read_to_string(cluster.log_file(2)).unwrap();
-    // It fails at startup or, if it has no startup check, at the first unknown log entry.
-    let message = ["cluster versions up to", "release does not know"];
-    assert!(message.iter().any(|message| log.contains(message)), "{log}");
-    cluster.set_binary(2, new);
-    cluster.run(2);
-    let is_back = || async {
-        let regions: Value = cluster.client(2).json("/api/v1/regions").await?;
-        let mut regions = regions["regions"].as_array()?.iter();
-        regions.all(|r| r["state"] == "up").then_some(())
-    };
-    eventually("the region is back on the new release", TIMEOUT, is_back).await;
-    load.put_in_service(&cluster, 2);
-    load.wait_for_pushes(10).await;
     stop_and_verify_load(&cluster, load).await;
 }
