@@ -46,7 +46,7 @@ impl Login {
         if !history.is_unsaved.swap(false, Ordering::Relaxed) {
             return Ok(());
         }
-        let entries = history.by_address.entries().into_iter();
+        let entries = history.by_address.iter();
         let mut entries: Stored = entries
             .map(|(key, it)| (key, it.account.to_string(), it.at_ms))
             .collect();

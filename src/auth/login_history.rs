@@ -1,4 +1,7 @@
 //! The recent successes and rejections of logins on this node, by account. Performs no I/O.
+//!
+//! The table of rejections is not a [`Cache`]. When it is full, it refuses new entries, so that a
+//! flood of failed logins cannot evict the record of a robot account that keeps failing.
 
 use std::collections::HashMap;
 use std::hash::RandomState;
@@ -7,8 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::model::access::AccountName;
-use crate::util::expiring::make_room;
-use crate::util::generations::Cache;
+use crate::util::cache::Cache;
 use crate::util::locks::Locked;
 
 /// How long a rejection is reported.
@@ -179,6 +181,18 @@ impl LoginHistory {
         };
         rejected.iter().filter_map(describe).collect()
     }
+}
+
+/// Returns whether `table` can take another entry. If it is full, first drops the expired ones.
+fn make_room<K, V>(
+    table: &mut HashMap<K, V>,
+    capacity: usize,
+    is_live: impl Fn(&V) -> bool,
+) -> bool {
+    if table.len() >= capacity {
+        table.retain(|_, value| is_live(value));
+    }
+    table.len() < capacity
 }
 
 impl Rejections {

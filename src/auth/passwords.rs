@@ -4,10 +4,9 @@
 //! A check for an unknown user takes as long as one against an Argon2id hash; imported hashes have
 //! their own cost. Cache keys include the stored hash, so changing a password invalidates them.
 
-use std::collections::HashMap;
 use std::io;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use argon2::password_hash::phc::PasswordHash;
@@ -19,8 +18,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
-use crate::util::expiring::make_room;
-use crate::util::locks::Locked;
+use crate::util::cache::Cache;
 use crate::util::per_client::PerKey;
 use crate::util::tasks::Tasks;
 
@@ -41,7 +39,7 @@ pub struct Passwords {
     /// The random per-process key from which cache keys are derived.
     key: hmac::Key,
     /// The time of each recent successful check, by cache key.
-    cache: Mutex<HashMap<[u8; 32], Instant>>,
+    cache: Cache<[u8; 32], Instant, MAX_CACHE_ENTRIES>,
     attempts: PerKey<[u8; 32], OnceCell<bool>>,
 }
 
@@ -140,7 +138,7 @@ impl Passwords {
             tasks,
             permits: Semaphore::new(MAX_CONCURRENT_CHECKS),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random),
-            cache: Mutex::default(),
+            cache: Cache::default(),
             attempts: PerKey::new(),
         }
     }
@@ -172,8 +170,7 @@ impl Passwords {
     /// Returns whether `password` was recently verified against the hash `stored`.
     pub fn is_cached(&self, stored: &str, password: &SecretString) -> bool {
         let cache_key = self.cache_key(stored, password);
-        let cache = self.cache.locked();
-        cache
+        self.cache
             .get(&cache_key)
             .is_some_and(|verified_at| verified_at.elapsed() < CACHE_TTL)
     }
@@ -191,12 +188,7 @@ impl Passwords {
         let is_correct = checked.map_err(io::Error::other)? && stored.is_some();
         if is_correct {
             let cache_key = self.cache_key(&expected_hash, password);
-            let mut cache = self.cache.locked();
-            if make_room(&mut cache, MAX_CACHE_ENTRIES, |verified_at| {
-                verified_at.elapsed() < CACHE_TTL
-            }) {
-                cache.insert(cache_key, Instant::now());
-            }
+            self.cache.insert(cache_key, Instant::now());
         }
         Ok(is_correct)
     }

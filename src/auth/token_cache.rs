@@ -2,12 +2,10 @@
 //!
 //! On a hit, the caller still checks that the signing key exists and the account is valid.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use crate::model::access::Principal;
-use crate::util::expiring::make_room;
-use crate::util::locks::Locked;
+use crate::util::cache::Cache;
 
 const MAX_ENTRIES: usize = 2000;
 
@@ -22,23 +20,15 @@ pub struct CachedToken {
 
 /// Verified tokens, keyed by the hash of the token.
 #[derive(Default)]
-pub struct TokenCache(Mutex<HashMap<Vec<u8>, CachedToken>>);
+pub struct TokenCache(Cache<Vec<u8>, CachedToken, MAX_ENTRIES>);
 
 impl TokenCache {
     /// Returns the cached token unless it has expired.
     pub fn get(&self, hash: &[u8], now_s: u64) -> Option<CachedToken> {
-        let cached = self.0.locked();
-        cached
-            .get(hash)
-            .filter(|cached| cached.expires_s > now_s)
-            .cloned()
+        self.0.get(hash).filter(|cached| cached.expires_s > now_s)
     }
 
-    /// Caches a token, unless the cache is full of unexpired tokens.
-    pub fn put(&self, hash: Vec<u8>, token: CachedToken, now_s: u64) {
-        let mut cached = self.0.locked();
-        if make_room(&mut cached, MAX_ENTRIES, |cached| cached.expires_s > now_s) {
-            cached.insert(hash, token);
-        }
+    pub fn put(&self, hash: Vec<u8>, token: CachedToken) {
+        self.0.insert(hash, token);
     }
 }

@@ -110,7 +110,7 @@ impl Login {
                     kid,
                     expires_s: claims.exp,
                 };
-                self.inner.token_cache.put(hash, cached, now_ms / 1000);
+                self.inner.token_cache.put(hash, cached);
                 principal
             }
         };

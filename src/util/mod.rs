@@ -4,17 +4,16 @@ pub(crate) mod atomic_file;
 pub mod audit;
 pub(crate) mod backoff;
 pub mod budget;
+pub(crate) mod cache;
 pub mod clock;
 #[cfg(test)]
 pub(crate) mod closed_port;
 pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;
-pub(crate) mod expiring;
 pub(crate) mod findings;
 #[cfg(test)]
 pub(crate) mod generated_files;
-pub(crate) mod generations;
 pub(crate) mod http_client;
 pub(crate) mod input_file;
 pub(crate) mod keyring;

@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use crate::util::generations;
-use crate::util::{clock, durability};
+use crate::util::{cache, clock, durability};
 
 const PREFIX: &str = "ROADSTEAD_TEST__";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -154,7 +153,7 @@ impl Default for Tuning {
 
 impl Tuning {
     /// Parses the environment, and applies the values that affect the whole process: the clock
-    /// offset, the disk space reserve and the size of tables.
+    /// offset, the disk space reserve and the size of caches.
     pub fn load() -> Tuning {
         let tuning = Tuning::parse(std::env::vars_os());
         if let Some(offset_ms) = tuning.clock_ahead_ms {
@@ -164,7 +163,7 @@ impl Tuning {
             durability::set_reserve(bytes);
         }
         if let Some(entries) = tuning.table_entries {
-            generations::limit_tables(entries);
+            cache::limit_capacity(entries);
         }
         tuning
     }

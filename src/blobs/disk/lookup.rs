@@ -3,11 +3,9 @@
 //! A lookup usually needs only the kernel's caches, and is then faster than a handover to a blocking
 //! thread. It runs on the async thread only if the kernel guarantees that it does not block.
 
-use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -17,7 +15,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use crate::blobs::disk::checksums;
 use crate::blobs::disk::files::{checksums_path, if_exists};
 use crate::model::oci::Digest;
-use crate::util::locks::Locked;
+use crate::util::cache::Cache;
 use crate::util::tasks::blocking;
 
 /// Opens a file without blocking. Fails if its path is not cached, and before Linux 5.12.
@@ -84,7 +82,7 @@ pub struct RecentFile {
 /// Saves checking a file again. A push asks for each blob several times, and a rollout pulls one
 /// configuration many times.
 #[derive(Default)]
-pub struct RecentFiles(Mutex<HashMap<Digest, RecentFile>>);
+pub struct RecentFiles(Cache<Digest, RecentFile, { RecentFiles::MAX_FILES }>);
 
 impl RecentFiles {
     const MAX_FILES: usize = 1024;
@@ -101,17 +99,12 @@ impl RecentFiles {
             version: version(file),
             checked_at: Instant::now(),
         };
-        let mut files = self.0.locked();
-        if files.len() == Self::MAX_FILES {
-            files.clear();
-        }
-        files.insert(digest.clone(), recent);
+        self.0.insert(digest.clone(), recent);
     }
 
     /// Returns the file at `path` if it is recent, still exists and is unchanged.
     pub fn get(&self, digest: &Digest, path: &Path) -> Option<RecentFile> {
-        let recent = self.0.locked().get(digest).cloned();
-        recent.filter(|recent| {
+        self.0.get(digest).filter(|recent| {
             recent.checked_at.elapsed() < Self::MAX_AGE
                 && fs::metadata(path).is_ok_and(|file| version(&file) == recent.version)
         })

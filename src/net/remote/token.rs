@@ -3,7 +3,6 @@
 //! Credentials are sent only to token servers in the registry's own domain or on an approved host,
 //! and only over TLS if the registry uses TLS.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use crate::net::remote::challenge::{Challenge, merge_scopes};
 use crate::net::remote::circuit_breaker::retry_after;
 use crate::net::remote::error::{RemoteError, describe_failure};
 use crate::net::remote::redirects;
-use crate::util::expiring::make_room;
+use crate::util::cache::Cache;
 use crate::util::locks::Locked;
 use crate::util::proxy::authority;
 
@@ -108,7 +107,7 @@ type RunningLogin = ((String, String, Challenge), Weak<SharedLogin>);
 #[derive(Default)]
 pub struct TokenCache {
     /// Keyed by host and scope (such as `repository:library/nginx:pull`).
-    tokens: Mutex<HashMap<(String, String), Token>>,
+    tokens: Cache<(String, String), Token, MAX_CACHED_TOKENS>,
     running: Mutex<Vec<RunningLogin>>,
     login_use: Mutex<LoginUse>,
     /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
@@ -170,16 +169,14 @@ fn token_request(
 impl TokenCache {
     /// Returns the cached `Authorization` header for `host` and `scope`, unless it has expired.
     pub fn cached(&self, host: &str, scope: &str) -> Option<SecretString> {
-        let tokens = self.tokens.locked();
-        let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
-        (token.expires_at > Instant::now()).then(|| token.header.clone())
+        let token = self.tokens.get(&(host.to_owned(), scope.to_owned()))?;
+        (token.expires_at > Instant::now()).then_some(token.header)
     }
 
     /// Returns the challenge with which a token can be renewed, even after it has expired.
     pub fn challenge(&self, host: &str, scope: &str) -> Option<Challenge> {
-        let tokens = self.tokens.locked();
-        let token = tokens.get(&(host.to_owned(), scope.to_owned()))?;
-        Some(token.challenge.clone())
+        let token = self.tokens.get(&(host.to_owned(), scope.to_owned()))?;
+        Some(token.challenge)
     }
 
     /// Responds to a challenge from the URL `challenger`. Caches and returns the `Authorization`
@@ -329,17 +326,17 @@ impl TokenCache {
 
     /// Forces a new login for every scope.
     pub fn clear(&self) {
-        self.tokens.locked().clear();
+        self.tokens.clear();
         *self.login_use.locked() = LoginUse::Unused;
     }
 
     /// Stops sending the password with requests, after the registry has rejected it.
     pub fn forget_password(&self) {
-        let mut tokens = self.tokens.locked();
-        tokens.retain(|_, token| !matches!(token.challenge, Challenge::Basic));
+        self.tokens
+            .retain(|_, token| !matches!(token.challenge, Challenge::Basic));
     }
 
-    /// Caches `header` unless the cache is full, and returns it.
+    /// Caches and returns `header`.
     fn store(
         &self,
         (host, scope): (String, &str),
@@ -347,25 +344,18 @@ impl TokenCache {
         header: SecretString,
         lifetime: Duration,
     ) -> SecretString {
-        let mut tokens = self.tokens.locked();
-        let now = Instant::now();
-        if make_room(&mut tokens, MAX_CACHED_TOKENS, |token| {
-            token.expires_at > now
-        }) {
-            let token = Token {
-                header: header.clone(),
-                expires_at: now + lifetime.saturating_sub(EXPIRY_MARGIN),
-                challenge,
-            };
-            tokens.insert((host, scope.to_owned()), token);
-        }
+        let token = Token {
+            header: header.clone(),
+            expires_at: Instant::now() + lifetime.saturating_sub(EXPIRY_MARGIN),
+            challenge,
+        };
+        self.tokens.insert((host, scope.to_owned()), token);
         header
     }
 
     /// Forces a new login for this scope.
     pub fn invalidate(&self, host: &str, scope: &str) {
-        let mut tokens = self.tokens.locked();
-        tokens.remove(&(host.to_owned(), scope.to_owned()));
+        self.tokens.remove(&(host.to_owned(), scope.to_owned()));
     }
 }
 

@@ -14,7 +14,7 @@ use crate::model::policy::{KeylessSigner, Trust};
 use crate::registry::admission::keyless::{Rejection, Verified};
 use crate::registry::admission::signature;
 use crate::registry::error::Error;
-use crate::util::generations::Cache;
+use crate::util::cache::Cache;
 
 /// How long a root counts as outdated after the last signature that needed a newer one.
 const OUTDATED_ROOT_PERIOD: Duration = Duration::from_secs(24 * 3600);

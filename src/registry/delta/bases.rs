@@ -20,7 +20,6 @@ use crate::model::topology::NodeId;
 use crate::registry::delta::codec::{SKETCH_INPUT_BYTES, Sketch};
 use crate::registry::delta::service::{Conditions, Deltas, MIN_BLOB_BYTES};
 use crate::state::View;
-use crate::util::locks::Locked;
 
 pub const MAX_CANDIDATES: usize = 24;
 /// The number of a repository's newest manifests whose blobs are considered. Those with only small
@@ -33,8 +32,6 @@ const MAX_EXAMINED_BLOBS: usize = 1024;
 const SIZE_TOLERANCE_DIVISOR: u64 = 16;
 /// The number of bases among which one transfer can switch.
 const MAX_BASES: usize = 8;
-/// A sketch has at most 1.3 KiB.
-const MAX_CACHED_SKETCHES: usize = 2048;
 /// Limits each stage of the search if it must not slow a client, and otherwise.
 const CLIENT_SEARCH_TIMEOUT: Duration = Duration::from_millis(400);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -238,19 +235,13 @@ impl Deltas {
     /// Returns `None` if the blob cannot be read here.
     async fn sketch(&self, digest: &Digest) -> Option<(Base, Arc<Sketch>)> {
         let size = self.node.blobs.stat(digest).await.ok()??;
-        let cache = || self.sketches.locked();
-        let cached = cache().get(digest).cloned();
-        let sketch = match cached {
+        let sketch = match self.sketches.get(digest) {
             Some(sketch) => sketch,
             None => {
                 let head = self.read(digest, 0..size.min(SKETCH_INPUT_BYTES as u64));
                 let head = head.await.ok()?;
                 let sketch = Arc::new(self.run(move || Sketch::new(&head)).await.ok()?);
-                let mut cache = cache();
-                if cache.len() >= MAX_CACHED_SKETCHES {
-                    cache.clear();
-                }
-                cache.insert(digest.clone(), sketch.clone());
+                self.sketches.insert(digest.clone(), sketch.clone());
                 sketch
             }
         };

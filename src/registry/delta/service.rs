@@ -1,10 +1,9 @@
 //! Decides when a transfer uses deltas, and runs the codec within this node's limits.
 
-use std::collections::HashMap;
 use std::io;
 use std::num::NonZero;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use crate::model::topology::DeltaMode;
 use crate::registry::delta::codec::{Extent, Frame, Sketch};
 use crate::registry::engine::pacer::{Pacer, Pacers};
 use crate::registry::local::node::LocalNode;
+use crate::util::cache::Cache;
 use crate::util::tasks::blocking;
 
 /// A smaller blob is neither encoded nor used as a base.
@@ -32,6 +32,8 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_WORKERS: usize = 4;
 /// Further outgoing transfers are sent plain.
 const MAX_ENCODERS: usize = 16;
+/// A sketch has at most 1.3 KiB.
+const MAX_CACHED_SKETCHES: usize = 2048;
 const MAX_CONCURRENT_READS: usize = 8;
 const INITIAL_WINDOW_BYTES: u64 = 512 << 10;
 
@@ -73,7 +75,7 @@ pub(crate) struct Deltas {
     pub(super) node: Arc<LocalNode>,
     workers: Arc<Semaphore>,
     pub(super) encoders: Arc<Semaphore>,
-    pub(super) sketches: Mutex<HashMap<Digest, Arc<Sketch>>>,
+    pub(super) sketches: Cache<Digest, Arc<Sketch>, MAX_CACHED_SKETCHES>,
     /// Paces the responses to fetching nodes. Their confirmations also wait for decoding and for
     /// rate limits, so they must not affect the measurements of pushes.
     pub(super) pacers: Pacers,
@@ -86,7 +88,7 @@ impl Deltas {
             node: node.clone(),
             workers: Arc::new(Semaphore::new(cores.min(MAX_WORKERS))),
             encoders: Arc::new(Semaphore::new(MAX_ENCODERS)),
-            sketches: Mutex::default(),
+            sketches: Cache::default(),
             pacers: Pacers::new(INITIAL_WINDOW_BYTES),
         })
     }

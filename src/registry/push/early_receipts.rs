@@ -4,9 +4,8 @@
 //! Invariant: such a receipt is used only while its node is responsive and still has a recorded replica.
 //! Otherwise, and if the manifest arrives at another node, the push requests its own.
 
-use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -17,7 +16,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::NodeId;
 use crate::registry::local::node::LocalNode;
-use crate::util::expiring::make_room;
+use crate::util::cache::Cache;
 use crate::util::locks::Locked;
 
 const TTL: Duration = Duration::from_secs(60);
@@ -26,16 +25,15 @@ const MAX_BLOBS: usize = 4096;
 const MAX_REQUESTS: usize = 64;
 
 /// The receipts that have arrived for one blob.
+#[derive(Clone)]
 struct Requested {
     at: Instant,
-    receipts: Vec<Receipt>,
+    receipts: Arc<Mutex<Vec<Receipt>>>,
 }
-
-type Table = HashMap<Digest, Requested>;
 
 pub(crate) struct EarlyReceipts {
     node: Arc<LocalNode>,
-    table: Mutex<Table>,
+    table: Cache<Digest, Requested, MAX_BLOBS>,
     requests: Arc<Semaphore>,
 }
 
@@ -43,13 +41,9 @@ impl EarlyReceipts {
     pub fn new(node: &Arc<LocalNode>) -> Arc<Self> {
         Arc::new(Self {
             node: node.clone(),
-            table: Mutex::default(),
+            table: Cache::default(),
             requests: Arc::new(Semaphore::new(MAX_REQUESTS)),
         })
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.locked()
     }
 
     /// Returns the working peers that have a replica of the blob, nearest first.
@@ -87,27 +81,22 @@ impl EarlyReceipts {
                 .ack_needed(repository)?
                 .saturating_sub(has_own.into()),
         );
-        let is_live = |it: &Requested| it.at.elapsed() < TTL;
-        let mut table = self.table();
-        if issuers.is_empty()
-            || table.get(digest).is_some_and(is_live)
-            || !make_room(&mut table, MAX_BLOBS, is_live)
-        {
+        let is_live = |requested: Requested| requested.at.elapsed() < TTL;
+        if issuers.is_empty() || self.table.peek(digest).is_some_and(is_live) {
             return Ok(());
         }
-        table.insert(
-            digest.clone(),
-            Requested {
-                at: Instant::now(),
-                receipts: Vec::new(),
-            },
-        );
+        let requested = Requested {
+            at: Instant::now(),
+            receipts: Arc::default(),
+        };
+        self.table.insert(digest.clone(), requested.clone());
         for issuer in issuers {
             // Early receipts are optional, so none is requested while too many are in flight.
             let Ok(permit) = self.requests.clone().try_acquire_owned() else {
                 break;
             };
             let (this, digest) = (self.clone(), digest.clone());
+            let receipts = requested.receipts.clone();
             self.node.tasks.spawn_until_stop(async move {
                 let request = peer::ReceiptsRequest {
                     digests: vec![digest.to_string()],
@@ -117,9 +106,8 @@ impl EarlyReceipts {
                     .peers
                     .receipts(issuer, request, REQUEST_TIMEOUT)
                     .await
-                    && let Some(Requested { receipts, .. }) = this.table().get_mut(&digest)
                 {
-                    receipts.extend(response.receipts);
+                    receipts.locked().extend(response.receipts);
                 }
                 drop(permit);
             });
@@ -130,10 +118,11 @@ impl EarlyReceipts {
     /// Removes and returns the usable receipts for a blob. If the state machine rejects one, the
     /// retry therefore requests a new receipt.
     pub fn take(&self, digest: &Digest) -> io::Result<Vec<Receipt>> {
-        let Some(Requested { at, mut receipts }) = self.table().remove(digest) else {
+        let Some((_, Requested { at, receipts })) = self.table.remove(digest) else {
             return Ok(Vec::new());
         };
         let issuers = self.issuers(digest)?;
+        let mut receipts = std::mem::take(&mut *receipts.locked());
         receipts.retain(|receipt| at.elapsed() < TTL && issuers.contains(&NodeId(receipt.node)));
         Ok(receipts)
     }

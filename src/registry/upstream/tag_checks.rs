@@ -3,7 +3,7 @@
 //! They are only in memory, so that checking a tag on every pull needs neither a quorum nor a log
 //! entry.
 
-use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use tokio::time::Instant;
 use crate::model::oci::Digest;
 use crate::net::remote::FetchedManifest;
 use crate::registry::upstream::updates::Outcome;
-use crate::util::expiring::make_room;
-use crate::util::locks::Locked;
+use crate::util::cache::Cache;
 
 /// The shortest interval between two checks of a tag with GET, which counts against rate limits.
 pub(super) const GET_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,24 +36,14 @@ pub(super) struct TagCheck {
 }
 
 #[derive(Default)]
-pub(super) struct TagChecks(Mutex<HashMap<String, Arc<Mutex<TagCheck>>>>);
+pub(super) struct TagChecks(Cache<String, Arc<Mutex<TagCheck>>, MAX_TAGS>);
 
 impl TagChecks {
-    /// Returns the entry for `key`, which is not retained if too many tags are in use.
+    /// Returns the entry for `key`, which is empty if the tag is new or was evicted.
     pub fn entry(&self, key: &str) -> Arc<Mutex<TagCheck>> {
-        let mut checks = self.0.locked();
-        if let Some(check) = checks.get(key) {
-            return check.clone();
-        }
-        let is_recent = |check: &Arc<Mutex<TagCheck>>| {
-            let last = &check.locked().last;
-            last.as_ref()
-                .is_some_and(|(at, _)| at.elapsed() < 2 * GET_INTERVAL)
-        };
-        let check = Arc::<Mutex<TagCheck>>::default();
-        if make_room(&mut checks, MAX_TAGS, is_recent) {
-            checks.insert(key.to_owned(), check.clone());
-        }
+        let Ok(check) = self
+            .0
+            .get_or_insert_with(key, || Ok::<_, Infallible>(Arc::default()));
         check
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::registry::error::Error;
 use crate::registry::upstream::activity::Activity;
 use crate::state::query::StoredManifest;
-use crate::util::expiring::make_room;
+use crate::util::cache::Cache;
 use crate::util::locks::Locked;
 
 /// How long a result, such as "not found", is reused.
@@ -124,9 +124,9 @@ type RecentResult = (Instant, Outcome);
 #[derive(Default)]
 pub(crate) struct Updates {
     running: Mutex<HashMap<String, Update>>,
-    results: Mutex<HashMap<String, RecentResult>>,
+    results: Cache<String, RecentResult, MAX_RESULTS>,
     /// When a client was last given an incomplete image, by repository.
-    offers: Mutex<HashMap<String, Instant>>,
+    offers: Cache<String, Instant, MAX_RESULTS>,
 }
 
 impl Updates {
@@ -156,17 +156,13 @@ impl Updates {
 
     /// Notes that a client was given an image of the repository `key` before its layers were cached.
     pub fn record_offer(&self, key: String) {
-        let mut offers = self.offers.locked();
-        if offers.contains_key(&key)
-            || make_room(&mut offers, MAX_RESULTS, |at| at.elapsed() < OFFER_TTL)
-        {
-            offers.insert(key, Instant::now());
-        }
+        self.offers.insert(key, Instant::now());
     }
 
     pub fn has_recent_offer(&self, key: &str) -> bool {
-        let offers = self.offers.locked();
-        offers.get(key).is_some_and(|at| at.elapsed() < OFFER_TTL)
+        self.offers
+            .get(key)
+            .is_some_and(|at| at.elapsed() < OFFER_TTL)
     }
 
     pub fn end(&self, key: &str) {
@@ -176,19 +172,12 @@ impl Updates {
 
     /// Remembers a result for `RESULT_TTL`. `error` is `None` for a success.
     pub fn remember_result(&self, key: &str, error: Outcome) {
-        let mut results = self.results.locked();
-        if results.len() >= MAX_RESULTS {
-            results.retain(|_, (ended_at, _)| ended_at.elapsed() < RESULT_TTL);
-        }
-        if results.len() < MAX_RESULTS {
-            results.insert(key.to_owned(), (Instant::now(), error));
-        }
+        self.results.insert(key.to_owned(), (Instant::now(), error));
     }
 
     /// Returns the result for `key` if it is recent: `Some(None)` for a success.
     pub fn recent_result(&self, key: &str) -> Option<Outcome> {
-        let results = self.results.locked();
-        let (ended_at, error) = results.get(key)?;
-        (ended_at.elapsed() < RESULT_TTL).then(|| error.clone())
+        let (ended_at, error) = self.results.get(key)?;
+        (ended_at.elapsed() < RESULT_TTL).then_some(error)
     }
 }
