@@ -1,7 +1,8 @@
 //! Parses and matches lists of IP networks, such as the trusted proxies and network rules.
 
 use std::net::IpAddr;
-use std::str::FromStr;
+
+use ipnet::IpNet;
 
 const MAX_RULE_NETWORKS: usize = 200;
 /// The text of a rule that matches no address.
@@ -9,19 +10,13 @@ pub(crate) const NO_NETWORKS: &str = "none";
 
 /// A list of networks, each written in CIDR notation (`10.0.0.0/8`) or as a single address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Networks(Vec<Network>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Network {
-    address: IpAddr,
-    prefix_len: u8,
-}
+pub struct Networks(Vec<IpNet>);
 
 impl Networks {
     pub fn parse(items: Vec<String>) -> Result<Networks, String> {
         items
             .iter()
-            .map(|item| item.parse())
+            .map(|item| parse_network(item))
             .collect::<Result<_, _>>()
             .map(Networks)
     }
@@ -33,7 +28,7 @@ impl Networks {
     /// Returns whether any network contains `address`. IPv4-mapped IPv6 addresses match as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self.0.iter().any(|network| network.contains(address))
+        self.0.iter().any(|network| network.contains(&address))
     }
 
     /// Parses the comma-separated networks of a rule. Rejects the forms that are probably mistakes.
@@ -45,17 +40,12 @@ impl Networks {
             return Err(format!("must list at most {MAX_RULE_NETWORKS} networks"));
         }
         let parse = |item: &str| {
-            let network: Network = item.parse()?;
-            if network.address.to_canonical() != network.address {
+            let network = parse_network(item)?;
+            if network.addr().to_canonical() != network.addr() {
                 Err(format!(
                     "must list an IPv4 network in IPv4 notation, not as {item}"
                 ))
-            } else if network
-                .bits()
-                .checked_shl(network.prefix_len.into())
-                .unwrap_or(0)
-                != 0
-            {
+            } else if network.addr() != network.network() {
                 Err(format!(
                     "must list each network by its first address, and {item} is not one"
                 ))
@@ -71,8 +61,7 @@ impl Networks {
     }
 
     pub(crate) fn items(&self) -> Vec<String> {
-        let item = |network: &Network| format!("{}/{}", network.address, network.prefix_len);
-        self.0.iter().map(item).collect()
+        self.0.iter().map(IpNet::to_string).collect()
     }
 
     /// Reverses [`Self::parse_rule`].
@@ -89,13 +78,13 @@ impl Networks {
         other
             .0
             .iter()
-            .all(|inner| self.0.iter().any(|outer| outer.covers(*inner)))
+            .all(|inner| self.0.iter().any(|outer| outer.contains(inner)))
     }
 
     /// Returns the addresses that both lists contain.
     pub(crate) fn intersection(&self, other: &Networks) -> Networks {
         let is_in =
-            |list: &Networks, inner: &Network| list.0.iter().any(|outer| outer.covers(*inner));
+            |list: &Networks, inner: &IpNet| list.0.iter().any(|outer| outer.contains(inner));
         let mut common = Vec::from_iter(self.0.iter().copied().filter(|own| is_in(other, own)));
         let narrower = other
             .0
@@ -106,59 +95,20 @@ impl Networks {
     }
 }
 
-impl Network {
-    /// Returns the address, starting at the highest bit.
-    fn bits(self) -> u128 {
-        match self.address {
-            IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
-            IpAddr::V6(address) => address.to_bits(),
+/// Parses a network or a single address.
+///
+/// The state machine parses rules, so the accepted forms must not change. The parser of `IpNet`
+/// differs: for example, it rejects `10.0.0.0/008`.
+fn parse_network(text: &str) -> Result<IpNet, String> {
+    let parse = || match text.split_once('/') {
+        Some((address, prefix_len)) => {
+            IpNet::new(address.parse().ok()?, prefix_len.parse().ok()?).ok()
         }
-    }
-
-    fn covers(self, other: Network) -> bool {
-        self.prefix_len <= other.prefix_len && self.contains(other.address)
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        let differing_bits = match (self.address, address) {
-            (IpAddr::V4(network), IpAddr::V4(other)) => {
-                u128::from(network.to_bits() ^ other.to_bits()) << 96
-            }
-            (IpAddr::V6(network), IpAddr::V6(other)) => network.to_bits() ^ other.to_bits(),
-            _ => return false,
-        };
-        differing_bits.leading_zeros() >= u32::from(self.prefix_len)
-    }
-}
-
-impl FromStr for Network {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Network, String> {
-        let invalid = || {
-            format!(
-                "must list networks or IP addresses such as 10.0.0.0/8 or 192.0.2.7, not {text:?}"
-            )
-        };
-        let (address, prefix_len) = match text.split_once('/') {
-            Some((address, prefix_len)) => (address, Some(prefix_len)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().map_err(|_| invalid())?;
-        let max_prefix_len = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_len = match prefix_len {
-            Some(prefix_len) => prefix_len
-                .parse()
-                .ok()
-                .filter(|prefix_len| *prefix_len <= max_prefix_len)
-                .ok_or_else(invalid)?,
-            None => max_prefix_len,
-        };
-        Ok(Network {
-            address,
-            prefix_len,
-        })
-    }
+        None => text.parse::<IpAddr>().ok().map(IpNet::from),
+    };
+    parse().ok_or_else(|| {
+        format!("must list networks or IP addresses such as 10.0.0.0/8 or 192.0.2.7, not {text:?}")
+    })
 }
 
 #[cfg(test)]
@@ -182,6 +132,30 @@ mod tests {
         ] {
             assert!(Networks::parse_rule(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn accepted_forms_and_their_text_are_fixed() {
+        for (text, expected) in [
+            ("10.0.0.0/008", Some("10.0.0.0/8")),
+            ("10.0.0.0/+8", Some("10.0.0.0/8")),
+            ("10.1.2.3/8", Some("10.1.2.3/8")),
+            ("::ffff:a00:1", Some("::ffff:10.0.0.1/128")),
+            ("::/0", Some("::/0")),
+            ("010.0.0.0/8", None),
+            ("10.0.0.0/8/8", None),
+        ] {
+            let networks = Networks::parse(vec![text.to_owned()]).ok();
+            let rule = networks.as_ref().map(Networks::rule);
+            assert_eq!(rule.as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn ipv6_networks_contain_no_ipv4_address() {
+        let ipv6 = Networks::parse_rule("::/0").unwrap();
+        assert!(!ipv6.contains("::ffff:10.0.0.1".parse().unwrap()));
+        assert!(!ipv6.covers(&Networks::parse_rule("10.0.0.0/8").unwrap()));
     }
 
     #[test]
