@@ -161,22 +161,14 @@ impl Issuers {
             return Err(format!("{url} is not an https URL"));
         }
         let request = prepare(self.client_for(ca)?.request(method, url));
-        let mut response = request.send().await.map_err(http_client::describe_error)?;
-        let mut body = Vec::new();
-        while let Some(chunk) = response
-            .chunk()
+        let response = request.send().await.map_err(http_client::describe_error)?;
+        let status = response.status();
+        let body = http_client::read_body(response, MAX_RESPONSE_BYTES)
             .await
             .map_err(http_client::describe_error)?
-        {
-            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(format!("the response from {url} is too large"));
-            }
-            body.extend_from_slice(&chunk);
-        }
-        Ok(IssuerResponse {
-            status: response.status(),
-            body,
-        })
+            .ok_or_else(|| format!("the response from {url} is too large"))?
+            .into();
+        Ok(IssuerResponse { status, body })
     }
 
     async fn get(&self, url: &str, issuer: &str, ca: &str) -> Result<Vec<u8>, String> {

@@ -1,8 +1,11 @@
-//! Builds outbound HTTP clients with the common rules for certificates and proxies.
+//! Builds outbound HTTP clients with the common rules for certificates and proxies, and reads their
+//! responses.
 
 use std::time::Duration;
 
-use reqwest::{Client, ClientBuilder, redirect};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use reqwest::{Body, Client, ClientBuilder, Response, redirect};
 
 pub use crate::util::tls_trust::SystemRoots;
 use crate::util::{proxy, tls_trust};
@@ -34,6 +37,21 @@ pub fn client(ca: &str, timeout: Duration) -> Result<Client, String> {
     let builder = builder.map_err(|error| format!("{error:#}"))?;
     let builder = builder.connect_timeout(CONNECT_TIMEOUT).timeout(timeout);
     builder.build().map_err(describe_error)
+}
+
+/// Reads the body of `response`. Returns `None` as soon as it exceeds `max_bytes`.
+pub async fn read_body(response: Response, max_bytes: usize) -> reqwest::Result<Option<Bytes>> {
+    match Limited::new(Body::from(response), max_bytes)
+        .collect()
+        .await
+    {
+        Ok(body) => Ok(Some(body.to_bytes())),
+        Err(error) => match error.downcast::<reqwest::Error>() {
+            Ok(error) => Err(*error),
+            // The only error that `Limited` adds is that of its limit.
+            Err(_) => Ok(None),
+        },
+    }
 }
 
 /// Formats `error` and each of its causes, separated by colons.
@@ -92,6 +110,16 @@ fn plain_cause(chain: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_oversized_body_differs_from_a_broken_one() {
+        let read = |body: Body| read_body(http::Response::new(body).into(), 4);
+        assert_eq!(read("four".into()).await.unwrap().unwrap(), "four");
+        assert_eq!(read("five!".into()).await.unwrap(), None);
+        let timeout = Err::<Bytes, _>(std::io::Error::from(std::io::ErrorKind::TimedOut));
+        let broken = Body::wrap_stream(futures_util::stream::iter([timeout]));
+        assert!(read(broken).await.unwrap_err().is_timeout());
+    }
 
     #[tokio::test]
     async fn plain_words_precede_the_library_text() {

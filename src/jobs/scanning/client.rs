@@ -259,19 +259,11 @@ impl Adapter {
     }
 }
 
-async fn read_body(mut response: Response) -> Result<Bytes, String> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response
-        .chunk()
+async fn read_body(response: Response) -> Result<Bytes, String> {
+    http_client::read_body(response, MAX_RESPONSE_BYTES)
         .await
         .map_err(http_client::describe_error)?
-    {
-        if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
-            return Err("the scanner's response is too large".to_owned());
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body.into())
+        .ok_or_else(|| "the scanner's response is too large".to_owned())
 }
 
 #[cfg(test)]

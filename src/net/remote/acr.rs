@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use reqwest::Url;
-use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -76,14 +75,6 @@ pub(crate) struct Acr {
     /// The node's identity, or the reason why it has none.
     identity: Result<Identity, String>,
     pub(super) renewal: Renewal,
-}
-
-fn post_form(http: &reqwest::Client, url: Url, fields: &[(&str, &str)]) -> reqwest::RequestBuilder {
-    let form = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(fields)
-        .finish();
-    let request = http.post(url).body(form);
-    request.header(CONTENT_TYPE, "application/x-www-form-urlencoded")
 }
 
 /// Returns the token in the response of the API `name`.
@@ -161,7 +152,10 @@ impl Acr {
             ("client_assertion_type", ASSERTION_TYPE),
             ("client_assertion", federated),
         ];
-        let request = post_form(&self.entra_http, identity.token_url.clone(), &fields);
+        let request = self
+            .entra_http
+            .post(identity.token_url.clone())
+            .form(&fields);
         let (status, body) = renewal::call(&name, request).await?;
         if renewal::is_temporary(status) {
             return Err(RemoteError::Away(name, status.to_string()));
@@ -194,7 +188,7 @@ impl Acr {
             ("tenant", &identity.tenant),
             ("access_token", access_token),
         ];
-        let request = post_form(&self.registry_http, url, &fields);
+        let request = self.registry_http.post(url).form(&fields);
         let (status, body) = renewal::call(&name, request).await?;
         match status.as_u16() {
             200..300 => token_in(&body, "refresh_token", name),

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::StreamExt;
 use rand::RngExt;
 use reqwest::{Response, StatusCode, Url, header};
 use secrecy::ExposeSecret;
@@ -487,19 +486,13 @@ impl Remote {
         response: Response,
         limit: usize,
     ) -> Result<Bytes, RemoteError> {
-        let mut body = Vec::new();
-        let mut chunks = response.bytes_stream();
-        while let Some(chunk) = chunks.next().await {
-            let chunk = match chunk {
-                Ok(chunk) => chunk,
-                Err(error) => return Err(self.record_failure(error).boxed().await),
-            };
-            if body.len() + chunk.len() > limit {
-                return Err(self.invalid_response(format!("the body is larger than {limit} bytes")));
+        match http_client::read_body(response, limit).await {
+            Ok(Some(body)) => Ok(body),
+            Ok(None) => {
+                Err(self.invalid_response(format!("the body is larger than {limit} bytes")))
             }
-            body.extend_from_slice(&chunk);
+            Err(error) => Err(self.record_failure(error).boxed().await),
         }
-        Ok(body.into())
     }
 
     /// Sends a GET request and reads a body of at most `limit` bytes, within the request timeout.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::net::remote::error::RemoteError;
-use crate::util::http_client::describe_error;
+use crate::util::http_client::{describe_error, read_body};
 
 /// A password is renewed after this time, or after a third of its lifetime if that is shorter.
 const MAX_RENEW_INTERVAL: Duration = Duration::from_secs(3600);
@@ -108,19 +108,14 @@ pub(super) async fn call(
     request: RequestBuilder,
 ) -> Result<(StatusCode, Value), RemoteError> {
     let failed = |error| RemoteError::Away(name.to_owned(), describe_error(error));
-    let mut response = request.timeout(CALL_TIMEOUT).send().await.map_err(failed)?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > MAX_RESPONSE_BYTES {
-            let reason = "the response is too large".to_owned();
-            return Err(RemoteError::Wrong(name.to_owned(), reason));
-        }
-    }
-    Ok((
-        response.status(),
-        serde_json::from_slice(&body).unwrap_or_default(),
-    ))
+    let response = request.timeout(CALL_TIMEOUT).send().await.map_err(failed)?;
+    let status = response.status();
+    let body = read_body(response, MAX_RESPONSE_BYTES)
+        .await
+        .map_err(failed)?;
+    let too_large = || RemoteError::Wrong(name.to_owned(), "the response is too large".to_owned());
+    let body = body.ok_or_else(too_large)?;
+    Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
 }
 
 /// Returns whether a retry can change this status.
