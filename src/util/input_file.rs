@@ -8,6 +8,8 @@ use std::path::Path;
 
 /// The limit for keys, certificates, secrets and settings.
 pub(crate) const MAX_MIB: u64 = 16;
+/// Stands for no limit, where the caller applies its own.
+pub(crate) const UNLIMITED_MIB: u64 = u64::MAX >> 20;
 
 fn check(size: u64, max_mib: u64) -> io::Result<()> {
     if size > max_mib << 20 {
@@ -46,31 +48,15 @@ pub(crate) fn decoded(stream: impl Read, max_mib: u64) -> impl Read {
         })
 }
 
-/// Decodes the content of a file that is already in memory.
+/// Decodes text that is already in memory.
 pub(crate) fn decode(content: &[u8]) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(content.len());
-    decoded(content, u64::from(u32::MAX)).read_to_end(&mut bytes)?;
-    // The decoder replaces invalid UTF-16 silently, which would corrupt a secret.
-    if matches!(content, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-        && String::from_utf8_lossy(&bytes).contains(char::REPLACEMENT_CHARACTER)
-    {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the file is not valid UTF-16; save it as UTF-8",
-        ));
-    }
-    Ok(bytes)
+    read_stream(content, UNLIMITED_MIB)
 }
 
 pub(crate) fn read_stream(stream: impl Read, max_mib: u64) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    Limited {
-        stream,
-        size: 0,
-        max_mib,
-    }
-    .read_to_end(&mut content)?;
-    decode(&content)
+    let mut text = Vec::new();
+    decoded(stream, max_mib).read_to_end(&mut text)?;
+    Ok(text)
 }
 
 /// Opens a file, unless it is already known to exceed the limit.
@@ -83,20 +69,14 @@ pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_stream(open(path.as_ref(), MAX_MIB)?, MAX_MIB)
 }
 
-/// Reads the next line, including its line ending.
+/// Reads the next line of a decoded stream, including its line ending.
 pub(crate) fn read_line(stream: impl BufRead) -> io::Result<String> {
     let mut line = Vec::new();
-    check(
-        stream
-            .take((MAX_MIB << 20) + 1)
-            .read_until(b'\n', &mut line)? as u64,
-        MAX_MIB,
-    )?;
-    // In little-endian UTF-16, a line feed is `0a 00`, and the read stopped before the second byte.
-    if matches!(line[..], [0xff, 0xfe, .., b'\n']) {
-        line.push(0);
-    }
-    io::read_to_string(decode(&line)?.as_slice())
+    stream
+        .take((MAX_MIB << 20) + 1)
+        .read_until(b'\n', &mut line)?;
+    check(line.len() as u64, MAX_MIB)?;
+    io::read_to_string(line.as_slice())
 }
 
 pub(crate) fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
@@ -116,27 +96,34 @@ fn a_huge_or_endless_file_is_refused() {
 }
 
 #[test]
-fn every_encoding_gives_the_same_text() {
-    let text = "\u{feff}pässword\r\n";
-    let utf16 = |order: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(order));
+fn every_encoding_gives_the_same_text_and_lines() {
+    // In UTF-16, one byte of 上 is that of a line feed.
+    let lines = ["päss上word\r\n", "second\n", ""];
+    let clean = lines.concat();
+    let marked = format!("\u{feff}{clean}");
+    let utf16 = |order: fn(u16) -> [u8; 2]| Vec::from_iter(marked.encode_utf16().flat_map(order));
     for (case, content) in [
-        ("UTF-8 with a byte-order mark", text.into()),
-        ("UTF-8", text[3..].into()),
+        ("UTF-8 with a byte-order mark", marked.clone().into()),
+        ("UTF-8", clean.clone().into()),
         ("little-endian UTF-16", utf16(u16::to_le_bytes)),
         ("big-endian UTF-16", utf16(u16::to_be_bytes)),
     ] {
-        assert_eq!(
-            read_stream(&content[..], 1).unwrap(),
-            "pässword\r\n".as_bytes(),
-            "{case}"
-        );
-        assert_eq!(read_line(&content[..]).unwrap(), "pässword\r\n", "{case}");
+        assert_eq!(decode(&content).unwrap(), clean.as_bytes(), "{case}");
+        let mut stream = io::BufReader::new(decoded(&content[..], 1));
+        for line in lines {
+            assert_eq!(read_line(&mut stream).unwrap(), line, "{case}");
+        }
     }
-    assert!(decode(&[0xff, 0xfe, 0, 0xd8, b'a', 0]).is_err());
-    assert_eq!(
-        read_line(io::BufReader::new(io::repeat(0)))
-            .unwrap_err()
-            .kind(),
-        io::ErrorKind::FileTooLarge
-    );
+}
+
+#[test]
+fn an_endless_line_and_invalid_utf8_are_errors() {
+    let error = |stream: &mut dyn Read| {
+        let stream = io::BufReader::new(decoded(stream, UNLIMITED_MIB));
+        read_line(stream).unwrap_err().kind()
+    };
+    assert_eq!(error(&mut io::repeat(0)), io::ErrorKind::FileTooLarge);
+    for mut content in [&b"p\xe4ssword\n"[..], b"\xef\xbb\xbfp\xe4ssword\n"] {
+        assert_eq!(error(&mut content), io::ErrorKind::InvalidData);
+    }
 }

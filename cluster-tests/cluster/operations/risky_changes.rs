@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::harness::admin::{call, expect_ok, put_policy, put_user, token};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
-use crate::harness::commands::{output_text, roadstead};
+use crate::harness::commands::{command, output_text, roadstead};
 use crate::harness::scanner::Adapter;
 use crate::harness::wait::eventually;
 
@@ -298,6 +298,46 @@ async fn apply_reads_utf16_and_rejects_an_empty_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stdin_in_utf16_gives_whole_lines() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let login = format!("admin:{ADMIN_PASSWORD}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (name, order) in [
+        ("little", u16::to_le_bytes as fn(u16) -> [u8; 2]),
+        ("big", u16::to_be_bytes),
+    ] {
+        let run = |line: &str, input: &str| {
+            let marked = format!("\u{feff}{input}");
+            let bytes = Vec::from_iter(marked.encode_utf16().flat_map(order));
+            std::fs::write(file.path(), bytes).unwrap();
+            let output = command(&Vec::from_iter(line.split(' ')))
+                .args(["--server", &cluster.servers()])
+                .stdin(file.reopen().unwrap())
+                .output()
+                .unwrap();
+            assert!(output.status.success(), "{line}: {}", output_text(&output));
+        };
+        // In UTF-16, one byte of 上 is that of a line feed.
+        let password = "first-half-1234567上second-half";
+        run(
+            &format!("user add {name} --new-password-stdin --user {login}"),
+            password,
+        );
+        let whoami = roadstead(
+            &cluster,
+            &["whoami", "--user", &format!("{name}:{password}")],
+        );
+        assert!(whoami.status.success(), "{}", output_text(&whoami));
+        run(
+            &format!(
+                "webhook add {name} {UNUSED_URL} --secret-stdin --authorization-stdin --user {login}"
+            ),
+            "a-long-enough-signing-secret\r\nBearer token\r\n",
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_team_cannot_use_up_the_policies() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let (admin, private) = (cluster.socket_client(0), json!({"visibility": "private"}));
@@ -515,9 +555,7 @@ async fn a_change_says_what_it_replaces_and_when_it_ends() {
     let cluster = Cluster::start_with_accounts(3, &[]).await;
     let year = format!(
         "at {}-",
-        time::OffsetDateTime::now_utc()
-            .saturating_add(time::Duration::days(400))
-            .year()
+        (jiff::Timestamp::now() + Duration::from_hours(400 * 24)).strftime("%Y")
     );
     push(&cluster.client(0), "shop/app", "v1").await;
     for (line, expected) in [

@@ -55,7 +55,7 @@ fn invalid(message: String) -> io::Error {
 /// Returns the `key = value` lines of a profile, or None if the file has no such section.
 fn parse_section(text: &str, profile: &str) -> Option<Settings> {
     let (mut settings, mut is_in_profile) = (None, false);
-    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+    for line in text.lines().map(str::trim) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
             let name = name.trim();
             is_in_profile = name.strip_prefix("profile ").map_or(name, str::trim) == profile;

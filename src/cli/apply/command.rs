@@ -155,9 +155,8 @@ pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
             "{CONFIGURATION_PATH}?ci=true&signers=true&blocks=true"
         ))
         .await?;
-    format.show(&configuration, |value| {
-        format!("{DUMP_HEADER}{}", to_yaml(value))
-    })
+    let yaml = to_yaml(&configuration).map_err(|error| Failure::failed("write YAML", &error))?;
+    format.show(&configuration, |_| format!("{DUMP_HEADER}{yaml}"))
 }
 
 fn render_change(change: &ConfigurationChange) -> Vec<String> {

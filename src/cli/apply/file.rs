@@ -101,7 +101,7 @@ fn explain(error: &Error) -> String {
 
 impl File {
     pub fn parse(text: &str) -> Result<File, String> {
-        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        let text = text.replace("\r\n", "\n");
         // A template that joins documents leaves an empty one at the end.
         let trimmed = text.trim_end().strip_suffix("\n---");
         let text = trimmed.map_or(text.clone(), |text| format!("{text}\n"));
@@ -169,9 +169,10 @@ impl File {
 fn read_secret(secret: &SecretRef, directory: &Path) -> io::Result<String> {
     let text = match (&secret.env, &secret.file) {
         (Some(name), _) => {
-            // The error of `env::var` would quote the value.
-            let value = std::env::var_os(name).unwrap_or_default().into_string();
-            value.map_err(|_| io::Error::other("the value is not valid UTF-8"))?
+            // Kubernetes fills a variable from a Secret, which is often the content of a file.
+            let value = std::env::var_os(name).unwrap_or_default();
+            String::from_utf8(input_file::decode(value.as_encoded_bytes())?)
+                .map_err(|_| io::Error::other("the value is not valid UTF-8"))?
         }
         (None, Some(path)) => match input_file::read_to_string(directory.join(path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -179,6 +180,5 @@ fn read_secret(secret: &SecretRef, directory: &Path) -> io::Result<String> {
         },
         (None, None) => String::new(),
     };
-    let text = text.trim_start_matches('\u{feff}');
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -3,17 +3,30 @@
 use std::path::Path;
 
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::api::types::{Configuration, ConfigurationProblem};
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
+use crate::util::input_file;
+use crate::util::terminal::escape_text;
 
 const GUIDE: &str = include_str!("../../../docs/administer/gitops.md");
 
 fn example() -> &'static str {
     let (_, rest) = GUIDE.split_once("```yaml\n").unwrap();
     rest.split_once("```").unwrap().0
+}
+
+/// Parses the content of a file, as `apply` does.
+fn parse_saved(content: &str) -> File {
+    let text = input_file::decode(content.as_bytes()).unwrap();
+    File::parse(str::from_utf8(&text).unwrap()).unwrap()
+}
+
+/// Parses the YAML that `dump` prints for `value`.
+fn round_trip(value: &Value) -> Value {
+    json!(parse_saved(&escape_text(&to_yaml(value).unwrap())).configuration)
 }
 
 #[test]
@@ -40,7 +53,7 @@ fn byte_order_mark_and_crlf_make_no_difference() {
     let text = "# comment\nwebhooks:\n  ci:\n    ca: |\n      a\n      b\n    url: x\n";
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     for text in [text, windows.as_str()] {
-        let file = File::parse(text).unwrap();
+        let file = parse_saved(text);
         assert_eq!(file.configuration.webhooks["ci"].ca, "a\nb\n");
         for (field, line) in [("url", 7), ("omitted", 3)] {
             let problem = ConfigurationProblem {
@@ -84,7 +97,7 @@ fn common_syntax_errors_name_the_fix() {
 #[test]
 fn only_a_file_without_sections_is_blank() {
     for text in ["", "\u{feff}", "# nothing\n", "{}"] {
-        assert!(File::parse(text).unwrap().is_blank(), "{text:?}");
+        assert!(parse_saved(text).is_blank(), "{text:?}");
     }
     assert!(!File::parse("users: {}").unwrap().is_blank());
 }
@@ -102,6 +115,14 @@ fn reads_secret_files_and_skips_only_optional_missing_ones() {
     assert!(file.describe(&problems[0]).starts_with("line 2: "));
 }
 
+#[test]
+fn dump_retains_characters_that_the_terminal_output_escapes() {
+    for text in ["a\tb\nc\n", "a\u{1b}b", "a\u{200f}b", "\u{202e}\u{feff}é"] {
+        let value = json!({"users": {text: {"grants": [text]}}});
+        assert_eq!(round_trip(&value), value);
+    }
+}
+
 proptest! {
     #[test]
     fn written_yaml_parses_to_the_same_configuration(
@@ -113,8 +134,7 @@ proptest! {
             "policies": {name.clone(): {"keep": text.clone(), "ack": 2}},
             "users": {name: {"grants": [text], "password": {"env": "A", "optional": true}}},
         });
-        let file = File::parse(&to_yaml(&value)).unwrap();
-        prop_assert_eq!(json!(file.configuration), value);
+        prop_assert_eq!(round_trip(&value), value);
     }
 }
 

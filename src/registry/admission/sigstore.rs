@@ -9,6 +9,8 @@ use sigstore_verify::{
     CertificateError, Error, TimestampError, TransparencyLogError, VerificationPolicy, Verifier,
 };
 
+use crate::util::input_file;
+
 const MALFORMED_TIMESTAMP: &str =
     "its timestamp is malformed, or has fractional seconds, which are not supported";
 
@@ -79,10 +81,10 @@ impl From<Error> for Fault {
 
 /// Validates a file with one or more trusted roots, and returns them as one line each.
 pub(crate) fn normalize_roots(text: &str) -> anyhow::Result<String> {
+    // An API client may send the content of the file as it is.
+    let text = input_file::decode(text.as_bytes())?;
     let mut lines = Vec::new();
-    for value in
-        serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter::<Value>()
-    {
+    for value in serde_json::Deserializer::from_slice(&text).into_iter::<Value>() {
         let line = value?.to_string();
         let root = TrustedRoot::from_json(&line)?;
         Verifier::new(&root)?;

@@ -7,8 +7,8 @@ use crate::transfer::translate::{ecr, gitlab, harbor, zot};
 
 /// Translates a JSON policy file.
 pub fn rules(text: &str) -> Result<Translated, String> {
-    let file: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| format!("invalid JSON: {error}"))?;
+    let file: Value =
+        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
     // ECR's API returns the policy as JSON inside a string.
     if let Some(policy) = file["lifecyclePolicyText"].as_str() {
         return rules(policy).map_err(|error| format!("lifecyclePolicyText: {error}"));

@@ -11,6 +11,7 @@ use crate::transfer::translate::tests::fixtures::{
     Image, deleted, ecr_rule, harbor_policy, harbor_rule,
 };
 use crate::transfer::translate::translated::{PLACEHOLDER, render};
+use crate::util::input_file;
 
 const COUNT: &str = "imageCountMoreThan";
 const AGE: &str = "sinceImagePushed";
@@ -154,6 +155,7 @@ fn reads_ecr_api_response_with_bom_and_crlf() {
         json!({"rules": [ecr_rule(1, "pr-*", COUNT, 14), ecr_rule(2, "untagged", AGE, 14)]});
     let response = json!({"repositoryName": "app", "lifecyclePolicyText": policy.to_string()});
     let text = format!("\u{feff}{response:#}\n").replace('\n', "\r\n");
+    let text = String::from_utf8(input_file::decode(text.as_bytes()).unwrap()).unwrap();
     assert_eq!(
         render(&rules(&text).unwrap()),
         "roadstead policy set 'PREFIX' 'keep=pr-*:newest=14,!pr-*,@images' untagged=14d\n\n\
