@@ -168,9 +168,9 @@ impl TestObjectStore {
 
     /// Creates the container `images`, with a request signed by Azure's Shared Key scheme.
     async fn create_container(&self) {
-        let now = time::OffsetDateTime::now_utc();
-        let now = now.format(&time::format_description::well_known::Rfc2822);
-        let now = now.expect("a date").replace("+0000", "GMT");
+        let now = jiff::Timestamp::now()
+            .strftime("%a, %d %b %Y %H:%M:%S GMT")
+            .to_string();
         let headers = format!("x-ms-date:{now}\nx-ms-version:2021-08-06");
         let resource = format!("/{AZURE_ACCOUNT}/{AZURE_ACCOUNT}/images\nrestype:container");
         let string_to_sign = format!("PUT{}{headers}\n{resource}", "\n".repeat(12));

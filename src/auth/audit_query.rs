@@ -7,12 +7,12 @@ use std::collections::HashSet;
 use std::io;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
 
 use crate::auth::audit_scope::AuditScope;
 use crate::net::peers::extension::JsonCall;
-use crate::util::audit::{Audit, Entry, MAX_EVENTS};
+use crate::util::audit::{Audit, Event, MAX_EVENTS};
 use crate::util::tasks::blocking;
 
 const MAX_AGE_SECONDS: u64 = 100 * 366 * 24 * 3600;
@@ -27,15 +27,15 @@ pub(crate) struct AuditQuery {
 
 impl JsonCall for AuditQuery {
     const PATH: &'static str = "/audit";
-    type Response = Vec<Entry>;
+    type Response = Vec<Event>;
 }
 
 impl AuditQuery {
-    pub async fn run(self, audit: Audit) -> io::Result<Vec<Entry>> {
+    pub async fn run(self, audit: Audit) -> io::Result<Vec<Event>> {
         let age = Duration::from_secs(self.since_seconds.min(MAX_AGE_SECONDS));
-        let since = OffsetDateTime::now_utc() - age;
+        let since = Timestamp::now() - age;
         blocking(move || {
-            audit.read_selected(since, MAX_EVENTS, |event| match &self.scope {
+            audit.read(since, MAX_EVENTS, |event| match &self.scope {
                 None => Some(event),
                 Some((scope, members)) => scope.select(event, members),
             })

@@ -9,7 +9,7 @@ use crate::api::types::{AuditLog, SigningKeys};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
-use crate::util::audit::{Entry, MAX_EVENTS, Outcome};
+use crate::util::audit::{Event, MAX_EVENTS, Outcome};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -63,7 +63,7 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
              of its data directory are not limited to these"
         );
     }
-    log.events.retain(|Entry { event, .. }| {
+    log.events.retain(|event| {
         args.outcome
             .as_deref()
             .is_none_or(|wanted| wanted == outcome_name(event.outcome))
@@ -76,25 +76,23 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 }
 
 fn render(log: &AuditLog) -> String {
-    let time =
-        |Entry { event, .. }: &Entry| event.at.get(..19).unwrap_or(&event.at).replace('T', " ");
-    let index =
-        |Entry { event, .. }: &Entry| event.index.map_or(String::new(), |index| index.to_string());
+    let time = |event: &Event| event.at.get(..19).unwrap_or(&event.at).replace('T', " ");
+    let index = |event: &Event| event.index.map_or(String::new(), |index| index.to_string());
     let mut columns = output::Columns::of(&log.events).column("TIME (UTC)", time);
     if log.regions.is_some() {
-        columns = columns.column("REGION", |Entry { event, .. }| &event.region);
+        columns = columns.column("REGION", |event| &event.region);
     }
     let table = columns
-        .column("ACTOR", |Entry { event, subject }| match subject {
+        .column("ACTOR", |event| match &event.subject {
             Some(subject) => format!("{} ({subject})", event.who),
             None => event.who.clone(),
         })
-        .optional("SOURCE", |Entry { event, .. }| event.from.as_ref())
-        .column("ACTION", |Entry { event, .. }| &event.action)
-        .column("TARGET", |Entry { event, .. }| &event.target)
-        .column("OUTCOME", |Entry { event, .. }| outcome_name(event.outcome))
+        .optional("SOURCE", |event| event.from.as_ref())
+        .column("ACTION", |event| &event.action)
+        .column("TARGET", |event| &event.target)
+        .column("OUTCOME", |event| outcome_name(event.outcome))
         .column("INDEX", index)
-        .column("DETAIL", |Entry { event, .. }| &event.detail)
+        .column("DETAIL", |event| &event.detail)
         .render();
     if let Some(regions) = &log.regions {
         return format!(

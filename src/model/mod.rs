@@ -29,6 +29,7 @@ pub(crate) mod skip_turn;
 pub(crate) mod space;
 pub mod spelling;
 pub mod sync;
+pub(crate) mod timestamp;
 pub mod topology;
 pub mod units;
 pub mod upstream;

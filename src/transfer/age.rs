@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use serde_json::Value;
 
 use crate::model::oci::{Digest, Platforms, Tag, children_of, made_ms, platforms};
+use crate::model::timestamp;
 use crate::transfer::error::TransferError;
 use crate::transfer::source::Source;
 use crate::util::clock::wall_ms;
@@ -28,8 +29,7 @@ fn plausible(at_ms: u64) -> Option<u64> {
 fn annotated_ms(manifest: &[u8]) -> Option<u64> {
     let manifest: Value = serde_json::from_slice(manifest).ok()?;
     let created = manifest["annotations"]["org.opencontainers.image.created"].as_str()?;
-    let created = chrono::DateTime::parse_from_rfc3339(created).ok()?;
-    plausible(created.timestamp_millis().try_into().ok()?)
+    plausible(timestamp::parse(created)?)
 }
 
 /// Maps an error to `None`, which leaves the time unknown. Outages are returned for a retry.

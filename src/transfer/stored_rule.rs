@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
-use chrono::Utc;
 use croner::Cron;
 use croner::parser::CronParser;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use crate::blobs::aws_credentials;
 use crate::model::oci::RepositoryName;
@@ -28,7 +29,8 @@ pub fn parse_cron(text: &str) -> Result<Box<Cron>, String> {
     // Harbor and regsync accept `0/15` as `*/15`.
     let parser = CronParser::builder().sloppy_ranges(true).build();
     let schedule = parser.parse(text).map_err(|error| error.to_string())?;
-    match schedule.find_next_occurrence(&Utc::now(), false) {
+    let now = Timestamp::now().to_zoned_datetime(TimeZone::UTC);
+    match schedule.find_next_occurrence(&now, false) {
         Ok(_) => Ok(Box::new(schedule)),
         Err(_) => Err("the schedule matches no future time".to_owned()),
     }

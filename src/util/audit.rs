@@ -15,10 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::model::access::Principal;
 use crate::util::disk_io::WriterThread;
@@ -82,44 +81,9 @@ pub struct Event {
     /// The request ID, as it appears in the node's log.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub request: String,
-}
-
-/// An audit log entry.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Event")]
-pub(crate) struct Entry {
-    #[serde(flatten)]
-    pub event: Event,
     /// The `sub` claim of the CI or service account token that the client logged in with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-}
-
-impl Entry {
-    /// Returns whether the entry belongs to the separate series of pushes.
-    fn is_push(&self) -> bool {
-        self.event.action == PUSH && self.event.outcome != Outcome::Denied
-    }
-
-    fn to_line(&self) -> io::Result<String> {
-        let json = serde_json::to_string(self).map_err(io::Error::other)?;
-        Ok(format!("{}\n", escape_json(&json)))
-    }
-
-    /// Writes the entry to the log stream, in the envelope of the log's JSON format.
-    fn write_to_log_stream(&self) {
-        let line = serde_json::json!({
-            "timestamp": self.event.at, "level": "INFO", "target": "audit", "audit": self,
-        });
-        let share = match self.is_push() {
-            true => Share::AuditedPushes,
-            false => Share::Audit,
-        };
-        log_writer::write_line(
-            share,
-            format!("{}\n", escape_json(&line.to_string())).as_bytes(),
-        );
-    }
 }
 
 impl Event {
@@ -135,6 +99,7 @@ impl Event {
             detail: String::new(),
             index: None,
             request: String::new(),
+            subject: None,
         }
     }
 
@@ -158,6 +123,31 @@ impl Event {
     pub fn at_index(mut self, index: u64) -> Event {
         self.index = Some(index);
         self
+    }
+
+    /// Returns whether the entry belongs to the separate series of pushes.
+    fn is_push(&self) -> bool {
+        self.action == PUSH && self.outcome != Outcome::Denied
+    }
+
+    fn to_line(&self) -> io::Result<String> {
+        let json = serde_json::to_string(self).map_err(io::Error::other)?;
+        Ok(format!("{}\n", escape_json(&json)))
+    }
+
+    /// Writes the entry to the log stream, in the envelope of the log's JSON format.
+    fn write_to_log_stream(&self) {
+        let line = serde_json::json!({
+            "timestamp": self.at, "level": "INFO", "target": "audit", "audit": self,
+        });
+        let share = match self.is_push() {
+            true => Share::AuditedPushes,
+            false => Share::Audit,
+        };
+        log_writer::write_line(
+            share,
+            format!("{}\n", escape_json(&line.to_string())).as_bytes(),
+        );
     }
 }
 
@@ -184,13 +174,13 @@ struct Inner {
 }
 
 impl Inner {
-    fn append(&self, entry: &Entry) {
-        let log = if entry.is_push() {
+    fn append(&self, event: &Event) {
+        let log = if event.is_push() {
             &self.pushes
         } else {
             &self.general
         };
-        let line = entry.to_line();
+        let line = event.to_line();
         if let Err(error) = line.and_then(|line| log.append(&line, self.max_file_bytes)) {
             tracing::error!(%error, file = %log.path.display(), "failed to write the audit log");
         }
@@ -208,25 +198,26 @@ impl Inner {
 /// Reads backward, and stops as soon as it has them.
 fn read_newest(
     log: &RotatedLog,
-    since: OffsetDateTime,
+    since: Timestamp,
     limit: usize,
     select: &impl Fn(Event) -> Option<Event>,
-) -> io::Result<Vec<(OffsetDateTime, Entry)>> {
+) -> io::Result<Vec<(Timestamp, Event)>> {
     let mut entries = Vec::new();
     // All files are open before the first is read, so a rotation meanwhile repeats none of them.
-    for file in log.open_files(since)?.iter().rev() {
+    let modified_since = since.try_into().map_err(io::Error::other)?;
+    for file in log.open_files(modified_since)?.iter().rev() {
         if entries.len() == limit {
             break;
         }
         reverse_lines::visit_lines(file, |line| {
-            if let Ok(Entry { event, subject }) = serde_json::from_slice(line)
-                && let Ok(at) = OffsetDateTime::parse(&event.at, &Rfc3339)
+            if let Ok(event) = serde_json::from_slice::<Event>(line)
+                && let Ok(at) = event.at.parse::<Timestamp>()
                 && at >= since
-                && let Some(event) = select(event)
+                && let Some(mut event) = select(event)
             {
                 // A reader who may not see the address may not see the subject either.
-                let subject = subject.filter(|_| event.from.is_some());
-                entries.push((at, Entry { event, subject }));
+                event.subject = event.subject.filter(|_| event.from.is_some());
+                entries.push((at, event));
             }
             if entries.len() == limit {
                 return ControlFlow::Break(());
@@ -304,19 +295,17 @@ impl Audit {
     }
 
     fn job(&self, mut event: Event) -> impl FnOnce() + Send + use<> {
-        event.at = OffsetDateTime::now_utc()
-            .format(&Rfc3339)
-            .unwrap_or_default();
+        event.at = Timestamp::now().to_string();
         event.region.clone_from(&self.inner.region);
         if let Some(request) = crate::util::request_id::RequestId::current() {
             event.request = request.to_string();
         }
         let Audit { inner, subject } = self.clone();
-        let entry = Entry { event, subject };
+        event.subject = subject;
         if inner.is_in_log_stream.load(Ordering::Relaxed) {
-            entry.write_to_log_stream();
+            event.write_to_log_stream();
         }
-        move || inner.append(&entry)
+        move || inner.append(&event)
     }
 
     fn count_if_dropped(&self, queued: io::Result<()>) {
@@ -343,21 +332,14 @@ impl Audit {
 
     /// Returns up to `limit` pushes and up to `limit` other entries: the newest ones written at or
     /// after `since`, sorted oldest first. Skips damaged lines. Blocks on file I/O.
-    pub fn read(&self, since: OffsetDateTime, limit: usize) -> io::Result<Vec<Event>> {
-        Ok(self
-            .read_selected(since, limit, Some)?
-            .into_iter()
-            .map(|entry| entry.event)
-            .collect())
-    }
-
-    /// Like [`Audit::read`], but `select` drops or edits each entry before the limit applies.
-    pub(crate) fn read_selected(
+    ///
+    /// `select` drops or edits each entry before the limit applies.
+    pub(crate) fn read(
         &self,
-        since: OffsetDateTime,
+        since: Timestamp,
         limit: usize,
         select: impl Fn(Event) -> Option<Event>,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<Event>> {
         let mut entries = read_newest(&self.inner.general, since, limit, &select)?;
         entries.extend(read_newest(&self.inner.pushes, since, limit, &select)?);
         entries.sort_by_key(|(at, _)| *at);
@@ -372,16 +354,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_line_is_unchanged() {
+        let line = concat!(
+            r#"{"at":"2026-01-02T03:04:05.00678Z","region":"r1","who":"ci","from":"192.0.2.7","#,
+            r#""action":"push","target":"app:v1","outcome":"done","detail":"d","index":7,"#,
+            r#""request":"a1","subject":"repo:team/app"}"#,
+            "\n"
+        );
+        let event: Event = serde_json::from_str(line).unwrap();
+        assert_eq!(event.to_line().unwrap(), line);
+        assert_eq!(event.at.parse::<Timestamp>().unwrap().to_string(), event.at);
+    }
+
+    #[test]
     fn rotation_deletes_oldest_entries() {
         let dir = tempfile::tempdir().unwrap();
         let audit_dir = dir.path().join("audit");
         let audit = Audit::with_max_file_bytes(&audit_dir, "r1", 1000).unwrap();
-        let before = OffsetDateTime::now_utc();
+        let before = Timestamp::now();
         for i in 0..200 {
             let event = Event::new("ann", "delete-tag", format!("team/app:{i}"), Outcome::Done);
             audit.write(event.at_index(i));
         }
-        let events = audit.read(before, usize::MAX).unwrap();
+        let events = audit.read(before, usize::MAX, Some).unwrap();
         assert!(events.len() > 20 && events.len() < 100, "{}", events.len());
         let indexes: Vec<u64> = events.iter().filter_map(|event| event.index).collect();
         assert!(
@@ -389,13 +384,13 @@ mod tests {
             "{indexes:?}"
         );
         assert_eq!(events[0].region, "r1");
-        assert_eq!(audit.read(before, 5).unwrap().len(), 5);
-        assert!(audit.read(OffsetDateTime::now_utc(), 5).unwrap().is_empty());
+        assert_eq!(audit.read(before, 5, Some).unwrap().len(), 5);
+        assert!(audit.read(Timestamp::now(), 5, Some).unwrap().is_empty());
         let metadata = std::fs::metadata(audit_dir.join(FILE)).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
         drop(audit);
         let reopened = Audit::open(&audit_dir, "r1").unwrap();
-        assert_eq!(reopened.read(before, usize::MAX).unwrap(), events);
+        assert_eq!(reopened.read(before, usize::MAX, Some).unwrap(), events);
     }
 
     #[test]
@@ -407,7 +402,7 @@ mod tests {
             audit.write(Event::new("ci", PUSH, n, Outcome::Done));
         }
         audit.write(Event::new("eve", "login", "last", Outcome::Denied));
-        let events = audit.read(OffsetDateTime::UNIX_EPOCH, 2).unwrap();
+        let events = audit.read(Timestamp::UNIX_EPOCH, 2, Some).unwrap();
         let targets: Vec<&str> = events.iter().map(|event| event.target.as_str()).collect();
         assert_eq!(targets, ["team/app:v1", "198", "199", "last"]);
         assert!(dir.path().join("push.log.10").exists());
@@ -422,7 +417,7 @@ mod tests {
             audit.write(Event::new(who, "delete-tag", "app:v1", Outcome::Done));
         }
         let select = |event: Event| (event.who == "ann").then_some(event);
-        let events = audit.read_selected(OffsetDateTime::UNIX_EPOCH, 1, select);
+        let events = audit.read(Timestamp::UNIX_EPOCH, 1, select);
         assert_eq!(events.unwrap().len(), 2);
     }
 
@@ -440,8 +435,8 @@ mod tests {
             parsed.set(parsed.get() + 1);
             Some(event)
         };
-        let entries = audit.read_selected(OffsetDateTime::UNIX_EPOCH, 20, select);
-        let targets = Vec::from_iter(entries.unwrap().into_iter().map(|it| it.event.target));
+        let entries = audit.read(Timestamp::UNIX_EPOCH, 20, select);
+        let targets = Vec::from_iter(entries.unwrap().into_iter().map(|event| event.target));
         assert_eq!(targets, Vec::from_iter((30..50).map(|n| n.to_string())));
         assert_eq!(parsed.get(), 20);
     }
@@ -456,7 +451,7 @@ mod tests {
         assert_eq!(finished.now_or_never(), Some(()));
         let canceled = audit.if_canceled(event("canceled"), std::future::pending::<()>());
         assert_eq!(canceled.now_or_never(), None);
-        let events = audit.read(OffsetDateTime::UNIX_EPOCH, 10).unwrap();
+        let events = audit.read(Timestamp::UNIX_EPOCH, 10, Some).unwrap();
         assert_eq!(events.len(), 1);
         assert_eq!(events[0].target, "canceled");
         assert!(events[0].detail.contains("may still take effect"));
@@ -466,7 +461,7 @@ mod tests {
     fn entries_wait_in_memory_while_the_disk_hangs() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(dir.path(), "r1").unwrap();
-        let read = || audit.read(OffsetDateTime::UNIX_EPOCH, 1000).unwrap();
+        let read = || audit.read(Timestamp::UNIX_EPOCH, 1000, Some).unwrap();
         let hung = audit.inner.general.hang();
         (0..100).for_each(|n| audit.write(Event::new("ann", "login", n, Outcome::Done)));
         assert_eq!(read(), []);
@@ -482,12 +477,12 @@ mod tests {
     fn keeps_writing_after_file_is_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::with_max_file_bytes(dir.path(), "r1", 300).unwrap();
-        let before = OffsetDateTime::now_utc();
+        let before = Timestamp::now();
         let write = |n| audit.write(Event::new("ann", "delete-tag", n, Outcome::Done));
         write(1);
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         (2..9).for_each(write);
-        let events = audit.read(before, usize::MAX).unwrap();
+        let events = audit.read(before, usize::MAX, Some).unwrap();
         assert_eq!(events.last().unwrap().target, "8");
     }
 

@@ -6,9 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::Duration;
-
-use time::OffsetDateTime;
+use std::time::{Duration, SystemTime};
 
 use crate::util::locks::Locked;
 
@@ -81,7 +79,7 @@ impl RotatedLog {
     }
 
     /// Opens the files that may have lines written at or after `since`, oldest first.
-    pub fn open_files(&self, since: OffsetDateTime) -> io::Result<Vec<File>> {
+    pub fn open_files(&self, since: SystemTime) -> io::Result<Vec<File>> {
         let mut files = Vec::new();
         for path in self.files() {
             let file = match File::open(&path) {

@@ -83,11 +83,10 @@ async fn min_age_delays_new_images() {
         let config = json!({"architecture": "amd64", "os": "linux", "created": at});
         Image::with_config(&config, vec![random_bytes(salt, 1000)])
     };
-    let now = time::OffsetDateTime::now_utc();
-    let now = now.format(&time::format_description::well_known::Rfc3339);
+    let now = jiff::Timestamp::now().to_string();
     let (old, new) = (
         image_created_at("2020-01-02T03:04:05Z", 1),
-        image_created_at(&now.unwrap(), 2),
+        image_created_at(&now, 2),
     );
     push_to_origin(&upstream, "team/app", "old", &old).await;
     push_to_origin(&upstream, "team/app", "new", &new).await;

@@ -1,12 +1,11 @@
 //! Each way to stop clients raises an alert and appears in `status`. Planned work raises no critical alert.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt, stream};
 use reqwest::Method;
 use serde_json::json;
-use time::OffsetDateTime;
 
 use super::{FAST_STATUS, Prometheus, TIMEOUT};
 use crate::harness::admin::{call, expect_ok, put_policy};
@@ -124,7 +123,7 @@ async fn restart_with(cluster: &mut Cluster, env: &[(&str, &str)]) {
 fn write_certificate(cluster: &Cluster, name: &str, seconds: u64) {
     let address = cluster.registry(0).split(':').next().unwrap().to_owned();
     let mut params = rcgen::CertificateParams::new([name.to_owned(), address]).unwrap();
-    params.not_after = OffsetDateTime::now_utc() + Duration::from_secs(seconds);
+    params.not_after = (SystemTime::now() + Duration::from_secs(seconds)).into();
     let key = rcgen::KeyPair::generate().unwrap();
     std::fs::write(cluster.dir().join("key"), key.serialize_pem()).unwrap();
     std::fs::write(

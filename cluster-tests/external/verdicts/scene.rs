@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use reqwest::Method;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
 
 use super::faults::Fault;
 use crate::harness::admin::{call, expect_ok, token};
@@ -179,8 +178,8 @@ impl Scene {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, self.cluster.name(region));
-        params.not_before = OffsetDateTime::now_utc() - Duration::from_secs(3600);
-        params.not_after = OffsetDateTime::now_utc() + validity;
+        params.not_before = (SystemTime::now() - Duration::from_secs(3600)).into();
+        params.not_after = (SystemTime::now() + validity).into();
         let (key, path) = (KeyPair::generate().unwrap(), self.cluster.data_dir(region));
         let certificate = params.signed_by(&key, &self.authority).unwrap();
         std::fs::write(path.with_extension("key"), key.serialize_pem()).unwrap();

@@ -10,8 +10,6 @@ use http::request::Parts;
 use http::{StatusCode, header};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::api::distribution::auth::RequiredAccess;
 use crate::api::distribution::body::Incoming;
@@ -22,6 +20,7 @@ use crate::api::distribution::{auth, headers};
 use crate::auth::CI_USERNAME;
 use crate::auth::{Credentials, IssuedTokens, Login, RequestOrigin};
 use crate::model::access::{Principal, Scope, Who, parse_scopes};
+use crate::model::timestamp;
 use crate::registry::Registry;
 use crate::util::budget::Budget;
 
@@ -34,10 +33,7 @@ fn auth_disabled() -> Failure {
 }
 
 fn token_response(issued: &IssuedTokens) -> Response {
-    let issued_at = OffsetDateTime::from_unix_timestamp((issued.issued_at_ms / 1000).cast_signed());
-    let issued_at = issued_at
-        .ok()
-        .and_then(|issued_at| issued_at.format(&Rfc3339).ok());
+    let issued_at = timestamp::format_seconds(issued.issued_at_ms);
     let scope = issued
         .scopes
         .iter()

@@ -257,7 +257,7 @@ pub struct Session {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AuditLog {
     pub region: String,
-    pub events: Vec<crate::util::audit::Entry>,
+    pub events: Vec<crate::util::audit::Event>,
     /// The regions whose entries are merged. Only with `all_nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<Vec<String>>,

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use ldap3::{SearchEntry, ldap_escape};
-use time::OffsetDateTime;
 
 use crate::auth::claims::matches;
+use crate::model::timestamp;
 
 /// Attributes that identify a user across renames.
 pub const ID_ATTRIBUTES: [&str; 4] = ["entryUUID", "objectGUID", "nsUniqueId", "ipaUniqueID"];
@@ -133,14 +133,11 @@ impl Entry {
 
     /// Returns whether the directory reports a password change after `at_ms`.
     pub fn is_password_changed_after(&self, at_ms: u64) -> bool {
-        let at = OffsetDateTime::from_unix_timestamp((at_ms / 1000).cast_signed());
-        let Ok(at) = at else {
+        let Some(at) = timestamp::to_utc(at_ms) else {
             return false;
         };
         // Servers write these timestamps in UTC, so their digits sort by time.
-        let (year, month, day) = at.to_calendar_date();
-        let (month, (hour, minute, second)) = (u8::from(month), at.to_hms());
-        let at = format!("{year:04}{month:02}{day:02}{hour:02}{minute:02}{second:02}");
+        let at = at.strftime("%Y%m%d%H%M%S").to_string();
         let is_later = |attribute: &str| self.first(attribute).get(..at.len()) > Some(at.as_str());
         self.windows_time_ms("pwdLastSet") > Some(at_ms)
             || is_later("pwdChangedTime")

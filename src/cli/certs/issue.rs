@@ -3,15 +3,17 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use jiff::civil::Date;
 use secrecy::ExposeSecret;
-use time::OffsetDateTime;
 
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::model::timestamp;
 use crate::net::certs::{
     Authority, CertFiles, FileError, Material, PeerFiles, SubjectNames, certificate_pem,
     certificates, write_private,
 };
+use crate::util::clock::milliseconds;
 use crate::util::input_file;
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -128,5 +130,7 @@ pub fn issue(
 
 /// Formats a time as its UTC date.
 pub fn format_date(time: SystemTime) -> String {
-    OffsetDateTime::from(time).date().to_string()
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
+    let time = timestamp::to_utc(milliseconds(since_epoch.unwrap_or_default()));
+    time.map_or(Date::MAX, Date::from).to_string()
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use chrono::Utc;
+use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
@@ -98,7 +98,7 @@ impl ReplicateArgs {
             }
             due.extend(
                 schedule
-                    .next_run_after(Utc::now())
+                    .next_run_after(Timestamp::now())
                     .map(|time| (time, index)),
             );
         }

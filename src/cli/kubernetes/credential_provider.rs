@@ -74,9 +74,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                 .take(MAX_REQUEST_BYTES)
                 .read_to_end(&mut request);
             read.map_err(|error| Failure::failed("read the request", &error))?;
-            let now_s = time::OffsetDateTime::now_utc()
-                .unix_timestamp()
-                .cast_unsigned();
+            let now_s = jiff::Timestamp::now().as_second().cast_unsigned();
             output::json(&respond(&args.hosts, &request, now_s)?)
         }
     }

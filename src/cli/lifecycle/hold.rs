@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use reqwest::Method;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::api::types::{Hold, Holds, NewHold};
 use crate::cli::connection::Client;
@@ -12,6 +10,7 @@ use crate::cli::images::image::retry_while_fetching;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
 use crate::model::oci::ImageName;
+use crate::model::timestamp;
 
 const HOLDS_PATH: &str = "/api/v1/holds";
 /// How long `hold set` waits for the server to fetch an incompletely cached image.
@@ -43,13 +42,9 @@ pub enum Command {
 
 /// Parses a `YYYY-MM-DD` date, and returns the end of that day (UTC) in Unix milliseconds.
 fn parse_end_of_day(text: &str) -> Result<u64, String> {
-    let end = OffsetDateTime::parse(&format!("{text}T23:59:59Z"), &Rfc3339);
-    let end =
-        end.map_err(|_| format!("invalid date {text:?}: use YYYY-MM-DD, for example 2027-12-31"))?;
-    let seconds = u64::try_from(end.unix_timestamp() + 1);
-    seconds
-        .map(|seconds| seconds * 1000)
-        .map_err(|_| "the date is in the past".to_owned())
+    let date = timestamp::parse_date(text)
+        .ok_or_else(|| format!("invalid date {text:?}: use YYYY-MM-DD, for example 2027-12-31"))?;
+    timestamp::end_of_day(date).ok_or_else(|| "the date is in the past".to_owned())
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {

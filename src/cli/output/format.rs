@@ -1,15 +1,12 @@
 //! Formats timestamps, optional values and the staleness warning for table output.
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use crate::model::timestamp;
 
 /// Formats Unix milliseconds as `YYYY-MM-DD HH:MM:SS` in UTC.
 pub fn time(at_ms: u64) -> String {
-    let at = OffsetDateTime::from_unix_timestamp((at_ms / 1000).cast_signed());
-    let at = at.ok().and_then(|at| at.format(&Rfc3339).ok());
-    at.map_or_else(
+    timestamp::to_utc(at_ms).map_or_else(
         || at_ms.to_string(),
-        |at| at.replace('T', " ").trim_end_matches('Z').to_owned(),
+        |at| at.strftime("%Y-%m-%d %H:%M:%S").to_string(),
     )
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::Utc;
+use jiff::Timestamp;
 
 use crate::cli::connection::{Client, RemoteRegistryArgs, docker_config};
 use crate::cli::output::{Failure, Format, Progress};
@@ -212,7 +212,7 @@ impl TransferOptions {
                 }
                 result => result?,
             }
-            next = self.schedule.next_run_after(Utc::now());
+            next = self.schedule.next_run_after(Timestamp::now());
         }
         Ok(())
     }

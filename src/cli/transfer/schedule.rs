@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
 use croner::Cron;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use crate::cli::output;
 use crate::transfer::parse_cron;
+
+const TIME_FORMAT: &str = "%Y-%m-%d %H:%M:%S UTC";
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
@@ -26,36 +29,44 @@ impl Schedule {
     }
 
     /// Returns the time of the first run: the next cron occurrence, or now.
-    pub fn first_run(&self) -> Option<DateTime<Utc>> {
+    pub fn first_run(&self) -> Option<Timestamp> {
         match self.cron {
-            Some(_) => self.next_run_after(Utc::now()),
-            None => Some(Utc::now()),
+            Some(_) => self.next_run_after(Timestamp::now()),
+            None => Some(Timestamp::now()),
         }
     }
 
     /// Returns the time of the run after one that ended at `ended`, or `None` if there is none.
     /// Cron occurrences that passed during the run are skipped.
-    pub fn next_run_after(&self, ended: DateTime<Utc>) -> Option<DateTime<Utc>> {
+    pub fn next_run_after(&self, ended: Timestamp) -> Option<Timestamp> {
         match &self.cron {
-            Some(cron) => cron.find_next_occurrence(&ended, false).ok(),
-            None => ended.checked_add_signed(chrono::Duration::from_std(self.every?).ok()?),
+            Some(cron) => {
+                let next =
+                    cron.find_next_occurrence(&ended.to_zoned_datetime(TimeZone::UTC), false);
+                Some(next.ok()?.timestamp())
+            }
+            None => ended.checked_add(self.every?).ok(),
         }
     }
 
     /// Returns the seconds until the next cron occurrence, or `None` without a cron schedule.
     pub fn seconds_to_next_occurrence(&self) -> Option<u64> {
-        let now = Utc::now();
-        let next = self.cron.as_ref()?.find_next_occurrence(&now, false).ok()?;
-        u64::try_from((next - now).num_seconds()).ok()
+        let now = Timestamp::now();
+        let next = self.cron.as_ref().and(self.next_run_after(now))?;
+        u64::try_from(next.duration_since(now).as_secs()).ok()
     }
 
     /// Sleeps until `until`. For a cron schedule, first prints that time to stderr, because the
     /// command would otherwise appear to hang.
-    pub async fn wait(&self, name: &str, until: DateTime<Utc>) {
+    pub async fn wait(&self, name: &str, until: Timestamp) {
         if self.cron.is_some() {
-            output::eprint(&format!("{name}: next run at {until}\n"));
+            output::eprint(&format!(
+                "{name}: next run at {}\n",
+                until.strftime(TIME_FORMAT)
+            ));
         }
-        tokio::time::sleep((until - Utc::now()).to_std().unwrap_or_default()).await;
+        let remaining = until.duration_since(Timestamp::now());
+        tokio::time::sleep(remaining.try_into().unwrap_or_default()).await;
     }
 }
 
@@ -76,7 +87,11 @@ mod tests {
         ] {
             let (every, cron) = (None, Some(parse_cron(text).unwrap()));
             let actual = Schedule { every, cron }.next_run_after(friday);
-            assert_eq!(actual.unwrap().to_string(), next, "{text}");
+            assert_eq!(
+                actual.unwrap().strftime(TIME_FORMAT).to_string(),
+                next,
+                "{text}"
+            );
         }
         for invalid in ["", "nightly", "61 * * * *", "0 0 30 2 *"] {
             assert!(parse_cron(invalid).is_err(), "{invalid}");

@@ -4,10 +4,9 @@
 //! - Any number of missed runs results in one run.
 //! - A node has at most [`MAX_RUNS_PER_NODE`] runs. Other due rules wait, oldest first.
 
-use chrono::DateTime;
-
 use crate::model::policy::Regions;
 use crate::model::proto::state::v1 as pb;
+use crate::model::timestamp;
 use crate::state::query::NodeInfo;
 use crate::transfer::parse_cron;
 
@@ -38,9 +37,9 @@ fn next_occurrence(cron: &str, after_ms: u64) -> Option<u64> {
         return None;
     }
     // Whole seconds keep the fraction of `after_ms` out of the result.
-    let after = DateTime::from_timestamp(i64::try_from(after_ms / 1000).ok()?, 0)?;
+    let after = timestamp::to_utc(after_ms / 1000 * 1000)?;
     let next = parse_cron(cron).ok()?.find_next_occurrence(&after, false);
-    u64::try_from(next.ok()?.timestamp_millis()).ok()
+    timestamp::from_utc(next.ok()?)
 }
 
 /// Returns the assignments for the due rules, and for the runs that their node has abandoned.

@@ -7,11 +7,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::model::oci::digest::Digest;
 use crate::model::oci::name::{Reference, RepositoryName};
+use crate::model::timestamp;
 
 /// The maximum length of an OS, architecture or variant name. Longer names are ignored.
 const MAX_COMPONENT_LEN: usize = 64;
@@ -271,10 +270,8 @@ pub fn made_ms(config: &[u8]) -> u64 {
     }
     let created = serde_json::from_slice::<Config>(config).ok();
     let created = created.and_then(|config| config.created);
-    let at = created.and_then(|at| OffsetDateTime::parse(&at, &Rfc3339).ok());
-    at.map_or(0, |at| {
-        u64::try_from(at.unix_timestamp()).unwrap_or(0) * 1000
-    })
+    let at_ms = created.as_deref().and_then(timestamp::parse);
+    at_ms.unwrap_or(0) / 1000 * 1000
 }
 
 /// Returns the platform that an image config declares, such as `linux/amd64`.

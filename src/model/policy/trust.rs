@@ -4,12 +4,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::model::policy::effective::Effective;
 use crate::model::policy::prefix::Prefix;
 use crate::model::policy::signers::Signers;
+use crate::model::timestamp;
 
 /// The certificates that a keyless signer accepts. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,10 +70,7 @@ pub(crate) struct KeylessSigner {
 impl KeylessSigner {
     /// Returns the start of the newest certificate authority in the roots, and its end if it has one, in Unix milliseconds.
     pub fn newest_authority(&self) -> Option<(u64, Option<u64>)> {
-        let time_ms = |text: &Value| {
-            let time = OffsetDateTime::parse(text.as_str()?, &Rfc3339).ok()?;
-            u64::try_from(time.unix_timestamp() * 1000).ok()
-        };
+        let time_ms = |text: &Value| Some(timestamp::parse(text.as_str()?)? / 1000 * 1000);
         let roots = serde_json::Deserializer::from_slice(&self.roots).into_iter::<Value>();
         roots
             .map_while(Result::ok)

@@ -8,11 +8,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 use crate::model::policy::key::{Invalid, Key};
 use crate::model::proto::state::v1 as pb;
+use crate::model::timestamp;
 
 /// The severity of a vulnerability, from lowest to highest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,7 +118,6 @@ impl FromStr for Findings {
 const NONE: &str = "none";
 pub(crate) const MAX_EXCEPTIONS: usize = 200;
 const MAX_ID_LENGTH: usize = 100;
-const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// The `excepted` policy: a comma-separated list of vulnerabilities to ignore, such as
 /// `CVE-2026-1234:2027-01-31`. Each exception lasts until the end of its date in UTC.
@@ -132,11 +129,7 @@ fn parse_exception(text: &str) -> Option<(&str, u64)> {
     let (id, day) = text.rsplit_once(':')?;
     let is_id = |b: u8| b.is_ascii_alphanumeric() || b"-_.:/".contains(&b);
     let is_valid = (1..=MAX_ID_LENGTH).contains(&id.len()) && id.bytes().all(is_id);
-    // Pulls evaluate every exception, so the date is parsed without allocating.
-    let mut midnight = *b"0000-00-00T00:00:00Z";
-    midnight[..10].copy_from_slice(<&[u8; 10]>::try_from(day.as_bytes()).ok()?);
-    let day = OffsetDateTime::parse(std::str::from_utf8(&midnight).ok()?, &Rfc3339).ok()?;
-    let end_ms = u64::try_from(day.unix_timestamp()).ok()? * 1000 + DAY_MS;
+    let end_ms = timestamp::end_of_day(timestamp::parse_date(day)?)?;
     is_valid.then_some((id, end_ms))
 }
 
@@ -233,6 +226,8 @@ impl FromStr for Excepted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
 
     #[test]
     fn exception_expires_at_end_of_day() {

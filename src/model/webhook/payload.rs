@@ -8,11 +8,10 @@
 //! replicated) and `Pullable` (it passes the signature and vulnerability policies).
 
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::model::oci::{Algorithm, Digest, OCI_IMAGE};
 use crate::model::proto::state::v1::EventRecord;
+use crate::model::timestamp;
 use crate::model::webhook::settings::{Format, Kind, Webhook};
 
 /// A request body and its media type.
@@ -99,14 +98,13 @@ impl Webhook {
         event: &EventRecord,
         repository: RepositoryInfo,
     ) -> Option<RequestBody> {
-        let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(event.at_ms) * 1_000_000);
         let payload = Payload {
             id,
             kind,
             repository,
             event,
             registry: self.settings.registry.trim_end_matches('/'),
-            at: at.ok()?.format(&Rfc3339).ok()?,
+            at: timestamp::format(event.at_ms)?,
         };
         let (content_type, body) = match self.format {
             Format::Harbor => ("application/json", harbor(&payload)),

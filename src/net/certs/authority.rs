@@ -3,7 +3,7 @@
 //! Only the public key is taken from a signing request. The CA chooses every name itself.
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -13,7 +13,6 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use secrecy::{ExposeSecret, SecretString};
 use sha2::{Digest, Sha256};
-use time::OffsetDateTime;
 
 use crate::model::topology::RegionName;
 use crate::net::certs::leaf::NodeBinding;
@@ -138,9 +137,9 @@ fn common_name(name: &str) -> DistinguishedName {
 
 /// Sets the validity period, backdated slightly to tolerate clock skew, and a random serial number.
 fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
-    let now = OffsetDateTime::now_utc();
-    params.not_before = now - lifetime / 365;
-    params.not_after = now + lifetime;
+    let now = SystemTime::now();
+    params.not_before = (now - lifetime / 365).into();
+    params.not_after = (now + lifetime).into();
     let mut serial: [u8; 16] = rand::random();
     // Keep the serial number positive and of a fixed length in DER.
     serial[0] = serial[0] & 0x7f | 0x40;

@@ -264,8 +264,11 @@ mod tests {
         };
         let signed = certificates.iter().map(|(subject, issuer, start, end)| {
             let mut params = named(subject);
-            [params.not_before, params.not_after] =
-                [start, end].map(|it| time::OffsetDateTime::from_unix_timestamp(*it).unwrap());
+            [params.not_before, params.not_after] = [start, end].map(|seconds| {
+                SystemTime::try_from(jiff::Timestamp::from_second(*seconds).unwrap())
+                    .unwrap()
+                    .into()
+            });
             params
                 .signed_by(&key, &Issuer::new(named(issuer), &key))
                 .unwrap()

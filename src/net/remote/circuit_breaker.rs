@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
 use reqwest::header::{HeaderMap, RETRY_AFTER};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::time::Instant;
 
 use crate::net::remote::error::RemoteError;
@@ -124,8 +124,9 @@ pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let at = OffsetDateTime::parse(text, &Rfc2822).ok()?;
-    (at - OffsetDateTime::now_utc()).try_into().ok()
+    let parser = DateTimeParser::new().relaxed_weekday(true);
+    let at = parser.parse_timestamp(text).ok()?;
+    at.duration_since(Timestamp::now()).try_into().ok()
 }
 
 impl CircuitBreaker {

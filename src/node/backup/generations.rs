@@ -6,7 +6,9 @@
 //! A top-level `backup.json` that matches no generation was written by a release without
 //! generations, or copied on its own. It counts as the newest generation.
 
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 
 use crate::node::backup::error::Error;
 use crate::node::backup::layout::{GENERATIONS, generation_key};
@@ -74,8 +76,8 @@ impl Generation {
 
 /// Returns the time in a generation ID in milliseconds, or `None` if `id` is not one.
 pub(super) fn time_of(id: &str) -> Option<i64> {
-    let time = NaiveDateTime::parse_from_str(id.split_once('-')?.0, TIME_FORMAT).ok()?;
-    Some(time.and_utc().timestamp_millis())
+    let time = DateTime::strptime(TIME_FORMAT, id.split_once('-')?.0).ok()?;
+    Some(Offset::UTC.to_timestamp(time).ok()?.as_millisecond())
 }
 
 /// Returns an ID that sorts after all of `earlier`, even if the clock was set back.
@@ -86,8 +88,8 @@ pub(super) fn next_id(earlier: &[Generation], manifest: &Manifest, suffix: &str)
         .and_then(|generation| time_of(&generation.id));
     let taken = manifest.taken_at_ms.cast_signed();
     let ms = newest.map_or(taken, |newest| taken.max(newest + 1));
-    let time = DateTime::from_timestamp_millis(ms).unwrap_or_default();
-    format!("{}-{suffix}", time.format(TIME_FORMAT))
+    let time = Timestamp::from_millisecond(ms).unwrap_or_default();
+    format!("{}-{suffix}", time.strftime(TIME_FORMAT))
 }
 
 /// Returns all generations, oldest first.
@@ -162,4 +164,19 @@ pub(crate) async fn select_generation(
         why: format!("{store} has no generation {id:?}"),
         next: "list the generations with `roadstead backup list`",
     })
+}
+
+#[test]
+fn an_id_has_three_fractional_digits() {
+    for (text, ms) in [
+        ("20240229T010203.000Z", 1_709_168_523_000),
+        ("20240229T010203.050Z", 1_709_168_523_050),
+    ] {
+        let time = Timestamp::from_millisecond(ms).unwrap();
+        assert_eq!(time.strftime(TIME_FORMAT).to_string(), text);
+        assert_eq!(time_of(&format!("{text}-0a1b2c")), Some(ms));
+    }
+    for other in ["20240229T010203.050Z", "20240229-0a1b2c", "my-notes"] {
+        assert_eq!(time_of(other), None, "{other}");
+    }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::db::decode::invalid;
 use crate::db::kv::{Batch, Tree};
 use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
+use crate::model::timestamp;
 
 /// The names of the tables. Each is also the key of its summary.
 pub(super) const TABLES: [&str; 2] = ["pulled", "refused"];
@@ -150,10 +151,8 @@ impl RecordTable {
                 "may lack records because of a crash or a rollback before",
             ),
         ] {
-            if let Some(time) = chrono::DateTime::from_timestamp_millis(at_ms.cast_signed())
-                .filter(|_| at_ms > first_day * DAY_MS)
-            {
-                gaps.push(format!("{gap} {}", time.format("%Y-%m-%d %H:%M UTC")));
+            if let Some(time) = timestamp::to_utc(at_ms).filter(|_| at_ms > first_day * DAY_MS) {
+                gaps.push(format!("{gap} {}", time.strftime("%Y-%m-%d %H:%M UTC")));
             }
         }
         let mut rows = BTreeMap::<Puller, Tally>::new();

@@ -8,9 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::api::admin::accounts::records::HINT;
 use crate::api::admin::call::{
@@ -20,7 +19,7 @@ use crate::api::types::AuditLog;
 use crate::auth::audit_query::AuditQuery;
 use crate::auth::audit_scope::AuditScope;
 use crate::model::topology::NodeId;
-use crate::util::audit::{Entry, Outcome};
+use crate::util::audit::{Event, Outcome};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCESS: Access = Access::Custom(
@@ -112,7 +111,7 @@ async fn read_node(
     api: &Api,
     node: NodeId,
     query: &AuditQuery,
-) -> anyhow::Result<Option<Vec<Entry>>> {
+) -> anyhow::Result<Option<Vec<Event>>> {
     if node != api.metadata.identity().node() {
         return Ok(api
             .peers
@@ -148,7 +147,7 @@ async fn merge_all_nodes(
         gaps.push(format!("{} (node {}) {problem}", node.region, node.id));
     }
     log.events
-        .sort_by_cached_key(|entry| OffsetDateTime::parse(&entry.event.at, &Rfc3339).ok());
+        .sort_by_cached_key(|event| event.at.parse::<Timestamp>().ok());
     gaps.sort();
     (log.regions, log.gaps) = (Some(Vec::from_iter(regions)), Some(gaps));
     Ok(())

@@ -2,13 +2,11 @@
 //!
 //! Formatting is exact, so that a dump parses to the same values. A stored 0 means "not set".
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 use crate::api::admin::configuration::kind::{Error, invalid};
 use crate::model::access::Grant;
 use crate::model::access::networks::{NO_NETWORKS, Networks};
 use crate::model::proto::state::v1 as pb;
+use crate::model::timestamp;
 use crate::model::units;
 
 const EXPIRY_SEPARATOR: &str = " until ";
@@ -31,8 +29,7 @@ pub fn format_size(bytes: u64) -> Option<String> {
 }
 
 pub fn format_time(at_ms: u64) -> Option<String> {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000).ok()?;
-    at.format(&Rfc3339).ok().filter(|_| at_ms > 0)
+    timestamp::format(at_ms).filter(|_| at_ms > 0)
 }
 
 /// Parses a duration to milliseconds.
@@ -52,9 +49,7 @@ pub fn parse_time(field: &str, text: Option<&str>) -> Result<u64, Error> {
     let Some(text) = text else {
         return Ok(0);
     };
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok();
-    let at_ms = at.and_then(|at| u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok());
-    let at_ms = at_ms.filter(|at_ms| format_time(*at_ms).is_some());
+    let at_ms = timestamp::parse(text).filter(|at_ms| format_time(*at_ms).is_some());
     at_ms.ok_or_else(|| {
         let message =
             format!("{text:?} is not a valid time; use a form such as 2040-01-01T00:00:00Z");

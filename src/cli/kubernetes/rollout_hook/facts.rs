@@ -6,8 +6,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::agent::api_server::ApiServer;
 use crate::api::types::StatusReport;
@@ -15,6 +13,7 @@ use crate::cli::connection::{Client, Connection};
 use crate::cli::kubernetes::rollout_hook::rule::{Cluster, Release, Workload};
 use crate::cli::output::Failure;
 use crate::model::rollout::{Endpoint, NodeReport};
+use crate::model::timestamp;
 use crate::util::http_client;
 
 pub const MAINTENANCE: &str = "/api/v1/maintenance";
@@ -34,11 +33,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn seconds(time: &Value) -> Option<u64> {
-    OffsetDateTime::parse(time.as_str()?, &Rfc3339)
-        .ok()?
-        .unix_timestamp()
-        .try_into()
-        .ok()
+    Some(timestamp::parse(time.as_str()?)? / 1000)
 }
 
 /// Extracts the facts that the rules need from the JSON of a StatefulSet.
@@ -83,10 +78,6 @@ pub async fn workload(release: &Release, now: u64) -> anyhow::Result<Option<Work
 
 /// Returns the name of a StatefulSet that this chart has created for the Helm release.
 pub async fn owned_stateful_set(release: &Release) -> anyhow::Result<Option<String>> {
-    // The Role of an earlier chart does not allow the list.
-    if release.instance.is_empty() {
-        return Ok(None);
-    }
     let list = read_stateful_sets(release, "").await?;
     let owned = items(&list["items"]).find(|set| {
         // Argo CD can replace the instance label of an object, but not that of its selector.

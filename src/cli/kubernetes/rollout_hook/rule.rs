@@ -43,7 +43,7 @@ const UNVERIFIED_CHANGE_SECONDS: u64 = 45;
 pub struct Release {
     /// The value of `restarts.skipTurn`, if it leads to this release.
     pub skip: String,
-    /// The names of the Helm release and its chart. Earlier charts leave them empty.
+    /// The names of the Helm release and its chart.
     pub instance: String,
     pub chart: String,
     pub region: String,

@@ -9,12 +9,10 @@
 
 use std::io;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 use crate::model::access::{Grant, Pattern, Rights};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::timestamp;
 use crate::state::keys;
 use crate::state::machine::access::accounts::CallerAuthority;
 use crate::state::machine::access::administrators::AdminLevel;
@@ -272,10 +270,7 @@ impl Apply<'_> {
             let limit_ms = self.administers_until(&caller.actor, &grant.pattern)?;
             until_ms = until_ms.min(limit_ms);
             if end_ms(grant.expires_at_ms).min(end_ms(expires_at_ms)) > limit_ms {
-                let end = OffsetDateTime::from_unix_timestamp((limit_ms / 1000).cast_signed())
-                    .ok()
-                    .filter(|_| limit_ms > 0);
-                let end = end.and_then(|end| end.format(&Rfc3339).ok());
+                let end = timestamp::format_seconds(limit_ms).filter(|_| limit_ms > 0);
                 let ends = end.map_or("has ended".to_owned(), |end| format!("ends at {end}"));
                 return Err(refusal::outlasts_issuer(&grant.pattern, ends).into());
             }
