@@ -164,7 +164,7 @@ pub fn has_unsupported_algorithm(text: &str) -> bool {
 
 /// Computes a [`Digest`] incrementally. On a CPU without SHA extensions, aws-lc is about twice as fast as sha2.
 #[derive(Clone)]
-pub(crate) struct Hasher(Algorithm, Context);
+pub struct Hasher(Algorithm, Context);
 
 impl Hasher {
     pub fn new(algorithm: Algorithm) -> Hasher {

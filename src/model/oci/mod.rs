@@ -8,7 +8,7 @@ mod manifest;
 mod name;
 
 pub use attached::{attached_tags, referrers_tag, signature_tag, subject_of_tag};
-pub(crate) use digest::Hasher;
+pub use digest::Hasher;
 pub use digest::{Algorithm, AlgorithmInvalid, Digest, DigestInvalid};
 pub use image::{
     ImageName, ImageNameInvalid, Platforms, children_for_present_platforms, children_of, made_ms,
