@@ -14,8 +14,8 @@
 //! | [`transfer`] | Import, export and synchronization of images |
 //! | [`auth`] | Authentication and tokens |
 //! | [`registry`] | Push, pull, blob placement, garbage collection and scrubbing |
-//! | [`cluster`] | Liveness, repair, failover and the job scheduler |
-//! | [`jobs`] | Webhooks, vulnerability scanning and retention |
+//! | `cluster` | Liveness, repair, failover and the job scheduler |
+//! | `jobs` | Webhooks, vulnerability scanning and retention |
 //! | `health` | The conditions of the cluster, its status, and the effects of outages |
 //! | [`api`] | The OCI, admin, peer and ops APIs, and the web console |
 //! | [`node`] | Configuration, startup, shutdown and backups |
@@ -26,17 +26,19 @@
 //! (such as A1) that comments refer to.
 
 #![forbid(unsafe_code)]
+// The documentation is for contributors, who can read the private items too.
+#![allow(rustdoc::private_intra_doc_links)]
 
 mod agent;
 pub mod api;
 pub mod auth;
 pub mod blobs;
 pub mod cli;
-pub mod cluster;
+mod cluster;
 pub mod consensus;
 pub mod db;
 mod health;
-pub mod jobs;
+mod jobs;
 pub mod model;
 pub mod net;
 pub mod node;

@@ -2,10 +2,10 @@
 //!
 //! Handlers parse requests, check permissions and call the layers below.
 
-pub mod admin;
-pub mod console;
+pub(crate) mod admin;
+pub(crate) mod console;
 pub mod distribution;
 pub(crate) mod migration;
-pub mod ops;
+pub(crate) mod ops;
 pub mod peer;
 pub mod types;

@@ -45,22 +45,22 @@ mod throttle;
 mod token_cache;
 mod tokens;
 
-pub use bootstrap::{ADMIN, PASSWORD_FILE, PASSWORD_VARIABLE, initial_password};
+pub(crate) use bootstrap::{ADMIN, PASSWORD_FILE, PASSWORD_VARIABLE, initial_password};
 pub(crate) use ci::USERNAME as CI_USERNAME;
 pub use credentials::Credentials;
-pub use error::Denied;
-pub use forwarded::{RequestOrigin, ReverseProxies};
+pub(crate) use error::Denied;
+pub(crate) use forwarded::{RequestOrigin, ReverseProxies};
 pub(crate) use issued_token::unverified_claims;
 pub(crate) use passwords::verify as verify_password;
-pub use passwords::{hash as hash_password, is_bcrypt, is_imported_hash, pbkdf2_hash};
-pub use secret::{SECRET_PREFIX, new_secret, secret_hash};
+pub(crate) use passwords::{hash as hash_password, is_bcrypt, is_imported_hash, pbkdf2_hash};
+pub(crate) use secret::{SECRET_PREFIX, new_secret, secret_hash};
 pub(crate) use secret::{check_supplied_secret, read_supplied_secret};
-pub use sessions::Session;
-pub use signing_key::new_signing_key;
-pub use sso::{CallbackParams, DeviceAuthorization, DevicePoll, SIGN_IN_SECONDS, SignInError};
-pub use start::Parts;
-pub use state::Login;
-pub use tokens::IssuedTokens;
+pub(crate) use sessions::Session;
+pub(crate) use signing_key::new_signing_key;
+pub(crate) use sso::{CallbackParams, DevicePoll, SIGN_IN_SECONDS, SignInError};
+pub(crate) use start::Parts;
+pub(crate) use state::Login;
+pub(crate) use tokens::IssuedTokens;
 
 /// Entry points for the fuzz targets.
 #[cfg(any(fuzzing, test))]

@@ -89,13 +89,13 @@ impl BlobStore {
     }
 
     /// Returns the quarantined files, sorted by digest.
-    pub async fn quarantined(&self) -> io::Result<Vec<Quarantined>> {
+    pub(crate) async fn quarantined(&self) -> io::Result<Vec<Quarantined>> {
         self.read_directory(quarantine::list).await
     }
 
     /// Returns when the blob was quarantined in Unix milliseconds, or `None` if it is not in
     /// quarantine. Blocks.
-    pub fn quarantined_since_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
+    pub(crate) fn quarantined_since_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
         quarantine::since_ms(self.root(), digest)
     }
 
@@ -107,7 +107,7 @@ impl BlobStore {
 
     /// Deletes a quarantine entry. The blob's object is deleted only if this call reads it and
     /// finds it corrupt.
-    pub async fn discard(&self, digest: &Digest) -> io::Result<()> {
+    pub(crate) async fn discard(&self, digest: &Digest) -> io::Result<()> {
         self.inner.suspects.forget_rejection(digest);
         // On disk, the caller has found that the file is not needed.
         if self.location().is_in_bucket() {

@@ -118,7 +118,7 @@ impl BlobStore {
     }
 
     /// Like [`Self::open`], but with an optional bucket, for which `root` is the cache.
-    pub async fn open_with(
+    pub(crate) async fn open_with(
         root: &Path,
         node: NodeId,
         metrics: Metrics,
@@ -278,7 +278,7 @@ impl BlobStore {
 
     /// Makes this node its region's active node or a standby. Either way, the cache must be
     /// reconciled with the bucket again.
-    pub fn set_active(&self, is_active: bool) {
+    pub(crate) fn set_active(&self, is_active: bool) {
         self.inner.is_reconciled.store(false, Ordering::Release);
         self.location().set_active(is_active);
     }
@@ -293,7 +293,7 @@ impl BlobStore {
     }
 
     /// Returns the directory in which a [`Bucket`] records its multipart uploads.
-    pub fn multipart_dir(&self) -> PathBuf {
+    pub(crate) fn multipart_dir(&self) -> PathBuf {
         self.inner.root.join("unfinished")
     }
 
@@ -409,7 +409,7 @@ impl BlobStore {
 
     /// Streams `range`, which must lie within the blob. A corrupt block ends the stream with
     /// `InvalidData` and causes the blob to be quarantined or repaired.
-    pub async fn open_blob(
+    pub(crate) async fn open_blob(
         &self,
         digest: &Digest,
         range: Range<u64>,
@@ -625,7 +625,7 @@ impl BlobStore {
 
     /// Returns the sorted digests in one of the [`SHARD_COUNT`] shards. Shards are in digest order
     /// too, so callers can scan the store without listing all of it at once.
-    pub async fn list_shard(&self, shard: usize) -> io::Result<Vec<Digest>> {
+    pub(crate) async fn list_shard(&self, shard: usize) -> io::Result<Vec<Digest>> {
         self.read_shard(shard, files::list_shard_digests).await
     }
 
@@ -651,7 +651,7 @@ impl BlobStore {
 
     /// Returns when the blob's file was last read or written according to the file system, in Unix
     /// milliseconds. Returns `None` if there is no such file.
-    pub async fn last_used_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
+    pub(crate) async fn last_used_ms(&self, digest: &Digest) -> io::Result<Option<u64>> {
         let path = self.path(digest);
         blocking(move || files::last_used_ms(&path)).await
     }

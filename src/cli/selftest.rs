@@ -59,7 +59,7 @@ impl Image {
     }
 
     /// Generates an image with a random layer of `size` bytes.
-    pub fn with_layer_size(size: usize) -> Image {
+    pub(crate) fn with_layer_size(size: usize) -> Image {
         let mut layer = vec![0; size];
         rand::fill(layer.as_mut_slice());
         let layer = Content::new(layer);

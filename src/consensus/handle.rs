@@ -101,7 +101,7 @@ impl Metadata {
     /// Runs `f` on state that the leader has just confirmed. Used when something is not found
     /// locally, since it may just not have been replicated yet. Fails with [`Error::Unavailable`]
     /// if `budget` runs out first.
-    pub async fn confirm<T>(
+    pub(crate) async fn confirm<T>(
         &self,
         budget: Budget,
         f: impl Fn(&View) -> io::Result<T>,
@@ -129,7 +129,7 @@ impl Metadata {
 
     /// Returns a snapshot of the current state for a backup, and builds one if necessary. It is
     /// marked as stale if the leader cannot confirm that the state is up to date.
-    pub async fn take_snapshot(&self, timeout: Duration) -> Result<OpenSnapshot, Error> {
+    pub(crate) async fn take_snapshot(&self, timeout: Duration) -> Result<OpenSnapshot, Error> {
         if self.inner.node.state.is_halted() {
             self.inner.node.check_not_halted()?;
         }
@@ -167,7 +167,7 @@ impl Metadata {
     }
 
     /// Subscribes to the number of snapshots that have replaced the state since startup.
-    pub fn snapshots_installed(&self) -> watch::Receiver<u64> {
+    pub(crate) fn snapshots_installed(&self) -> watch::Receiver<u64> {
         self.inner.node.state.installed()
     }
 
@@ -266,7 +266,7 @@ impl Metadata {
     }
 
     /// Returns the stall detector of the volume that holds the metadata.
-    pub fn metadata_volume(&self) -> &Volume {
+    pub(crate) fn metadata_volume(&self) -> &Volume {
         &self.inner.node.volume
     }
 

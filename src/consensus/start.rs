@@ -299,7 +299,7 @@ impl Metadata {
 
     /// Waits until this node learns of its removal, from its own state or from a peer. Then records
     /// the removal on disk, so that the node cannot start again.
-    pub async fn until_removed(&self) -> io::Result<()> {
+    pub(crate) async fn until_removed(&self) -> io::Result<()> {
         let mut removed = self.inner.node.peers.removed();
         while !(*removed.borrow_and_update() || self.view().is_removed(self.inner.node.id())?) {
             tokio::select! {
@@ -322,7 +322,7 @@ impl Metadata {
     }
 
     /// Waits until the store is found to be damaged while in use.
-    pub async fn until_damaged(&self) -> OpenError {
+    pub(crate) async fn until_damaged(&self) -> OpenError {
         loop {
             if let Some(damaged) = self.inner.node.kv.corruption() {
                 return damaged;

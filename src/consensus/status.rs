@@ -69,7 +69,7 @@ impl Metadata {
 
     /// Returns whether a quorum responded so recently that any outage may be just an election,
     /// which writes wait out.
-    pub fn has_recent_quorum(&self) -> bool {
+    pub(crate) fn has_recent_quorum(&self) -> bool {
         self.leader_responded_within(ELECTION_WINDOW)
     }
 
@@ -80,7 +80,7 @@ impl Metadata {
 
     /// Returns whether a leader with a quorum has responded recently. If none has, waits up to
     /// `timeout` for a leader to be known and to respond.
-    pub async fn probe_leader(&self, timeout: Duration) -> bool {
+    pub(crate) async fn probe_leader(&self, timeout: Duration) -> bool {
         let budget = Budget::new(timeout);
         let mut leader = self.inner.node.leader_changes();
         let leader_known = async { leader.wait_for(|l| l.node.is_some()).await.is_ok() };
@@ -107,7 +107,7 @@ impl Metadata {
     }
 
     /// Returns whether node `id` has nearly the whole log. Always `false` on a follower.
-    pub fn has_caught_up(&self, id: NodeId) -> bool {
+    pub(crate) fn has_caught_up(&self, id: NodeId) -> bool {
         self.inner.node.has_caught_up(id)
     }
 

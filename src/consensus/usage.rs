@@ -18,7 +18,7 @@ impl Metadata {
     /// pulls are then known, so that an image without any can be considered idle.
     ///
     /// Returns `None` if a node does not answer in time.
-    pub async fn collect_pulls(&self) -> Option<PullCoverage> {
+    pub(crate) async fn collect_pulls(&self) -> Option<PullCoverage> {
         let collect = async {
             let (at_ms, mut applied) = (self.wall_ms(), self.applied());
             let body = Body::CollectPulls(pb::CollectPulls { at_ms });
@@ -35,7 +35,7 @@ impl Metadata {
 
     /// Periodically calls `collect` on a blocking thread, and writes the command that it returns,
     /// if any. Runs until the future is dropped. `label` identifies the report in log messages.
-    pub async fn report_usage<F>(&self, label: &str, collect: F)
+    pub(crate) async fn report_usage<F>(&self, label: &str, collect: F)
     where
         F: Fn() -> io::Result<Option<Body>> + Clone + Send + 'static,
     {

@@ -39,7 +39,7 @@ impl Origin {
         }
     }
 
-    pub fn recovered(self) -> Origin {
+    pub(crate) fn recovered(self) -> Origin {
         Origin {
             recoveries: MAX_RECOVERIES.min(self.recoveries + 1),
             ..self
@@ -47,7 +47,7 @@ impl Origin {
     }
 
     /// Generates the ID of a lineage with this origin.
-    pub fn new_lineage(self) -> String {
+    pub(crate) fn new_lineage(self) -> String {
         let random = hex::encode(rand::random::<[u8; RANDOM_DIGITS / 2]>());
         format!(
             "{random}{ORIGIN_TAG}{:010x}{:03x}",

@@ -53,7 +53,10 @@ impl fmt::Debug for Scanner {
 
 impl Scanner {
     /// Validates the name and settings of a scanner.
-    pub fn from_record(name: &str, settings: ScannerRecord) -> Result<Scanner, ScannerInvalid> {
+    pub(crate) fn from_record(
+        name: &str,
+        settings: ScannerRecord,
+    ) -> Result<Scanner, ScannerInvalid> {
         let invalid = |reason: String| Err(ScannerInvalid(reason));
         check_name(name).map_err(ScannerInvalid)?;
         for (role, url) in [("adapter", &settings.url), ("registry", &settings.registry)] {

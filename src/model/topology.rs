@@ -110,11 +110,11 @@ impl Role {
         matches!(self, Role::Voter | Role::Witness)
     }
 
-    pub fn stores_blobs(self) -> bool {
+    pub(crate) fn stores_blobs(self) -> bool {
         matches!(self, Role::Voter | Role::Learner)
     }
 
-    pub fn serves_registry(self) -> bool {
+    pub(crate) fn serves_registry(self) -> bool {
         self != Role::Witness
     }
 }

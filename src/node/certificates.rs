@@ -49,7 +49,7 @@ pub struct Prepared {
 
 impl Certificates {
     /// Selects the certificate source for `config`.
-    pub fn from_config(config: &Config) -> Certificates {
+    pub(crate) fn from_config(config: &Config) -> Certificates {
         let store = Store::new(&config.data_dir);
         match &config.peer_tls {
             Some(files) => Certificates::Configured(files.clone()),
@@ -265,7 +265,7 @@ impl Prepared {
     }
 
     /// Exchanges the join token for the node's first certificate. Does nothing without a token.
-    pub async fn enroll(
+    pub(crate) async fn enroll(
         &mut self,
         peers: &Peers,
         addresses: &[String],
@@ -281,7 +281,7 @@ impl Prepared {
 
     /// Renews an unusable certificate, then starts the tasks that reload and renew it and store
     /// the CA in the replicated state. Does nothing unless the cluster issues the certificate.
-    pub fn start_renewal(self, metadata: &Metadata, tasks: &Tasks) -> Result<(), NodeError> {
+    pub(crate) fn start_renewal(self, metadata: &Metadata, tasks: &Tasks) -> Result<(), NodeError> {
         let (Some(store), Some(tls)) = (self.store, self.tls) else {
             return Ok(());
         };

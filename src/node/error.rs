@@ -109,7 +109,7 @@ pub enum NodeError {
 
 impl NodeError {
     /// Returns the suggested next step for the operator.
-    pub fn next_step(&self) -> &'static str {
+    pub(crate) fn next_step(&self) -> &'static str {
         match self {
             NodeError::DataDir { .. }
             | NodeError::Audit(_)

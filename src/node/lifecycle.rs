@@ -327,7 +327,7 @@ impl Node {
     }
 
     /// Bootstraps or joins the cluster. May wait for peers indefinitely.
-    pub async fn enter_cluster(&self) -> Result<(), NodeError> {
+    pub(crate) async fn enter_cluster(&self) -> Result<(), NodeError> {
         self.member.enter().await?;
         let registry = self.registry.clone();
         let metadata = self.member.metadata().clone();
@@ -358,7 +358,7 @@ impl Node {
     }
 
     /// Starts the background jobs, once the cluster is migrated.
-    pub async fn start_jobs(&self) {
+    pub(crate) async fn start_jobs(&self) {
         let metadata = self.member.metadata();
         if !metadata.wait_until_migrated().await {
             return;
@@ -388,7 +388,7 @@ impl Node {
     }
 
     /// Waits until the cluster removes this node or leaves it behind, or its metadata store is found to be corrupt.
-    pub async fn wait_for_fatal_error(&self) -> NodeError {
+    pub(crate) async fn wait_for_fatal_error(&self) -> NodeError {
         let metadata = self.member.metadata();
         let removal = tokio::select! {
             removal = metadata.until_removed() => removal,

@@ -3,7 +3,7 @@
 //! Also contains the node's [`config`] and the offline [`backup`] and recovery operations.
 
 mod adoption;
-pub mod backup;
+pub(crate) mod backup;
 mod blob_volume;
 mod bootstrap_guard;
 pub mod certificates;
@@ -24,6 +24,7 @@ mod rollout_urls;
 mod run;
 mod waiting;
 
-pub use directory::lock_data_dir;
-pub use error::NodeError;
-pub use run::run;
+pub(crate) use directory::lock_data_dir;
+#[cfg(test)]
+pub(crate) use error::NodeError;
+pub(crate) use run::run;

@@ -170,27 +170,27 @@ impl Registry {
 
     /// Returns this node's position in the log, as `<lineage>:<applied index>`. The lineage
     /// identifies the log's history, and changes when the cluster is restored or recovered.
-    pub fn index_token(&self) -> String {
+    pub(crate) fn index_token(&self) -> String {
         let cluster = self.metadata().identity().cluster();
         let lineage = cluster.map(|cluster| cluster.lineage).unwrap_or_default();
         format!("{lineage}:{}", *self.metadata().applied().borrow())
     }
 
     /// Returns whether this node can serve pulls, which it can once it has applied a log entry.
-    pub fn takes_pulls(&self) -> bool {
+    pub(crate) fn takes_pulls(&self) -> bool {
         *self.metadata().applied().borrow() > 0
     }
 
     /// Returns whether this region can accept pushes, judging by local state only. An election does
     /// not count against it, because load balancers would otherwise remove every region for its
     /// duration.
-    pub fn takes_pushes(&self) -> bool {
+    pub(crate) fn takes_pushes(&self) -> bool {
         self.check_pushes().is_ok()
     }
 
     /// Returns whether this region is in maintenance or in a failover drill. Load balancers should
     /// then avoid it, but it still serves requests.
-    pub fn is_aside(&self) -> Result<bool, Error> {
+    pub(crate) fn is_aside(&self) -> Result<bool, Error> {
         let region = self.view().region_in_maintenance(true)?;
         Ok(region.as_deref() == Some(self.region().as_str()))
     }

@@ -67,7 +67,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Counts {
     /// Reports each literal filter that matched no tag as a difference. Call after the last pass.
-    pub fn report_unmatched(&self, filters: &[Rule]) {
+    pub(crate) fn report_unmatched(&self, filters: &[Rule]) {
         let mut seen = self.selection.matched();
         seen.extend(self.differences().into_iter().map(|entry| entry.image));
         for image in filters.iter().filter_map(Rule::literal) {
@@ -79,7 +79,7 @@ impl Counts {
     }
 
     /// Creates counts that also record the digest of every image that already matches.
-    pub fn with_proof() -> Counts {
+    pub(crate) fn with_proof() -> Counts {
         Counts {
             verified: Some(Mutex::default()),
             ..Counts::default()
@@ -87,7 +87,7 @@ impl Counts {
     }
 
     /// Removes and returns the recorded digests, keyed by the image's name at the target.
-    pub fn take_proof(&self) -> BTreeMap<String, Digest> {
+    pub(crate) fn take_proof(&self) -> BTreeMap<String, Digest> {
         let take =
             |verified: &Mutex<BTreeMap<String, Digest>>| std::mem::take(&mut *lock(verified));
         self.verified.as_ref().map(take).unwrap_or_default()
@@ -110,7 +110,7 @@ impl Counts {
     }
 
     /// Returns the error after which the transfer is currently backing off.
-    pub fn retry_reason(&self) -> Option<String> {
+    pub(crate) fn retry_reason(&self) -> Option<String> {
         lock(&self.retry_reason).clone()
     }
 
@@ -119,7 +119,7 @@ impl Counts {
     }
 
     /// Returns the first skipped tags with their reasons.
-    pub fn skipped_images(&self) -> BTreeMap<String, &'static str> {
+    pub(crate) fn skipped_images(&self) -> BTreeMap<String, &'static str> {
         lock(&self.skipped_images).clone()
     }
 

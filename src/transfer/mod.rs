@@ -43,21 +43,19 @@ mod tag;
 mod target;
 pub(crate) mod translate;
 
-pub use archive::pack;
-pub use attributes::{AttributeFilter, parse_label, parse_platform};
-pub use counts::{Counts, Difference};
-pub use error::TransferError;
+pub(crate) use archive::pack;
+pub(crate) use attributes::{AttributeFilter, parse_label, parse_platform};
+pub(crate) use counts::{Counts, Difference};
+pub(crate) use error::TransferError;
 pub(crate) use filters::parse_exclusions;
-pub use filters::parse_filters;
-pub use lists::{SyncPass, read as read_list};
-pub use range::VersionRange;
-pub use reference::{Aliases, ImagePath};
+pub(crate) use filters::parse_filters;
+pub(crate) use lists::{SyncPass, read as read_list};
+pub(crate) use reference::ImagePath;
 pub(crate) use reference::{full_image_name, split_host};
-pub use report::{
-    FIRST_REPORT_DELAY, REPORT_INTERVAL, TransferDifference, TransferReport, TransferStatus,
-};
-pub use run::Transfer;
-pub use selector::{ImageSelector, NameFilter, Pattern, Rule};
-pub use source::Source;
-pub use stored_rule::{StoredRule, parse_cron, parse_remote};
-pub use target::Target;
+pub use report::TransferReport;
+pub(crate) use report::{FIRST_REPORT_DELAY, REPORT_INTERVAL, TransferStatus};
+pub(crate) use run::Transfer;
+pub(crate) use selector::{ImageSelector, NameFilter, Rule};
+pub(crate) use source::Source;
+pub(crate) use stored_rule::{StoredRule, parse_cron, parse_remote};
+pub(crate) use target::Target;

@@ -110,7 +110,7 @@ impl TransferReport {
     }
 
     /// Returns whether the run ended with an error or has found differences.
-    pub fn is_failure(&self) -> bool {
+    pub(crate) fn is_failure(&self) -> bool {
         self.error.is_some() || self.different > 0
     }
 }

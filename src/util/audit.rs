@@ -110,7 +110,7 @@ impl Event {
     }
 
     /// Sets the reason for a denial or failure, or the details of a change.
-    pub fn with_detail(mut self, detail: impl ToString) -> Event {
+    pub(crate) fn with_detail(mut self, detail: impl ToString) -> Event {
         let limit = match self.outcome {
             Outcome::Done => MAX_CHANGE_CHARS,
             _ => MAX_TEXT_CHARS,
@@ -120,7 +120,7 @@ impl Event {
     }
 
     /// Sets the Raft log index of the change.
-    pub fn at_index(mut self, index: u64) -> Event {
+    pub(crate) fn at_index(mut self, index: u64) -> Event {
         self.index = Some(index);
         self
     }

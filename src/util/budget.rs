@@ -10,7 +10,7 @@ use tokio::time::Instant;
 ///
 /// The error must arrive before the client gives up: Jib times out after 20 s, containerd after
 /// 30 s, and most load balancers after 60 s.
-pub const REQUEST_BUDGET: Duration = Duration::from_secs(15);
+pub(crate) const REQUEST_BUDGET: Duration = Duration::from_secs(15);
 
 /// A deadline that is passed down instead of a timeout, so each step gets only the remaining time.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl Budget {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    pub fn is_spent(&self) -> bool {
+    pub(crate) fn is_spent(&self) -> bool {
         self.remaining().is_zero()
     }
 }

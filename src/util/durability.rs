@@ -87,12 +87,12 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Fails with `StorageFull` if the volume of `path` has less free space than its reserve.
-pub fn check_free_space(path: &Path, kind: WriteKind) -> io::Result<()> {
+pub(crate) fn check_free_space(path: &Path, kind: WriteKind) -> io::Result<()> {
     check_free_space_for(path, kind, 0)
 }
 
 /// Fails with `StorageFull` if writing `bytes` more bytes would cut into the reserve.
-pub fn check_free_space_for(path: &Path, kind: WriteKind, bytes: u64) -> io::Result<()> {
+pub(crate) fn check_free_space_for(path: &Path, kind: WriteKind, bytes: u64) -> io::Result<()> {
     check_space(volume_space(path)?, kind, bytes)
 }
 
@@ -112,7 +112,7 @@ pub(crate) fn check_space(
 /// Preallocates `bytes` bytes at `offset` without changing the file's length.
 ///
 /// Best effort: if the disk is full or the file system lacks support, space is allocated on write.
-pub fn preallocate(file: &File, offset: u64, bytes: u64) {
+pub(crate) fn preallocate(file: &File, offset: u64, bytes: u64) {
     let _ = fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes);
 }
 
@@ -148,12 +148,12 @@ fn retry_without_descriptors(mut open: impl FnMut() -> io::Result<File>) -> io::
 }
 
 /// Syncs the directory that contains `path`, making its entry durable. Accepts a bare file name.
-pub fn sync_parent(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     sync_dir(&path.with_file_name("."))
 }
 
 /// Returns whether a volume with `total` and `free` bytes is too full to accept blobs.
-pub fn is_too_full_for_blobs(total: u64, free: u64) -> bool {
+pub(crate) fn is_too_full_for_blobs(total: u64, free: u64) -> bool {
     free < blob_reserve(total)
 }
 
@@ -185,7 +185,7 @@ fn required_free_bytes(reserve: u64, kind: WriteKind) -> u64 {
 }
 
 /// Logs a failed sync of `what` and aborts the process.
-pub fn abort_on_sync_failure(what: &str, error: &io::Error) -> ! {
+pub(crate) fn abort_on_sync_failure(what: &str, error: &io::Error) -> ! {
     tracing::error!(
         %what,
         %error,

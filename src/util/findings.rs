@@ -33,12 +33,12 @@ impl Findings {
     }
 
     /// Returns a condition that concerns this node.
-    pub fn own_condition(&self, code: Code, message: String) -> Condition {
+    pub(crate) fn own_condition(&self, code: Code, message: String) -> Condition {
         code.of_region(&self.region, [self.node], message)
     }
 
     /// Sets or clears this node's condition with `code`, and logs a new message.
-    pub fn set_notice(&self, code: Code, message: Option<String>) {
+    pub(crate) fn set_notice(&self, code: Code, message: Option<String>) {
         let notices = &mut self.latest().notices;
         let Some(message) = message else {
             notices.remove(code.name);

@@ -52,7 +52,9 @@ impl RequestId {
 }
 
 /// Wraps `future` so that it inherits the caller's request ID and span.
-pub fn propagate<F: Future>(future: F) -> Instrumented<TaskLocalFuture<Option<RequestId>, F>> {
+pub(crate) fn propagate<F: Future>(
+    future: F,
+) -> Instrumented<TaskLocalFuture<Option<RequestId>, F>> {
     CURRENT
         .scope(RequestId::current(), future)
         .in_current_span()

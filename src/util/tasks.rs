@@ -47,7 +47,7 @@ impl Tasks {
     /// Spawns a task that is canceled at its next await point when the node stops.
     ///
     /// Nothing reports a panic of the task, so a background loop must use `util::loops` instead.
-    pub fn spawn_until_stop<F>(&self, work: F)
+    pub(crate) fn spawn_until_stop<F>(&self, work: F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -67,7 +67,7 @@ impl Tasks {
     /// Wraps `future` so that it completes even if the caller is canceled.
     ///
     /// It runs inline while it is awaited, and is spawned as a task only if it is dropped early.
-    pub fn run_to_completion<F>(&self, future: F) -> RunToCompletion<F::Output>
+    pub(crate) fn run_to_completion<F>(&self, future: F) -> RunToCompletion<F::Output>
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
@@ -111,7 +111,7 @@ impl Tasks {
 }
 
 /// Runs blocking disk I/O on a blocking thread and returns its result.
-pub async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));

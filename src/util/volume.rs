@@ -124,14 +124,14 @@ impl Volume {
     }
 
     /// Returns the volume of `dir`, and monitors it until `tasks` stop.
-    pub fn monitor(dir: &Path, tasks: &Tasks) -> Volume {
+    pub(crate) fn monitor(dir: &Path, tasks: &Tasks) -> Volume {
         let volume = Volume::new(dir);
         volume.start_monitor(tasks);
         volume
     }
 
     /// Monitors the volume until `tasks` stop. Later calls have no effect.
-    pub fn start_monitor(&self, tasks: &Tasks) {
+    pub(crate) fn start_monitor(&self, tasks: &Tasks) {
         self.start_threads(tasks, TICK_INTERVAL);
     }
 
@@ -227,7 +227,7 @@ impl Volume {
     }
 
     /// Returns whether writes to the volume currently hang or keep failing, or it is unmounted.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         *self.shared.is_stalled.borrow()
     }
 
@@ -290,7 +290,7 @@ impl Volume {
     }
 
     /// Completes as soon as the volume is stalled.
-    pub async fn wait_until_stalled(&self) {
+    pub(crate) async fn wait_until_stalled(&self) {
         self.wait_for(true).await;
     }
 
@@ -329,7 +329,7 @@ impl Volume {
 
     /// Like [`Self::write`], but also fails if the volume stalls during the write, which then
     /// completes unobserved. `work` must own the locks that protect it.
-    pub async fn guarded_write<T: Send + 'static>(
+    pub(crate) async fn guarded_write<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -337,7 +337,7 @@ impl Volume {
     }
 
     /// Waits until a thread is available for a write. Fails if the volume stalls first.
-    pub async fn write_permit(&self) -> Result<WritePermit, Stalled> {
+    pub(crate) async fn write_permit(&self) -> Result<WritePermit, Stalled> {
         let permit = self.shared.write_permits.clone().acquire_owned();
         let permit = self.guard(permit).await?;
         Ok(WritePermit {
@@ -359,7 +359,7 @@ impl Volume {
 
     /// Runs `work`, such as deleting a temporary file, on the volume's cleanup thread. If the volume
     /// is not monitored, runs it on this thread.
-    pub fn clean_up(&self, work: impl FnOnce() + Send + 'static) {
+    pub(crate) fn clean_up(&self, work: impl FnOnce() + Send + 'static) {
         match self.shared.cleanups.get() {
             Some(cleanups) => drop(cleanups.send(Box::new(work))),
             None => work(),
@@ -367,19 +367,19 @@ impl Volume {
     }
 
     /// Records that a sync has completed, which shows that a slow volume is busy and not stalled.
-    pub fn record_progress(&self) {
+    pub(crate) fn record_progress(&self) {
         self.shared.completed_syncs.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Makes writes and probes wait until the given time, for a drill. `None` ends the simulation.
-    pub fn simulate_stall(&self, until: Option<tokio::time::Instant>) {
+    pub(crate) fn simulate_stall(&self, until: Option<tokio::time::Instant>) {
         *self.simulated_until() = until.map(tokio::time::Instant::into_std);
         self.shared.simulation_changed.notify_all();
     }
 
     /// Blocks this thread during a simulated stall. Call it before a write that does not use
     /// [`Self::write`].
-    pub fn block_while_simulated(&self) {
+    pub(crate) fn block_while_simulated(&self) {
         let mut until = self.simulated_until();
         while let Some(remaining) = until.and_then(|at| at.checked_duration_since(Instant::now())) {
             let waited = self

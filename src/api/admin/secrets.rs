@@ -9,11 +9,9 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, Route, node_statuses, unavailable,
 };
 use crate::api::types::{NodeKeys, Secrets, WithEffects};
-use crate::consensus;
 use crate::health::secrets::describe;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::View;
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 

@@ -25,7 +25,7 @@ mod serve;
 mod token;
 mod uploads;
 
-pub use serve::router;
+pub(crate) use serve::router;
 
 /// Internals exposed only to the fuzz targets.
 #[cfg(any(fuzzing, test))]

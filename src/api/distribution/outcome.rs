@@ -43,7 +43,7 @@ impl Outcome {
     }
 
     /// Takes note of an error response, unless it is the client's fault or waits for another system.
-    pub fn see_failure(&mut self, registry: &Registry, repository: &str, failure: &Failure) {
+    pub(crate) fn see_failure(&mut self, registry: &Registry, repository: &str, failure: &Failure) {
         self.is_internal = failure.is_internal();
         let is_excused = failure.status() == StatusCode::SERVICE_UNAVAILABLE
             && !self.is_internal
@@ -54,7 +54,7 @@ impl Outcome {
     }
 
     /// Takes note of a response that broke off because its content could not be read.
-    pub fn see_broken_body(&mut self, error: &axum::Error) {
+    pub(crate) fn see_broken_body(&mut self, error: &axum::Error) {
         self.own_failure = Some(format!("the response broke off: {error}"));
     }
 

@@ -124,7 +124,7 @@ impl Route {
 
     /// Routes a path that has a prefix before `/v2/`, which selects an upstream. Returns the prefix
     /// and the route.
-    pub fn from_prefixed_uri<'a>(method: &Method, uri: &'a Uri) -> Option<(&'a str, Route)> {
+    pub(crate) fn from_prefixed_uri<'a>(method: &Method, uri: &'a Uri) -> Option<(&'a str, Route)> {
         let path = uri.path();
         let end = path
             .find("/v2/")

@@ -91,7 +91,7 @@ impl Route {
     }
 
     /// Returns the same route for another repository.
-    pub fn with_repository(mut self, repository: RepositoryName) -> Route {
+    pub(crate) fn with_repository(mut self, repository: RepositoryName) -> Route {
         match &mut self {
             Route::Health
             | Route::Version

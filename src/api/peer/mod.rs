@@ -17,4 +17,4 @@ mod tunnels;
 mod uploads;
 
 pub use connection::serve_connection;
-pub use router::router;
+pub(crate) use router::router;

@@ -4,7 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::transfer::{TransferDifference, TransferReport, TransferStatus as Transfer};
+pub(crate) use crate::transfer::{TransferReport, TransferStatus as Transfer};
 
 /// Response of `GET` and `DELETE /api/v1/transfers`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

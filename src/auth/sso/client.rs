@@ -104,7 +104,7 @@ impl<'a> Client<'a> {
 
     /// Calls the device authorization endpoint. The form is preferred here, because Dex ignores
     /// Basic credentials at this endpoint and only fails later, in the user's browser.
-    pub async fn request_device_code(
+    pub(crate) async fn request_device_code(
         &self,
         form: &[(&str, &str)],
     ) -> Result<IssuerResponse, SignInError> {

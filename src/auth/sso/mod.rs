@@ -16,5 +16,5 @@ mod recheck;
 mod user_profile;
 
 pub use browser::{CallbackParams, SIGN_IN_SECONDS};
-pub use device::{DeviceAuthorization, DevicePoll};
+pub use device::DevicePoll;
 pub use error::SignInError;

@@ -117,14 +117,14 @@ impl Blob {
 
     /// Opens a sparse cache file, whose missing blocks can be written with [`Self::fill`]. Returns
     /// `None` if the checksum file is missing, corrupt or for a different size.
-    pub fn open_cache_file(path: &Path, volume: &Volume) -> io::Result<Option<Blob>> {
+    pub(crate) fn open_cache_file(path: &Path, volume: &Volume) -> io::Result<Option<Blob>> {
         let file = open_for_filling(path, volume)?;
         let checksums = load_checksums(path)?;
         Ok(checksums.and_then(|checksums| Blob::new(file, checksums).ok()))
     }
 
     /// Like [`Self::open_cache_file`], with the given content in place of the checksum file.
-    pub fn open_cache_file_with(
+    pub(crate) fn open_cache_file_with(
         path: &Path,
         encoded: &[u8],
         volume: &Volume,
@@ -134,7 +134,7 @@ impl Blob {
     }
 
     /// Returns a blob with the given content of a checksum file, of which nothing is cached.
-    pub fn without_file(encoded: &[u8]) -> io::Result<Blob> {
+    pub(crate) fn without_file(encoded: &[u8]) -> io::Result<Blob> {
         let (size, block_crcs) = checksums::decode(encoded)?;
         if block_crcs.len() as u64 != size.div_ceil(BLOCK_BYTES as u64) {
             return Err(corruption_error("block checksums are truncated"));
@@ -171,12 +171,12 @@ impl Blob {
         self.size
     }
 
-    pub fn inode(&self) -> u64 {
+    pub(crate) fn inode(&self) -> u64 {
         self.inode
     }
 
     /// Extends `range` to block boundaries, but not past the end of the blob.
-    pub fn align_to_blocks(&self, range: &Range<u64>) -> Range<u64> {
+    pub(crate) fn align_to_blocks(&self, range: &Range<u64>) -> Range<u64> {
         let block = BLOCK_BYTES as u64;
         let end = range.end.div_ceil(block).saturating_mul(block);
         range.start / block * block..end.min(self.size)
@@ -184,7 +184,7 @@ impl Blob {
 
     /// Verifies complete blocks that begin at offset `start`. Fails with `InvalidData` on a
     /// mismatch.
-    pub fn verify_blocks(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn verify_blocks(&self, start: u64, bytes: &[u8]) -> io::Result<()> {
         let first = usize::try_from(start / BLOCK_BYTES as u64).map_err(io::Error::other)?;
         for (block, crc) in bytes.chunks(BLOCK_BYTES).zip(&self.block_crcs[first..]) {
             if crc32fast::hash(block) != *crc && !Fault::ServesDamagedBlocks.is_injected() {
@@ -195,7 +195,7 @@ impl Blob {
     }
 
     /// Returns whether `range` lies entirely in a hole of the file, so that none of it is cached.
-    pub fn is_hole(&self, range: &Range<u64>) -> bool {
+    pub(crate) fn is_hole(&self, range: &Range<u64>) -> bool {
         self.file.as_ref().is_none_or(|file| is_hole(file, range))
     }
 

@@ -34,7 +34,7 @@ impl Pins {
     }
 
     /// Returns how long a receipt is valid, in milliseconds of log time.
-    pub fn ttl_ms(&self) -> u64 {
+    pub(crate) fn ttl_ms(&self) -> u64 {
         self.ttl_ms
     }
 
@@ -50,7 +50,7 @@ impl Pins {
     }
 
     /// Removes the pins that expired before `log_time_ms`.
-    pub fn expire(&self, log_time_ms: u64) {
+    pub(crate) fn expire(&self, log_time_ms: u64) {
         self.lock().retain(|_, until| *until >= log_time_ms);
     }
 }

@@ -149,7 +149,10 @@ fn write_checksums(path: &Path, temporary: &Path, encoded: &[u8]) -> io::Result<
 
 impl BlobStore {
     /// Starts verifying a blob. Returns `None` if this node does not store it.
-    pub async fn start_verification(&self, digest: &Digest) -> io::Result<Option<Verification>> {
+    pub(crate) async fn start_verification(
+        &self,
+        digest: &Digest,
+    ) -> io::Result<Option<Verification>> {
         let (path, expected) = (self.path(digest), digest.clone());
         let volume = self.volume().clone();
         let verification = blocking(move || Verification::open(&path, &expected, &volume)).await?;
@@ -248,7 +251,7 @@ impl BlobStore {
 
     /// Quarantines the corrupt or unreadable file `inode`. Returns [`VerificationResult::Bad`] if
     /// this call did so, in which case the caller must record the failure.
-    pub async fn quarantine_inode(
+    pub(crate) async fn quarantine_inode(
         &self,
         digest: &Digest,
         inode: u64,

@@ -173,7 +173,7 @@ impl BlobStore {
 
     /// Returns a presigned URL from which a client can download the blob. Returns `None` if
     /// redirects are unavailable, or if the blob is small or not stored in this region.
-    pub async fn presigned_url(&self, digest: &Digest) -> io::Result<Option<Url>> {
+    pub(crate) async fn presigned_url(&self, digest: &Digest) -> io::Result<Option<Url>> {
         let bucket = self.location().backing_bucket();
         let Some(bucket) = bucket.filter(|bucket| bucket.allows_redirects()) else {
             return Ok(None);

@@ -65,7 +65,7 @@ fn candidates(root: &Path) -> io::Result<Vec<StoredBlob>> {
 impl BlobStore {
     /// Evicts cached data if the volume is nearly full, and returns the number of bytes freed. Does
     /// nothing if the blobs are stored on disk.
-    pub async fn evict_if_needed(&self) -> io::Result<u64> {
+    pub(crate) async fn evict_if_needed(&self) -> io::Result<u64> {
         self.evict(bytes_to_evict(self.measure_disk().await?, 0))
             .await
     }

@@ -71,7 +71,7 @@ async fn list_with_retries(bucket: &Bucket, shard: usize) -> io::Result<Vec<Stor
 impl BlobStore {
     /// Reconciles the cache with the bucket. Does nothing if the blobs are stored on disk. A
     /// standby only removes files without an object, and creates the other files on demand.
-    pub async fn reconcile(&self) -> io::Result<Reconciled> {
+    pub(crate) async fn reconcile(&self) -> io::Result<Reconciled> {
         self.reconcile_keeping(&|_| false).await
     }
 

@@ -61,7 +61,7 @@ impl Staging {
     }
 
     /// Fails with `StorageFull` if writing `bytes` more would use the volume's free space reserve.
-    pub fn check_space_for(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) fn check_space_for(&self, bytes: u64) -> io::Result<()> {
         durability::check_free_space_for(&self.dir, WriteKind::Blobs, bytes)
     }
 
@@ -142,7 +142,7 @@ impl Staging {
     }
 
     /// Returns the length of a parked upload, or `None` if its file does not exist. Blocks.
-    pub fn parked_len(&self, name: &str) -> io::Result<Option<u64>> {
+    pub(crate) fn parked_len(&self, name: &str) -> io::Result<Option<u64>> {
         if_exists(fs::metadata(self.dir.join(name)).map(|metadata| metadata.len()))
     }
 
@@ -160,7 +160,7 @@ impl Staging {
     }
 
     /// Removes a parked file in the background.
-    pub fn discard(&self, name: &str) {
+    pub(crate) fn discard(&self, name: &str) {
         let (path, volume) = (self.dir.join(name), self.space.volume());
         volume.clean_up(move || drop(fs::remove_file(path)));
     }

@@ -402,7 +402,7 @@ impl Upload {
     /// see [`Progress::Failed`].
     ///
     /// Waits out a stall, because a late write or truncation would corrupt the reopened upload.
-    pub async fn park(mut self, len: u64) -> io::Result<()> {
+    pub(crate) async fn park(mut self, len: u64) -> io::Result<()> {
         if let Some(writing) = self.writing.take() {
             // A failed write can only have affected data past `len`.
             let _ = writing.await;

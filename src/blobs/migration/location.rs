@@ -89,12 +89,12 @@ impl StorageLocation {
     }
 
     /// Returns whether this is the region's active node, which alone writes and deletes its blobs.
-    pub fn keeps(&self) -> bool {
+    pub(crate) fn keeps(&self) -> bool {
         *self.is_active.borrow()
     }
 
     /// Subscribes to whether this is the region's active node.
-    pub fn keeps_changes(&self) -> watch::Receiver<bool> {
+    pub(crate) fn keeps_changes(&self) -> watch::Receiver<bool> {
         self.is_active.subscribe()
     }
 
@@ -108,7 +108,7 @@ impl StorageLocation {
     }
 
     /// Returns the bucket's store ID, or `None` if the blobs are on disk or migrating.
-    pub fn bucket_of(&self) -> Option<NodeId> {
+    pub(crate) fn bucket_of(&self) -> Option<NodeId> {
         let bucket = self.bucket.read_locked();
         let owner = bucket.as_ref().map(|(_, owner)| *owner);
         owner.filter(|_| self.moving().is_none())
@@ -133,7 +133,7 @@ impl StorageLocation {
     }
 
     /// Returns the migration in progress, if any.
-    pub fn moving(&self) -> Option<Migration> {
+    pub(crate) fn moving(&self) -> Option<Migration> {
         self.lock_migration().clone()
     }
 

@@ -29,7 +29,11 @@ const MAX_CONCURRENT_SHARDS: usize = 4;
 impl BlobStore {
     /// Starts a migration into `bucket`. New blobs are written there too from now on, and
     /// [`Self::complete_migration`] copies the existing ones.
-    pub async fn begin_migration_to_bucket(&self, bucket: Bucket, node: NodeId) -> io::Result<()> {
+    pub(crate) async fn begin_migration_to_bucket(
+        &self,
+        bucket: Bucket,
+        node: NodeId,
+    ) -> io::Result<()> {
         let _transition = self.location().lock_transition().await;
         if let Some(current) = self.location().bucket() {
             // The operator may be repeating an interrupted command whose migration has finished.
@@ -57,7 +61,7 @@ impl BlobStore {
 
     /// Starts a migration to disk. Cache eviction stops, and [`Self::complete_migration`] downloads
     /// the blobs.
-    pub async fn begin_migration_to_disk(&self) -> io::Result<()> {
+    pub(crate) async fn begin_migration_to_disk(&self) -> io::Result<()> {
         let _transition = self.location().lock_transition().await;
         if self.location().backing_bucket().is_none() || self.location().moving().is_some() {
             return Err(io::Error::other(
@@ -107,7 +111,7 @@ impl BlobStore {
 
     /// Completes the migration in progress, if there is one. A migration to disk fails while a blob
     /// is missing from the bucket.
-    pub async fn complete_migration(&self) -> io::Result<()> {
+    pub(crate) async fn complete_migration(&self) -> io::Result<()> {
         let none_missing = async {
             let missing = self.location().downloads().missing.clone();
             for digest in missing {

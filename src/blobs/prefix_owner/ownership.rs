@@ -65,7 +65,7 @@ impl BlobStore {
 
     /// Returns why a conflict over the bucket prefix suspends deletion, with the next step.
     /// Returns `None` if the node holds its lease or is only waiting for it.
-    pub fn ownership_conflict(&self) -> Option<String> {
+    pub(crate) fn ownership_conflict(&self) -> Option<String> {
         let bucket = self.location().bucket()?;
         let state = bucket.fence().state();
         match &state.permit {

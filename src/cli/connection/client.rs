@@ -122,14 +122,14 @@ impl Client {
     }
 
     /// Returns the servers in the order in which to try them.
-    pub fn responsive_first(&self) -> Vec<&String> {
+    pub(crate) fn responsive_first(&self) -> Vec<&String> {
         let (mut servers, responder) = (Vec::from_iter(&self.servers), self.responder.locked());
         servers.sort_by_key(|server| **server != *responder);
         servers
     }
 
     /// Uses `credential` for every server.
-    pub fn with_credential(mut self, credential: Credential) -> Client {
+    pub(crate) fn with_credential(mut self, credential: Credential) -> Client {
         self.credentials.fill(credential);
         self
     }
@@ -149,18 +149,18 @@ impl Client {
         self
     }
 
-    pub fn with_http(mut self, http: reqwest::Client) -> Client {
+    pub(crate) fn with_http(mut self, http: reqwest::Client) -> Client {
         self.http = http;
         self
     }
 
-    pub fn with_timeout(mut self, timeout: Duration) -> Client {
+    pub(crate) fn with_timeout(mut self, timeout: Duration) -> Client {
         self.timeout = timeout;
         self
     }
 
     /// Suppresses the "waiting for" message during slow requests.
-    pub fn quiet(mut self) -> Client {
+    pub(crate) fn quiet(mut self) -> Client {
         self.is_quiet = true;
         self
     }
@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// Returns a copy of this client that uses only the servers for which `keep` returns true.
-    pub fn filter_servers(&self, keep: impl Fn(&str) -> bool) -> Client {
+    pub(crate) fn filter_servers(&self, keep: impl Fn(&str) -> bool) -> Client {
         let pairs = self.servers.iter().zip(&self.credentials);
         let kept = pairs.filter(|(server, _)| keep(server));
         let (servers, credentials) = kept.map(|(s, c)| (s.clone(), c.clone())).unzip();
@@ -208,7 +208,7 @@ impl Client {
     ///
     /// Returns `None` if the server is unreachable or sends no headers within `header_timeout`.
     /// Fails on an error status.
-    pub async fn get_stream(
+    pub(crate) async fn get_stream(
         &self,
         server: &str,
         path: &str,

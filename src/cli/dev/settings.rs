@@ -48,7 +48,7 @@ impl Settings {
     }
 
     /// Returns the port at which other regions reach region `i`: its proxy or its peer listener.
-    pub fn advertised_port(self, i: u16) -> u16 {
+    pub(crate) fn advertised_port(self, i: u16) -> u16 {
         let offset = if self.rtt_ms > 0 { 30 } else { 10 };
         self.port(offset, i)
     }
@@ -65,7 +65,7 @@ impl Settings {
     }
 
     /// Returns the fastest Raft profile (preset of timeouts) that tolerates the round-trip time.
-    pub fn raft_profile(self) -> &'static str {
+    pub(crate) fn raft_profile(self) -> &'static str {
         match self.rtt_ms {
             0..=50 => "local",
             51..=100 => "continental",
@@ -128,7 +128,7 @@ impl Settings {
 
     /// Waits up to a second for all ports to be free, since the children of a killed `dev` take a
     /// moment to exit. On failure, suggests a free base port.
-    pub async fn wait_for_ports(self) -> Result<(), Failure> {
+    pub(crate) async fn wait_for_ports(self) -> Result<(), Failure> {
         let deadline = Instant::now() + Duration::from_secs(1);
         loop {
             let Some((port, listener)) = self.busy_port() else {
@@ -155,7 +155,7 @@ impl Settings {
     }
 
     /// Returns the first port that cannot be bound, and a description of its listener.
-    pub fn busy_port(self) -> Option<(u16, String)> {
+    pub(crate) fn busy_port(self) -> Option<(u16, String)> {
         let proxy = (self.rtt_ms > 0).then_some((30, "latency proxy"));
         let listeners = [
             (0, "registry listener"),

@@ -37,7 +37,7 @@ impl Progress {
 
     /// Shows `message` with an estimate of the time left, based on the average rate so far.
     /// `remaining` may be in any unit, as long as all calls use the same one.
-    pub fn update_with_eta(&mut self, remaining: u64, message: &str) {
+    pub(crate) fn update_with_eta(&mut self, remaining: u64, message: &str) {
         let now = Instant::now();
         let (since, initial) = *self.baseline.get_or_insert((now, remaining));
         match eta(initial, remaining, now - since) {

@@ -212,7 +212,7 @@ impl LogStore {
         self.purge(last).await
     }
 
-    pub fn extent(&self) -> LogExtent {
+    pub(crate) fn extent(&self) -> LogExtent {
         self.extent.clone()
     }
 
@@ -235,7 +235,7 @@ impl LogStore {
     }
 
     /// Returns the last entry that is known to be synced. May be `None`, such as after a snapshot.
-    pub fn last_synced(&self) -> io::Result<Option<LogId>> {
+    pub(crate) fn last_synced(&self) -> io::Result<Option<LogId>> {
         // The epoch changes with each truncation, which may have replaced the entry meanwhile.
         let epoch = self.acknowledged.epoch();
         let found = self.id_at(self.acknowledged.get().last_index)?;
@@ -267,7 +267,7 @@ impl LogStore {
 
     /// Writes the latest commit index to its file, which otherwise lags. Also writes it to the
     /// key-value store, where release 0.1.0 reads it to replay the log after a downgrade.
-    pub fn flush_committed(&self) -> io::Result<()> {
+    pub(crate) fn flush_committed(&self) -> io::Result<()> {
         self.committed.flush()?;
         let committed = self.committed.get();
         committed.map_or(Ok(()), |id| self.put_meta(COMMITTED_KEY, &id))

@@ -56,7 +56,7 @@ impl Profile {
     }
 
     /// Returns the longest round-trip time between voters that this profile supports.
-    pub fn max_round_trip(self) -> Duration {
+    pub(crate) fn max_round_trip(self) -> Duration {
         Duration::from_millis(match self {
             Profile::Local => 50,
             Profile::Continental => 100,
@@ -65,7 +65,7 @@ impl Profile {
     }
 
     /// Returns the fastest profile that supports `round_trip`, or `None` if none does.
-    pub fn for_round_trip(round_trip: Duration) -> Option<Profile> {
+    pub(crate) fn for_round_trip(round_trip: Duration) -> Option<Profile> {
         PROFILES
             .into_iter()
             .find(|profile| round_trip <= profile.max_round_trip())

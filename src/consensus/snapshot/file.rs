@@ -340,7 +340,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
 }
 
 /// Returns the log index of the newest snapshot whose checksums are all valid.
-pub fn newest_valid_index(dir: &Path) -> io::Result<Option<u64>> {
+pub(crate) fn newest_valid_index(dir: &Path) -> io::Result<Option<u64>> {
     for file in list(dir)? {
         match verify_checksums(&file) {
             Ok(header) => return Ok(header.applied.unwrap_or_default().last.map(|id| id.index)),
@@ -361,7 +361,7 @@ fn verify_checksums(file: &SnapshotFile) -> io::Result<pb::SnapshotHeader> {
 }
 
 /// Returns the size of the newest snapshot, or 0 if there is none.
-pub fn newest_bytes(dir: &Path) -> u64 {
+pub(crate) fn newest_bytes(dir: &Path) -> u64 {
     let newest = list(dir).ok().and_then(|files| files.into_iter().next());
     newest
         .and_then(|file| std::fs::metadata(file.path).ok())
@@ -390,7 +390,7 @@ pub(crate) fn read_ahead(dir: &Path) -> io::Result<()> {
 ///
 /// The ID distinguishes snapshots of the same log entry: the trailer contains the state hash, and
 /// different framing changes the length or the ends.
-pub fn identify(file: &SnapshotFile) -> io::Result<peer::SnapshotId> {
+pub(crate) fn identify(file: &SnapshotFile) -> io::Result<peer::SnapshotId> {
     let mut input = File::open(&file.path)?;
     let length = input.metadata()?.len();
     let mut digest = Sha256::new();
@@ -434,7 +434,7 @@ pub(super) fn deleted(dir: &Path) -> io::Result<Vec<SnapshotFile>> {
 
 /// Deletes all snapshots but the newest, and the sidecars without a snapshot. With `sweep`, also
 /// deletes leftover temporary files.
-pub fn keep_newest(dir: &Path, sweep: bool) -> io::Result<()> {
+pub(crate) fn keep_newest(dir: &Path, sweep: bool) -> io::Result<()> {
     for old in list(dir)?.into_iter().skip(1) {
         std::fs::remove_file(old.path)?;
     }
@@ -453,7 +453,7 @@ pub fn keep_newest(dir: &Path, sweep: bool) -> io::Result<()> {
 }
 
 /// Returns the temporary files of snapshots that have not been finished.
-pub fn unfinished(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn unfinished(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = paths_with_extension(dir, "tmp")?;
     paths.retain(|path| !path.ends_with(LAST_RUN_MARKER) && !path.ends_with(NO_SECRETS_MARKER));
     Ok(paths)

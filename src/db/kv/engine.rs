@@ -55,7 +55,7 @@ impl Tree {
     }
 
     /// Finishes a batch that release 0.1.0 may have left incomplete in a crash.
-    pub fn recover_legacy_batch(&self) -> io::Result<()> {
+    pub(crate) fn recover_legacy_batch(&self) -> io::Result<()> {
         match self {
             Tree::Sled(tree) => tree.recover_legacy_batch(),
             Tree::Memory(_) => Ok(()),

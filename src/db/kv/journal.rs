@@ -485,7 +485,7 @@ impl Journal {
     }
 
     /// Calls `done` once all earlier writes are durable.
-    pub fn sync_then(&self, done: OnSynced) {
+    pub(crate) fn sync_then(&self, done: OnSynced) {
         let last = self.next_index().saturating_sub(1);
         // The journal is never truncated, so its epoch never changes.
         let (synced, epoch) = (self.synced.clone(), Epoch::default());

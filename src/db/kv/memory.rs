@@ -65,11 +65,11 @@ impl Store {
         }
     }
 
-    pub fn tree_names(&self) -> Vec<String> {
+    pub(crate) fn tree_names(&self) -> Vec<String> {
         self.inner().trees.keys().cloned().collect()
     }
 
-    pub fn drop_tree(&self, name: &str) {
+    pub(crate) fn drop_tree(&self, name: &str) {
         let mut inner = self.inner();
         inner.trees.remove(name);
         inner.unsynced.push(Change::Drop(name.to_owned()));

@@ -26,9 +26,9 @@ mod unloaded;
 mod write_behind;
 
 pub use batch::Batch;
-pub use error::OpenError;
+pub(crate) use error::OpenError;
 pub(crate) use journal::{exists as journal_exists, salvage as salvage_from_journal};
-pub use memory::STATE_TREE_PREFIX;
+pub(crate) use memory::STATE_TREE_PREFIX;
 pub(crate) use sled::Store as Index;
 pub use store::Kv;
 pub use tree::Tree;

@@ -234,7 +234,7 @@ impl Kv {
     }
 
     /// Returns an error if corruption has been detected since the store was opened.
-    pub fn corruption(&self) -> Option<OpenError> {
+    pub(crate) fn corruption(&self) -> Option<OpenError> {
         let Kv::Disk(disk) = self else {
             return None;
         };
@@ -249,7 +249,7 @@ impl Kv {
 
     /// Records corruption that the store cannot detect itself. The description becomes part of
     /// [`OpenError::Damaged`].
-    pub fn report_corruption(&self, description: String) {
+    pub(crate) fn report_corruption(&self, description: String) {
         if let Kv::Disk(disk) = self {
             // Only the first error is reported.
             let _ = disk.reported_corruption.set(description);
@@ -314,14 +314,14 @@ impl Kv {
         }
     }
 
-    pub fn tree_names(&self) -> Vec<String> {
+    pub(crate) fn tree_names(&self) -> Vec<String> {
         match self {
             Kv::Disk(disk) => disk.index.tree_names(),
             Kv::Memory(store) => store.tree_names(),
         }
     }
 
-    pub fn drop_tree(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn drop_tree(&self, name: &str) -> io::Result<()> {
         match self {
             Kv::Disk(disk) => disk.index.drop_tree(name),
             Kv::Memory(store) => {
@@ -333,7 +333,7 @@ impl Kv {
 
     /// Calls `done` once all earlier writes to journaled trees are durable. Concurrent calls share
     /// one sync. A failed sync aborts the process.
-    pub fn sync_then(&self, done: OnSynced) {
+    pub(crate) fn sync_then(&self, done: OnSynced) {
         match self {
             Kv::Disk(disk) => match &disk.journal {
                 Some(journal) => journal.sync_then(done),

@@ -43,7 +43,7 @@ impl Tree {
 
     /// Adds a write-behind buffer to a direct tree, and caches the keys with the given one-byte
     /// prefixes in memory. Other handles must no longer write to the tree.
-    pub fn with_write_behind(self, cached_prefixes: &'static [u8]) -> io::Result<Tree> {
+    pub(crate) fn with_write_behind(self, cached_prefixes: &'static [u8]) -> io::Result<Tree> {
         match self {
             Tree::Direct(inner) => {
                 let tree = write_behind::Tree::new(inner, cached_prefixes)?;

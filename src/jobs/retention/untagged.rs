@@ -15,7 +15,6 @@ use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::model::oci::{RepositoryName, Tag};
 use crate::model::policy::Prefix;
-use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::machine::extension::Extension;

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 
 use crate::consensus::{Metadata, WriteError};
 use crate::jobs::scanning::addresses::{Addresses, Choice};

@@ -24,7 +24,7 @@ impl Action {
 
     /// Returns the scope actions for a `WWW-Authenticate` challenge. A push also needs `pull`,
     /// because clients check which blobs already exist.
-    pub fn scope_actions(self) -> &'static str {
+    pub(crate) fn scope_actions(self) -> &'static str {
         match self {
             Action::Pull => "pull",
             Action::Push => "pull,push",

@@ -94,13 +94,13 @@ impl Principal {
     }
 
     /// Returns whether the caller has full access regardless of any grants.
-    pub fn is_unrestricted(&self) -> bool {
+    pub(crate) fn is_unrestricted(&self) -> bool {
         matches!(self.who, Who::Everyone | Who::Local | Who::Rule(_))
     }
 
     /// Returns the most that the token's scopes allow on `repository`. Without scopes there is no
     /// limit, and the result is [`Rights::ADMIN`].
-    pub fn scope_limit(&self, repository: &RepositoryName) -> Rights {
+    pub(crate) fn scope_limit(&self, repository: &RepositoryName) -> Rights {
         let Some(scopes) = &self.scopes else {
             return Rights::ADMIN;
         };

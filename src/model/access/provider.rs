@@ -116,7 +116,10 @@ fn without_slash(group: &str) -> &str {
 
 impl Provider {
     /// Validates the name and settings of a provider.
-    pub fn from_record(name: &str, settings: ProviderRecord) -> Result<Provider, ProviderInvalid> {
+    pub(crate) fn from_record(
+        name: &str,
+        settings: ProviderRecord,
+    ) -> Result<Provider, ProviderInvalid> {
         let invalid = |reason: String| Err(ProviderInvalid(reason));
         let name: ProviderName = match name.parse() {
             Ok(name) => name,
@@ -213,7 +216,10 @@ impl Provider {
     }
 
     /// Returns the registry groups of a user who is a member of `provider_groups`.
-    pub fn groups_of<'a>(&'a self, provider_groups: &'a [String]) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn groups_of<'a>(
+        &'a self,
+        provider_groups: &'a [String],
+    ) -> impl Iterator<Item = &'a str> {
         self.mappings_of(provider_groups)
             .map(|mapping| mapping.ours.as_str())
     }

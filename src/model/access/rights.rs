@@ -15,19 +15,19 @@ use crate::model::spelling;
 pub struct Rights(u32);
 
 impl Rights {
-    pub const NONE: Rights = Rights(0);
+    pub(crate) const NONE: Rights = Rights(0);
     /// Read manifests, tags and blobs.
-    pub const PULL: Rights = Rights(1);
+    pub(crate) const PULL: Rights = Rights(1);
     /// Upload blobs and manifests, and create new tags.
-    pub const CREATE: Rights = Rights(2);
+    pub(crate) const CREATE: Rights = Rights(2);
     /// Upload blobs and manifests, and move existing tags.
-    pub const OVERWRITE: Rights = Rights(4);
+    pub(crate) const OVERWRITE: Rights = Rights(4);
     /// Delete manifests, tags and blobs.
     pub const DELETE: Rights = Rights(8);
     /// All other permissions, plus managing tokens, visibility and members within the grant.
-    pub const ADMIN: Rights = Rights(31);
+    pub(crate) const ADMIN: Rights = Rights(31);
     /// [`Rights::CREATE`] and [`Rights::OVERWRITE`].
-    pub const PUSH: Rights = Rights(6);
+    pub(crate) const PUSH: Rights = Rights(6);
     /// Pull below the grant's prefix, under the name of the caller's Kubernetes namespace.
     pub(crate) const PULL_NAMESPACE: Rights = Rights(1 << 8);
     /// Report images as in use, which protects them from automatic deletion.
@@ -40,7 +40,7 @@ impl Rights {
 
     /// Decodes stored bits. Unknown bits grant nothing, and the admin bit counts only together
     /// with all other permissions.
-    pub fn from_bits(bits: u32) -> Rights {
+    pub(crate) fn from_bits(bits: u32) -> Rights {
         const ALL_BUT_ADMIN: u32 = 15;
         let basic = match bits & Rights::ADMIN.0 {
             masked if masked == Rights::ADMIN.0 => Rights::ADMIN,
@@ -49,7 +49,7 @@ impl Rights {
         basic | (Rights(bits) & Rights::SEPARATE)
     }
 
-    pub fn bits(self) -> u32 {
+    pub(crate) fn bits(self) -> u32 {
         self.0
     }
 
@@ -63,7 +63,7 @@ impl Rights {
     }
 
     /// Returns whether this set includes at least one permission of `other`.
-    pub fn has_any(self, other: Rights) -> bool {
+    pub(crate) fn has_any(self, other: Rights) -> bool {
         self.0 & other.0 != 0
     }
 }
@@ -164,7 +164,7 @@ pub struct Grant {
 
 impl Grant {
     /// Returns the permissions that this grant gives on `repository` at `now_ms`.
-    pub fn rights_to(&self, repository: &RepositoryName, now_ms: u64) -> Rights {
+    pub(crate) fn rights_to(&self, repository: &RepositoryName, now_ms: u64) -> Rights {
         if self.is_valid_at(now_ms) && self.pattern.matches(repository) {
             self.rights
         } else {
@@ -173,7 +173,7 @@ impl Grant {
     }
 
     /// Returns whether the grant has not yet expired.
-    pub fn is_valid_at(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_valid_at(&self, now_ms: u64) -> bool {
         !has_expired(self.expires_at_ms, now_ms)
     }
 

@@ -24,7 +24,7 @@ impl Algorithm {
     }
 
     /// Returns the number of hex digits in a digest.
-    pub fn hex_len(self) -> usize {
+    pub(crate) fn hex_len(self) -> usize {
         match self {
             Algorithm::Sha256 => 64,
             Algorithm::Sha512 => 128,

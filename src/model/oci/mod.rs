@@ -7,13 +7,15 @@ pub(crate) mod image_walk;
 mod manifest;
 mod name;
 
-pub use attached::{attached_tags, referrers_tag, signature_tag, subject_of_tag};
+pub(crate) use attached::{attached_tags, subject_of_tag};
+pub use attached::{referrers_tag, signature_tag};
 pub use digest::Hasher;
-pub use digest::{Algorithm, AlgorithmInvalid, Digest, DigestInvalid};
-pub use image::{
-    ImageName, ImageNameInvalid, Platforms, children_for_present_platforms, children_of, made_ms,
-    matches_platform, platform_of_config, platforms,
-};
+pub use digest::{Algorithm, Digest};
+pub(crate) use digest::{AlgorithmInvalid, DigestInvalid};
+pub use image::{ImageName, Platforms, platform_of_config, platforms};
+pub(crate) use image::{children_for_present_platforms, children_of, made_ms, matches_platform};
+pub(crate) use manifest::OCI_IMAGE;
 pub(crate) use manifest::{ARCHIVE_HEADER_LEN, Inspection, Kind, has_rootfs, is_archive};
-pub use manifest::{Descriptor, Manifest, ManifestInvalid, OCI_IMAGE, OCI_INDEX};
-pub use name::{NameInvalid, Reference, ReferenceInvalid, RepositoryName, Tag, TagInvalid};
+pub use manifest::{Descriptor, Manifest, OCI_INDEX};
+pub(crate) use name::{NameInvalid, ReferenceInvalid, TagInvalid};
+pub use name::{Reference, RepositoryName, Tag};

@@ -57,7 +57,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    pub fn from_user_agent(user_agent: &str) -> Client {
+    pub(crate) fn from_user_agent(user_agent: &str) -> Client {
         match user_agent.split(['/', ' ']).next().unwrap_or_default() {
             "cosign" | "notation" | "oras" => Client::Signer,
             "crane" | "regclient" => Client::DigestResolver,

@@ -19,28 +19,28 @@ const VALUES: [&str; 5] = [
 pub struct Delegate(&'static str);
 
 impl Delegate {
-    pub const NONE: Delegate = Delegate(NONE);
+    pub(crate) const NONE: Delegate = Delegate(NONE);
 
     /// The keys that `retention` delegates. `bin` is not among them, so that a mistaken rule can
     /// always be undone for as long as the registry administrator intends.
-    pub const RETENTION_KEYS: [Key; 2] = [Key::Keep, Key::Untagged];
+    pub(crate) const RETENTION_KEYS: [Key; 2] = [Key::Keep, Key::Untagged];
 
     pub fn as_str(self) -> &'static str {
         self.0
     }
 
     /// Returns whether prefix administrators may change the retention keys.
-    pub fn has_retention(self) -> bool {
+    pub(crate) fn has_retention(self) -> bool {
         self.0.contains("retention")
     }
 
     /// Returns whether prefix administrators may read the audit entries about their repositories.
-    pub fn has_audit(self) -> bool {
+    pub(crate) fn has_audit(self) -> bool {
         self.0.contains("audit")
     }
 
     /// Returns whether a prefix administrator may set and unset `key`.
-    pub fn allows(self, key: Key) -> bool {
+    pub(crate) fn allows(self, key: Key) -> bool {
         key == Key::Visibility || (self.has_retention() && Delegate::RETENTION_KEYS.contains(&key))
     }
 }

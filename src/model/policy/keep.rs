@@ -172,17 +172,17 @@ impl Keep {
         &self.text
     }
 
-    pub fn is_all(&self) -> bool {
+    pub(crate) fn is_all(&self) -> bool {
         self.rules.is_empty()
     }
 
     /// Returns whether the policy contains `@images`.
-    pub fn is_per_image(&self) -> bool {
+    pub(crate) fn is_per_image(&self) -> bool {
         self.is_per_image
     }
 
     /// Returns the rules that select none of `tags`.
-    pub fn unmatched_rules(&self, tags: &[&Tag]) -> Vec<&str> {
+    pub(crate) fn unmatched_rules(&self, tags: &[&Tag]) -> Vec<&str> {
         let unmatched = self
             .rules
             .iter()
@@ -224,18 +224,18 @@ impl Keep {
     }
 
     /// Returns whether the policy has a `pulled=` rule.
-    pub fn has_pull_rule(&self) -> bool {
+    pub(crate) fn has_pull_rule(&self) -> bool {
         self.pull_rules().next().is_some()
     }
 
     /// Returns whether a pull could change the decision for `tag`.
-    pub fn depends_on_pulls(&self, tag: &Tag) -> bool {
+    pub(crate) fn depends_on_pulls(&self, tag: &Tag) -> bool {
         self.pull_rules()
             .any(|rule| self.is_per_image || rule.selects(tag))
     }
 
     /// Like [`Keep::evaluate`], for pushed tags whose pulls are either all known or all unknown.
-    pub fn evaluate_pushed(
+    pub(crate) fn evaluate_pushed(
         &self,
         tags: &[TagFacts],
         now_ms: u64,
@@ -262,7 +262,7 @@ impl Keep {
 
     /// Decides on all tags of one repository, in the order given. `coverage` is the period for
     /// which all pulls are known. If it is `None`, a `pulled=` rule keeps all tags that it selects.
-    pub fn evaluate(
+    pub(crate) fn evaluate(
         &self,
         tags: &[Candidate],
         now_ms: u64,
@@ -293,7 +293,7 @@ impl Keep {
     }
 
     /// Under `@images`, keeps every tag for as long as any tag of its image is kept.
-    pub fn extend_to_images(&self, tags: &[Candidate], decisions: &mut [RetentionDecision]) {
+    pub(crate) fn extend_to_images(&self, tags: &[Candidate], decisions: &mut [RetentionDecision]) {
         if !self.is_per_image {
             return;
         }

@@ -4,7 +4,7 @@
 //! Values of these types are always valid. For each key, the longest prefix that sets it wins, then
 //! the registry-wide policy (`*`), then the cluster's default.
 
-pub mod admission;
+pub(crate) mod admission;
 #[cfg(test)]
 mod admission_tests;
 mod candidate;
@@ -28,26 +28,34 @@ mod settings;
 mod signers;
 mod trust;
 mod version;
-pub mod vulnerabilities;
+pub(crate) mod vulnerabilities;
 
-pub use admission::Admission;
-pub use candidate::{Candidate, PULL_RESOLUTION_MS, PullCoverage, RankClass};
-pub use delegate::Delegate;
-pub use effective::{Defaults, Effective, Resolved, resolve};
-pub use glob::{TagPattern, matches as matches_glob};
-pub use help::KeyHelp;
+pub(crate) use admission::Admission;
+pub(crate) use candidate::{Candidate, PULL_RESOLUTION_MS, PullCoverage, RankClass};
+pub(crate) use delegate::Delegate;
+pub(crate) use effective::Effective;
+pub use effective::{Defaults, resolve};
+pub use glob::TagPattern;
+pub(crate) use glob::matches as matches_glob;
+pub(crate) use help::KeyHelp;
 pub use immutable::Immutable;
-pub use keep::{Keep, RetentionDecision, TagFacts};
-pub use key::{Invalid, Key};
-pub use prefix::{ALL, Prefix, PrefixInvalid, ancestors};
+#[cfg(test)]
+pub(crate) use keep::TagFacts;
+pub(crate) use keep::{Keep, RetentionDecision};
+pub(crate) use key::Invalid;
+pub use key::Key;
+pub use prefix::Prefix;
+pub(crate) use prefix::{ALL, ancestors};
 pub(crate) use prefix::{TEST_REPOSITORY, is_under};
-pub use quota::quota_exceeded_message;
-pub use regions::Regions;
-pub use replicas::{CopyRules, Demand, ReplicaRequirements, count as count_replicas};
-pub use scanners::Scanners;
+pub(crate) use quota::quota_exceeded_message;
+pub(crate) use regions::Regions;
+pub(crate) use replicas::{CopyRules, count as count_replicas};
+pub use replicas::{Demand, ReplicaRequirements};
 pub use settings::Settings;
-pub use signers::{Signers, Unsigned};
+pub(crate) use signers::{Signers, Unsigned};
 pub(crate) use trust::{KeylessSigner, SignerRules, Trust};
-pub use version::Version;
+pub(crate) use version::Version;
 pub(crate) use vulnerabilities::MAX_EXCEPTIONS;
-pub use vulnerabilities::{Blocking, Excepted, Findings, Severity, blocking};
+#[cfg(test)]
+pub(crate) use vulnerabilities::{Excepted, blocking};
+pub(crate) use vulnerabilities::{Findings, Severity};

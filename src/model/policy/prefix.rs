@@ -20,7 +20,7 @@ pub enum Prefix {
 impl Prefix {
     /// Parses a prefix that a user typed, also accepting the grant syntax `team/*` for `team`.
     /// `FromStr` stays strict because the state machine must decide as earlier releases do.
-    pub fn from_input(text: &str) -> Result<Prefix, PrefixInvalid> {
+    pub(crate) fn from_input(text: &str) -> Result<Prefix, PrefixInvalid> {
         match text.strip_suffix("/*") {
             Some(name) => Ok(Prefix::Under(name.parse()?)),
             None => text.parse(),

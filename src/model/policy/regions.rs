@@ -37,14 +37,14 @@ impl Regions {
     }
 
     /// Parses the stored form. Returns `None` for an empty list, which means that the key is unset.
-    pub fn from_names(names: &[String]) -> Result<Option<Regions>, Invalid> {
+    pub(crate) fn from_names(names: &[String]) -> Result<Option<Regions>, Invalid> {
         match names {
             [] => Ok(None),
             names => names.join(",").parse().map(Some),
         }
     }
 
-    pub fn to_names(&self) -> Vec<String> {
+    pub(crate) fn to_names(&self) -> Vec<String> {
         match self {
             Regions::Any => vec![ANY.to_owned()],
             Regions::Within(names) => names.iter().map(RegionName::to_string).collect(),

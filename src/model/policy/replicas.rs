@@ -30,7 +30,7 @@ pub struct Demand {
 
 impl Demand {
     /// Returns whether no prefix policy overrides the registry-wide requirement.
-    pub fn is_default(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         *self == Demand::default()
     }
 
@@ -111,7 +111,7 @@ impl ReplicaRequirements {
     }
 
     /// Encodes requirements that restrict no regions. Returns 0 if no prefix sets a count.
-    pub fn to_byte(&self) -> u8 {
+    pub(crate) fn to_byte(&self) -> u8 {
         match self.by_prefix {
             0 => 0,
             _ => self.header_byte(),
@@ -188,7 +188,7 @@ impl CopyRules {
     }
 
     /// Returns whether the blob may be stored in `region`.
-    pub fn allows(&self, requirements: &ReplicaRequirements, region: &RegionName) -> bool {
+    pub(crate) fn allows(&self, requirements: &ReplicaRequirements, region: &RegionName) -> bool {
         self.resolved_requirements(requirements)
             .any(|(_, regions)| regions.has(region))
     }
@@ -197,7 +197,7 @@ impl CopyRules {
     /// every requirement.
     ///
     /// To count the missing replicas, add one candidate to `live` and repeat until it is `None`.
-    pub fn repair_candidates(
+    pub(crate) fn repair_candidates(
         &self,
         requirements: &ReplicaRequirements,
         live: &BTreeSet<RegionName>,
@@ -206,7 +206,7 @@ impl CopyRules {
     }
 
     /// Like [`CopyRules::repair_candidates`], but caps each requirement at `max_copies` replicas.
-    pub fn repair_candidates_capped(
+    pub(crate) fn repair_candidates_capped(
         &self,
         requirements: &ReplicaRequirements,
         live: &BTreeSet<RegionName>,
@@ -224,7 +224,7 @@ impl CopyRules {
     }
 
     /// Returns the number of regions that should eventually store the blob.
-    pub fn target_replica_count(&self, requirements: &ReplicaRequirements) -> usize {
+    pub(crate) fn target_replica_count(&self, requirements: &ReplicaRequirements) -> usize {
         let mut chosen = BTreeSet::new();
         while let Some(next) = self
             .repair_candidates(requirements, &chosen)

@@ -100,7 +100,7 @@ impl Signers {
     }
 
     /// Returns whether `signature` is a signature of `message` by one of the keys.
-    pub fn have_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn have_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let Signers::Of(keys) = self else {
             return true;
         };
@@ -123,14 +123,14 @@ impl Signers {
     }
 
     /// Validates the keys of a policy record. Returns `None` if the record does not set any.
-    pub fn from_keys(keys: &[String]) -> Result<Option<Signers>, Invalid> {
+    pub(crate) fn from_keys(keys: &[String]) -> Result<Option<Signers>, Invalid> {
         match keys {
             [] => Ok(None),
             keys => keys.join(",").parse().map(Some),
         }
     }
 
-    pub fn to_keys(&self) -> Vec<String> {
+    pub(crate) fn to_keys(&self) -> Vec<String> {
         match self {
             Signers::Anyone => vec![ANYONE.to_owned()],
             Signers::Of(keys) => keys.iter().cloned().collect(),

@@ -46,7 +46,7 @@ impl Severity {
     }
 
     /// Parses a scanner's severity, ignoring case. Unrecognized text is [`Severity::Unknown`].
-    pub fn parse_lenient(text: &str) -> Severity {
+    pub(crate) fn parse_lenient(text: &str) -> Severity {
         let mut entries = Severity::ALL.into_iter();
         let found = entries.find(|severity| severity.as_str().eq_ignore_ascii_case(text));
         found.unwrap_or_default()

@@ -6,7 +6,7 @@ use crate::model::upstream::settings::{DOCKER_HUB_ADDRESS, Upstream, owner};
 
 impl Upstream {
     /// Returns the upstream's name for a local repository, or `None` if it is outside the prefix.
-    pub fn remote_name<'a>(&self, repository: &'a RepositoryName) -> Option<&'a str> {
+    pub(crate) fn remote_name<'a>(&self, repository: &'a RepositoryName) -> Option<&'a str> {
         if self.prefix.is_empty() {
             return Some(repository.as_str());
         }

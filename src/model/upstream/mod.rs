@@ -20,9 +20,9 @@ pub(crate) use acr::check_acr_login;
 pub use ecr::EcrApi;
 pub(crate) use mapping::canonical_name;
 pub(crate) use names::{NAMES_HEADER, NameKind, RemoteName};
-pub use selection::{UnknownUpstream, UpstreamSelector, select_upstream};
+pub use selection::{UpstreamSelector, select_upstream};
 pub(crate) use settings::{
     DEFAULT_TAG_TTL, DOCKER_HUB_ADDRESS, check_platforms, check_token_hosts,
 };
-pub use settings::{Pinned, Upstream, UpstreamInvalid, owner, parse_address};
+pub use settings::{Pinned, Upstream, owner, parse_address};
 pub(crate) use test_step::{StepResult, TestStep};

@@ -121,7 +121,10 @@ pub(crate) fn check_token_hosts(hosts: &[String]) -> Result<(), UpstreamInvalid>
 
 impl Upstream {
     /// Validates the name and settings of an upstream.
-    pub fn from_record(name: &str, settings: UpstreamRecord) -> Result<Upstream, UpstreamInvalid> {
+    pub(crate) fn from_record(
+        name: &str,
+        settings: UpstreamRecord,
+    ) -> Result<Upstream, UpstreamInvalid> {
         check_name(name).map_err(UpstreamInvalid)?;
         let prefix = settings.prefix.clone();
         match prefix.parse::<RepositoryName>() {
@@ -207,14 +210,14 @@ impl Upstream {
     }
 
     /// Returns whether the allow list permits a repository, given by its upstream name.
-    pub fn allows(&self, remote: &str) -> bool {
+    pub(crate) fn allows(&self, remote: &str) -> bool {
         let allow = &self.settings.allow;
         let is_match = |glob: &String| matches_glob(glob.as_bytes(), remote.as_bytes());
         allow.is_empty() || allow.iter().any(is_match)
     }
 
     /// Returns how long a cached tag is served before it is checked again. It is the same for all tags.
-    pub fn tag_ttl(&self, _tag: &Tag) -> Duration {
+    pub(crate) fn tag_ttl(&self, _tag: &Tag) -> Duration {
         match self.settings.tag_age_ms {
             0 => DEFAULT_TAG_TTL,
             ttl_ms => Duration::from_millis(ttl_ms),
@@ -251,7 +254,7 @@ impl Upstream {
     }
 
     /// Describes the prefix, registry or mirror host that both upstreams claim, if there is one.
-    pub fn conflict_with(&self, other: &Upstream) -> Option<String> {
+    pub(crate) fn conflict_with(&self, other: &Upstream) -> Option<String> {
         let is_within = |inner: &Upstream, outer: &Upstream| {
             let rest = inner.prefix.strip_prefix(&outer.prefix);
             let is_below = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));

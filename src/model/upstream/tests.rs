@@ -3,6 +3,7 @@
 
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1::{Pin, UpstreamRecord};
+use crate::model::upstream::selection::UnknownUpstream;
 use crate::model::upstream::*;
 
 fn upstream(name: &str, address: &str) -> Upstream {

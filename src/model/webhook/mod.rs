@@ -5,5 +5,5 @@ mod settings;
 
 pub(crate) use payload::RepositoryInfo;
 pub use payload::RequestBody;
-pub use settings::{Format, Kind, Webhook, WebhookInvalid};
-pub(crate) use settings::{awaits_pullable, default_events, subscribes_to_pullable};
+pub use settings::{Format, Kind, Webhook};
+pub(crate) use settings::{awaits_pullable, default_events};

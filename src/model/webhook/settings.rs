@@ -78,7 +78,10 @@ impl fmt::Debug for Webhook {
 
 impl Webhook {
     /// Validates the name and settings of a webhook.
-    pub fn from_record(name: &str, settings: WebhookRecord) -> Result<Webhook, WebhookInvalid> {
+    pub(crate) fn from_record(
+        name: &str,
+        settings: WebhookRecord,
+    ) -> Result<Webhook, WebhookInvalid> {
         let invalid = |reason: String| Err(WebhookInvalid(reason));
         check_name(name).map_err(WebhookInvalid)?;
         if !is_encrypted(&settings.url)
@@ -114,7 +117,7 @@ impl Webhook {
     }
 
     /// Returns whether the event matches the webhook's event types and prefix.
-    pub fn wants(&self, event: &EventRecord) -> bool {
+    pub(crate) fn wants(&self, event: &EventRecord) -> bool {
         let Ok(kind) = event.kind.parse::<Kind>() else {
             return false;
         };
@@ -124,7 +127,7 @@ impl Webhook {
 
     /// Returns whether the webhook subscribes to `kind`. An empty list stands for all types but
     /// `pullable`.
-    pub fn wants_kind(&self, kind: Kind) -> bool {
+    pub(crate) fn wants_kind(&self, kind: Kind) -> bool {
         let by_default = self.kinds.is_empty() && kind != Kind::Pullable;
         by_default || self.kinds.contains(&kind)
     }

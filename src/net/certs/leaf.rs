@@ -101,7 +101,7 @@ impl PeerCertificate {
     }
 
     /// Returns whether less than a third of the certificate's lifetime remains, or a wrong clock has dated it in the future.
-    pub fn needs_renewal(&self, now: SystemTime) -> bool {
+    pub(crate) fn needs_renewal(&self, now: SystemTime) -> bool {
         let lifetime = self.not_after.duration_since(self.not_before);
         now < self.not_before || self.remaining(now) < lifetime.unwrap_or_default() / 3
     }

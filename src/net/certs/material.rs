@@ -98,7 +98,7 @@ impl Material {
         &self.ca
     }
 
-    pub fn leaf(&self) -> Option<&PeerCertificate> {
+    pub(crate) fn leaf(&self) -> Option<&PeerCertificate> {
         self.own.as_ref().map(|(_, leaf)| leaf)
     }
 

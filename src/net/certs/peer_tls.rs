@@ -97,7 +97,7 @@ impl PeerTls {
         self.current.set(material);
     }
 
-    pub fn material(&self) -> Arc<Material> {
+    pub(crate) fn material(&self) -> Arc<Material> {
         self.current.get()
     }
 
@@ -209,7 +209,7 @@ impl PeerTls {
     }
 
     /// Returns whether this node has a certificate that is due for renewal.
-    pub fn needs_renewal(&self) -> bool {
+    pub(crate) fn needs_renewal(&self) -> bool {
         let material = self.current.get();
         material
             .leaf()

@@ -29,7 +29,7 @@ impl Store {
     }
 
     /// Returns whether a certificate has been saved.
-    pub fn has_certificate(&self) -> bool {
+    pub(crate) fn has_certificate(&self) -> bool {
         self.dir.join("cert.pem").exists()
     }
 
@@ -65,13 +65,13 @@ impl Store {
     }
 
     /// Saves a renewed certificate for the same key, leaving the CA bundle unchanged.
-    pub fn save_certificate(&self, certificate: &[u8]) -> Result<(), FileError> {
+    pub(crate) fn save_certificate(&self, certificate: &[u8]) -> Result<(), FileError> {
         let pem = pem("CERTIFICATE", certificate);
         write_private(&self.files().own.cert, pem.as_bytes())
     }
 
     /// Creates the CA of a new cluster and issues this node's first certificate.
-    pub fn bootstrap_ca(
+    pub(crate) fn bootstrap_ca(
         &self,
         cluster: &str,
         names: &SubjectNames,
@@ -91,7 +91,7 @@ impl Store {
     }
 
     /// Returns the CA certificate and key, or `None` once the replicated state has the key.
-    pub fn ca_key(&self) -> Result<Option<(Vec<u8>, SecretString)>, FileError> {
+    pub(crate) fn ca_key(&self) -> Result<Option<(Vec<u8>, SecretString)>, FileError> {
         let path = self.ca_key_path();
         if !path.exists() {
             return Ok(None);
@@ -102,7 +102,7 @@ impl Store {
     }
 
     /// Deletes the local CA key. Call this once the replicated state has it.
-    pub fn remove_ca_key(&self) -> Result<(), FileError> {
+    pub(crate) fn remove_ca_key(&self) -> Result<(), FileError> {
         let path = self.ca_key_path();
         std::fs::remove_file(&path).map_err(|source| FileError::Write { path, source })
     }

@@ -10,6 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::model::topology::{NodeId, RegionName, Role};
+use crate::net::certs::authority::new_key;
+use crate::net::certs::tls::{host, parse_host};
 use crate::net::certs::*;
 use crate::util::tasks::Tasks;
 

@@ -22,7 +22,7 @@ use crate::util::locks::RwLocked;
 
 impl Peers {
     /// Stores the address that `node` advertised as a candidate to probe.
-    pub fn record_advertised_address(&self, node: NodeId, advertised: AdvertisedAddress) {
+    pub(crate) fn record_advertised_address(&self, node: NodeId, advertised: AdvertisedAddress) {
         // This runs on every call and rarely finds a change, so check under the read lock first.
         if self.link(node, |link| link.is_new_candidate(&advertised)) == Some(true) {
             self.update_link(node, |link| link.set_candidate(advertised));
@@ -52,7 +52,7 @@ impl Peers {
     }
 
     /// Probes `address` and, if a known peer responds, switches that peer to it.
-    pub async fn probe_address(&self, address: &str) {
+    pub(crate) async fn probe_address(&self, address: &str) {
         if self.inner.isolation.is_active() {
             return;
         }
@@ -88,7 +88,7 @@ impl Peers {
 
     /// Returns the addresses that the membership should record. Includes this node's own once a
     /// peer has confirmed it.
-    pub fn new_addresses(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn new_addresses(&self) -> BTreeMap<NodeId, String> {
         let moves = self.moves().into_iter();
         let moves = moves.map(|moved| (NodeId(moved.node), moved.address));
         let mut addresses: BTreeMap<_, _> = moves.collect();

@@ -53,7 +53,7 @@ pub(crate) struct CopyRange<'a> {
 
 impl Peers {
     /// Reads a blob from `offset` on. Returns the blob's total size and the streaming response.
-    pub async fn read_blob(
+    pub(crate) async fn read_blob(
         &self,
         from: NodeId,
         digest: &Digest,
@@ -177,7 +177,11 @@ impl Peers {
 
     /// Asks the node `holder` to verify its copy of a blob against the digest. Returns `false` if
     /// it does not have the blob, or no longer has it after the check.
-    pub async fn check_blob(&self, holder: NodeId, digest: &Digest) -> Result<bool, PeerError> {
+    pub(crate) async fn check_blob(
+        &self,
+        holder: NodeId,
+        digest: &Digest,
+    ) -> Result<bool, PeerError> {
         let path = format!("/blobs/{digest}/check");
         let request = self.http_request(holder, Method::POST, &path)?;
         let response = request.timeout(FINISH_TIMEOUT).send().await?;
@@ -236,7 +240,7 @@ impl Peers {
     /// Completes the transfer `id`: the receiver checks the digest and size, syncs the blob and
     /// returns a receipt, its promise to keep the blob for a limited time. `index` is the Raft log
     /// index as of which `repository` may read the blob.
-    pub async fn finish_copy(
+    pub(crate) async fn finish_copy(
         &self,
         to: NodeId,
         id: &str,
@@ -258,7 +262,7 @@ impl Peers {
     }
 
     /// Cancels the transfer `id`. Errors are ignored because the receiver expires idle transfers.
-    pub async fn cancel_copy(&self, to: NodeId, id: &str) {
+    pub(crate) async fn cancel_copy(&self, to: NodeId, id: &str) {
         if let Ok(request) = self.http_request(to, Method::DELETE, &format!("/copies/{id}")) {
             let _ = request.timeout(Duration::from_secs(2)).send().await;
         }

@@ -168,7 +168,7 @@ impl Peers {
 
     /// Asks how much of a snapshot the peer already has. Returns `None` if the peer's release does
     /// not implement this call.
-    pub async fn snapshot_held(
+    pub(crate) async fn snapshot_held(
         &self,
         to: NodeId,
         request: pb::SnapshotHeldRequest,
@@ -270,7 +270,7 @@ impl Peers {
     }
 
     /// Sends `Hello` to an address whose node ID is not known yet.
-    pub async fn hello(
+    pub(crate) async fn hello(
         &self,
         address: &str,
         timeout: Duration,
@@ -352,7 +352,7 @@ impl Peers {
 
     /// Requests a certificate from the member at `address`. The call authenticates with the join
     /// token and is the only one that needs no client certificate.
-    pub async fn enroll(
+    pub(crate) async fn enroll(
         &self,
         address: &str,
         token: &JoinToken,

@@ -66,7 +66,7 @@ impl Peers {
     }
 
     /// Returns the link faults that a drill simulates on this node.
-    pub fn link_faults(&self) -> &LinkFaults {
+    pub(crate) fn link_faults(&self) -> &LinkFaults {
         &self.inner.dialer.faults
     }
 
@@ -99,13 +99,13 @@ impl Peers {
     }
 
     /// Drops the addresses and connections of all nodes that are not in `members`.
-    pub fn retain_members(&self, members: &BTreeSet<NodeId>) {
+    pub(crate) fn retain_members(&self, members: &BTreeSet<NodeId>) {
         let mut links = self.inner.links.write_locked();
         links.retain(|node, _| members.contains(node));
     }
 
     /// Returns whether the DER certificate `ca` is among this node's trusted CAs.
-    pub fn trusts(&self, ca: &[u8]) -> bool {
+    pub(crate) fn trusts(&self, ca: &[u8]) -> bool {
         let tls = self.inner.dialer.tls.as_ref();
         tls.is_some_and(|tls| tls.material().ca().iter().any(|trusted| **trusted == *ca))
     }

@@ -76,7 +76,7 @@ impl Peers {
     }
 
     /// Returns how many milliseconds each node's clock is ahead of the cluster time.
-    pub fn clocks_ahead(&self) -> BTreeMap<NodeId, i64> {
+    pub(crate) fn clocks_ahead(&self) -> BTreeMap<NodeId, i64> {
         let mut clock_offsets = self.clock_offsets();
         let median = median(clock_offsets.values().copied().collect());
         for offset in clock_offsets.values_mut() {

@@ -56,7 +56,7 @@ pub(crate) const KNOWN_HEALTH_HEADER: &str = "roadstead-known-health";
 /// In a vote request for a leadership transfer, the encoded vote of the leader that authorized it.
 const TRANSFER_FROM_HEADER: &str = "roadstead-transfer-from-bin";
 /// Response header that tells the caller that it was removed from the cluster.
-pub const REMOVED_HEADER: &str = "roadstead-removed";
+pub(crate) const REMOVED_HEADER: &str = "roadstead-removed";
 
 /// The reason why a call's identity headers were rejected. `found` is the value that the caller
 /// sent, and `me` is this node's own.
@@ -143,7 +143,7 @@ pub struct Invitation {
 
 /// Returns the headers that present a join token. They include the token's cluster and lineage,
 /// because a node that has not joined has none of its own.
-pub fn invitation_headers(token: &JoinToken) -> Vec<(HeaderName, HeaderValue)> {
+pub(crate) fn invitation_headers(token: &JoinToken) -> Vec<(HeaderName, HeaderValue)> {
     let pairs = [
         (TOKEN_HEADER, token.id.clone()),
         (SECRET_HEADER, hex::encode(token.secret.expose_secret())),
@@ -171,7 +171,7 @@ pub fn invitation(headers: &HeaderMap) -> Option<Invitation> {
 }
 
 /// Extracts the caller's advertised address. Release 0.1.0 does not send one.
-pub fn advertised_address(headers: &HeaderMap) -> Option<AdvertisedAddress> {
+pub(crate) fn advertised_address(headers: &HeaderMap) -> Option<AdvertisedAddress> {
     let address = header_text(headers, &ADDRESS_HEADER);
     let boot = header_text(headers, &BOOT_HEADER).parse().ok()?;
     (!address.is_empty()).then_some(AdvertisedAddress { boot, address })
@@ -216,7 +216,10 @@ pub fn request_id(headers: &HeaderMap) -> Option<RequestId> {
 
 /// Returns the caller's ID if it addressed this node and cluster but has a different lineage, which
 /// means that the cluster was recovered without one of the two.
-pub fn caller_from_other_lineage(headers: &HeaderMap, identity: &Identity) -> Option<NodeId> {
+pub(crate) fn caller_from_other_lineage(
+    headers: &HeaderMap,
+    identity: &Identity,
+) -> Option<NodeId> {
     let cluster = identity.cluster()?;
     let is_target = header_text(headers, &TARGET_HEADER) == identity.node().to_string()
         && header_text(headers, &CLUSTER_HEADER) == cluster.cluster_id;

@@ -20,12 +20,15 @@ pub(crate) fn fingerprint(health: &pb::Health) -> String {
 impl Peers {
     /// Sets the function that reports this node's storage health. It runs for every ping, so it
     /// must not block. Only the first call has an effect.
-    pub fn set_storage_check(&self, check: impl Fn() -> pb::StorageHealth + Send + Sync + 'static) {
+    pub(crate) fn set_storage_check(
+        &self,
+        check: impl Fn() -> pb::StorageHealth + Send + Sync + 'static,
+    ) {
         self.inner.storage_check.get_or_init(|| Box::new(check));
     }
 
     /// Returns this node's storage health and its route to each reachable peer.
-    pub fn own_health(&self) -> pb::Health {
+    pub(crate) fn own_health(&self) -> pb::Health {
         let storage = Some(self.storage_health(self.identity().node()));
         let links = self.inner.links.read_locked();
         let reachable = links.iter().filter(|(_, link)| link.is_reachable());
@@ -68,7 +71,7 @@ impl Peers {
     }
 
     /// Returns whether `node` reports that writes to its metadata volume hang.
-    pub fn has_stalled_metadata(&self, node: NodeId) -> bool {
+    pub(crate) fn has_stalled_metadata(&self, node: NodeId) -> bool {
         !self.storage_health(node).stalled_metadata_volume.is_empty()
     }
 

@@ -116,7 +116,7 @@ impl Identity {
         cluster.clone()
     }
 
-    pub fn set_cluster(&self, cluster: ClusterIdentity) {
+    pub(crate) fn set_cluster(&self, cluster: ClusterIdentity) {
         *self.inner.cluster.write_locked() = Some(cluster);
     }
 }

@@ -43,18 +43,18 @@ pub struct Isolation {
 
 impl Isolation {
     /// Enables drills and limits the duration of each.
-    pub fn enable(&self, max_duration: Duration) {
+    pub(crate) fn enable(&self, max_duration: Duration) {
         // The configuration is applied once, so later calls are ignored.
         let _ = self.max_duration.set(max_duration);
     }
 
     /// Returns the maximum duration of a drill, or `None` if drills are disabled.
-    pub fn max_duration(&self) -> Option<Duration> {
+    pub(crate) fn max_duration(&self) -> Option<Duration> {
         self.max_duration.get().copied()
     }
 
     /// Starts or renews isolation for `drill`. The error is a message for the operator.
-    pub fn isolate(
+    pub(crate) fn isolate(
         &self,
         drill: &str,
         rejects_clients: bool,
@@ -70,7 +70,11 @@ impl Isolation {
 
     /// Starts or renews the lease of a drill that does not isolate the node, and returns when its
     /// fault must end. The error is a message for the operator.
-    pub fn lease_partial_fault(&self, drill: &str, duration: Duration) -> Result<Instant, String> {
+    pub(crate) fn lease_partial_fault(
+        &self,
+        drill: &str,
+        duration: Duration,
+    ) -> Result<Instant, String> {
         self.grant(drill, Blocked::Nothing, duration)
     }
 
@@ -119,7 +123,7 @@ impl Isolation {
     }
 
     /// Returns whether `drill` holds a lease that has not expired.
-    pub fn is_leased_by(&self, drill: &str) -> bool {
+    pub(crate) fn is_leased_by(&self, drill: &str) -> bool {
         self.active_lease(Instant::now())
             .is_some_and(|lease| lease.drill == drill)
     }
@@ -134,7 +138,7 @@ impl Isolation {
         self.active_partition().is_some()
     }
 
-    pub fn refuses_clients(&self) -> bool {
+    pub(crate) fn refuses_clients(&self) -> bool {
         self.active_partition()
             .is_some_and(|lease| lease.blocked == Blocked::PeersAndClients)
     }
@@ -150,7 +154,7 @@ impl Isolation {
     }
 
     /// Waits until this node is isolated.
-    pub async fn wait_until_isolated(&self) {
+    pub(crate) async fn wait_until_isolated(&self) {
         let mut changes = self.lease.subscribe();
         while !self.is_active() {
             // Cannot fail: `self` owns the sender.
@@ -159,7 +163,7 @@ impl Isolation {
     }
 
     /// Waits until this node is no longer isolated.
-    pub async fn wait_until_healed(&self) {
+    pub(crate) async fn wait_until_healed(&self) {
         let mut changes = self.lease.subscribe();
         while let Some(partition) = self.active_partition() {
             tokio::select! {

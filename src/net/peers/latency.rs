@@ -35,7 +35,7 @@ impl Peers {
     }
 
     /// Returns [`Self::round_trips`] in the wire format of the node status.
-    pub fn encoded_round_trips(&self) -> Vec<pb::RoundTrip> {
+    pub(crate) fn encoded_round_trips(&self) -> Vec<pb::RoundTrip> {
         let round_trips = self.round_trips().into_iter();
         round_trips
             .map(|(node, round_trip)| pb::RoundTrip {
@@ -51,12 +51,12 @@ impl Peers {
     }
 
     /// Like [`Self::is_reachable`] with a shorter timeout, for requests that any node could serve.
-    pub fn is_responsive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         self.link(node, Link::is_responsive).unwrap_or(false)
     }
 
     /// Returns whether the node is reachable, or was added too recently to have responded.
-    pub fn may_be_reachable(&self, node: NodeId) -> bool {
+    pub(crate) fn may_be_reachable(&self, node: NodeId) -> bool {
         self.link(node, Link::may_be_reachable).unwrap_or(false)
     }
 
@@ -74,7 +74,7 @@ impl Peers {
 
     /// Returns the time since the node last responded or, if it never has, since it was added.
     /// Returns `Duration::MAX` for an unknown node.
-    pub fn silent_for(&self, node: NodeId) -> Duration {
+    pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
         self.link(node, Link::silent_for).unwrap_or(Duration::MAX)
     }
 
@@ -88,12 +88,12 @@ impl Peers {
 
     /// Returns whether the round-trip time has doubled. Background transfers then slow down so
     /// that they do not stall Raft replication (invariant A13).
-    pub fn is_congested(&self, node: NodeId) -> bool {
+    pub(crate) fn is_congested(&self, node: NodeId) -> bool {
         self.link(node, Link::is_congested).unwrap_or(false)
     }
 
     /// Returns all other nodes, nearest first, with unresponsive nodes last.
-    pub fn by_distance(&self) -> Vec<NodeId> {
+    pub(crate) fn by_distance(&self) -> Vec<NodeId> {
         let links = self.inner.links.read_locked();
         let mut nodes: Vec<NodeId> = links.keys().copied().collect();
         nodes.sort_by_cached_key(|node| {

@@ -76,12 +76,12 @@ impl Route {
         }
     }
 
-    pub fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         self.relays.is_empty()
     }
 
     /// Returns whether any connection of this route has received data within `window`.
-    pub fn received_within(&self, window: Duration) -> bool {
+    pub(crate) fn received_within(&self, window: Duration) -> bool {
         let received_at = self.activity.last_received_at.locked();
         received_at.is_some_and(|at| at.elapsed() < window)
     }
@@ -133,7 +133,7 @@ impl Route {
     }
 
     /// Makes later requests use new connections, unless `pool` has been replaced already.
-    pub fn discard(&self, pool: &Pool) {
+    pub(crate) fn discard(&self, pool: &Pool) {
         let mut http = self.http.locked();
         http.take_if(|current| Arc::ptr_eq(&current.reads, &pool.reads));
     }

@@ -28,7 +28,6 @@ mod tests;
 mod token;
 
 pub(crate) use acr::Acr;
-pub use circuit_breaker::RateLimitQuota;
 pub use client::Remote;
 pub use ecr::Ecr;
 pub use error::RemoteError;

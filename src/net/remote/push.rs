@@ -44,7 +44,7 @@ pub struct Upload {
 
 impl Upload {
     /// Returns whether the content must be sent, because the blob was not mounted.
-    pub fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.location.is_some()
     }
 }

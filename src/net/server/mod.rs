@@ -3,7 +3,7 @@
 //! A client can never make the node wait indefinitely or buffer without bound. Time that the node
 //! itself spends on a request never counts against the client.
 
-pub mod admin_socket;
+pub(crate) mod admin_socket;
 mod body;
 mod clients;
 mod coalesce;
@@ -20,12 +20,12 @@ mod socket;
 mod tests;
 mod window;
 
-pub use clients::Limits;
-pub use connection::Connection;
+pub(crate) use clients::Limits;
+pub(crate) use connection::Connection;
 pub(crate) use frontend::Frontend;
-pub use listener::{ListenError, Server, bind};
+pub(crate) use listener::{ListenError, Server, bind};
 pub(crate) use paced::Paced;
-pub use routes::Routes;
+pub(crate) use routes::Routes;
 
 /// Internals exposed only to the fuzz targets.
 #[cfg(any(fuzzing, test))]

@@ -47,7 +47,7 @@ pub enum Error {
 
 impl Error {
     /// Returns the suggested next step for the operator.
-    pub fn next_step(&self) -> &'static str {
+    pub(crate) fn next_step(&self) -> &'static str {
         match self {
             Error::NotABackup { .. } => {
                 "specify the location of a completed `roadstead backup create`"

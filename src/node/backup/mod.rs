@@ -30,13 +30,14 @@ pub use error::Error;
 pub(crate) use generations::{Generation, list_generations, select_generation};
 pub use images::ImageList;
 pub(crate) use location::{parse_location, refuse_backup_as_data_dir, refuse_blob_stores};
-pub use manifest::{BLOB_LIST_FILE, BLOBS_DIR, Count, MANIFEST_FILE, Manifest, Snapshot};
+#[cfg(test)]
+pub use manifest::Count;
+pub use manifest::Manifest;
 pub(crate) use ownership::give_to_owner;
 pub(crate) use prune::Pruned;
 pub(crate) use restore::{Keys, restore, use_blob_dir};
 pub use restore::{Restore, Restored};
-pub use snapshot::{checksum, list_blobs};
 pub(crate) use store::Store;
+pub use verify::Verified;
 pub(crate) use verify::verify_generation;
-pub use verify::{Verified, verify};
 pub(crate) use writer::{Draft, Writer};

@@ -93,7 +93,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Waits until no other process is pruning. None can start while this writer is open.
-    pub async fn wait_for_pruning(&self, mut on_wait: impl FnMut()) -> Result<(), Error> {
+    pub(crate) async fn wait_for_pruning(&self, mut on_wait: impl FnMut()) -> Result<(), Error> {
         let deadline = tokio::time::Instant::now() + MAX_PRUNE_WAIT;
         while self.lock.others(None).await?.is_pruning {
             if tokio::time::Instant::now() > deadline {
@@ -106,12 +106,12 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    pub fn temp_file(&self) -> TempFile {
+    pub(crate) fn temp_file(&self) -> TempFile {
         TempFile::in_dir(&self.scratch)
     }
 
     /// Validates a downloaded snapshot, and refuses a location that belongs to another cluster.
-    pub async fn draft(&self, snapshot: TempFile) -> Result<Draft, Error> {
+    pub(crate) async fn draft(&self, snapshot: TempFile) -> Result<Draft, Error> {
         let (blob_list, secrets_key) = (
             self.temp_file(),
             snapshot::secrets_key(snapshot.path()).await?,
@@ -165,7 +165,7 @@ impl<'a> Writer<'a> {
     /// returns the referenced blobs that it could not provide.
     ///
     /// `fetch` calls [`Writer::write_blob`], and returns whether the blob was stored.
-    pub async fn copy_blobs<E>(
+    pub(crate) async fn copy_blobs<E>(
         &self,
         draft: &Draft,
         fetch: impl AsyncFn(&Digest) -> Result<bool, E>,
@@ -206,7 +206,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Stores a blob. Returns false, and stores nothing, if the content does not match `digest`.
-    pub async fn write_blob(
+    pub(crate) async fn write_blob(
         &self,
         digest: &Digest,
         size_hint: u64,

@@ -18,12 +18,12 @@ mod sources;
 mod tests;
 mod values;
 
-pub use draft::{Draft, Problem};
-pub use effective::Setting;
+pub(crate) use draft::{Draft, Problem};
+pub(crate) use effective::Setting;
 pub(crate) use mistakes::likely_mistakes;
-pub use node::{Config, JoinMode, JoinTokenSource, ListedNode, Log, holds_state, startup_problems};
-pub use reference::sample;
+pub use node::JoinMode;
+pub(crate) use node::{Config, JoinTokenSource, ListedNode, startup_problems};
+pub(crate) use reference::sample;
 pub(crate) use values::{local_path, peer_address};
 
 pub use crate::consensus::Profile;
-pub use crate::model::access::networks::Networks;

@@ -47,7 +47,7 @@ fn split_unavailable<T>(result: Result<T, Error>) -> Result<Result<T, String>, E
 impl Repository {
     /// Returns the decision for a caller without exemptions. Fails if it depends on an unavailable
     /// fact.
-    pub async fn check_pull(&self, manifest: &StoredManifest) -> Result<Admission, Error> {
+    pub(crate) async fn check_pull(&self, manifest: &StoredManifest) -> Result<Admission, Error> {
         let has_accounts = self.registry.inner.has_accounts;
         self.decide_pull(manifest, None, has_accounts).await
     }

@@ -3,5 +3,3 @@
 pub(super) mod collector;
 pub mod decision;
 pub(super) mod passes;
-
-pub use passes::{grace_ms, pass_interval};

@@ -23,9 +23,7 @@ use crate::registry::push::parts::{sequential, split};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::requests::should_repeat;
 use crate::registry::push::transfer::MAX_OUTAGE;
-use crate::registry::push::transfer::{
-    LinkedBlob, Transfer, follow, wait_for_drain_timeout, wait_until_all_sent,
-};
+use crate::registry::push::transfer::{LinkedBlob, Transfer, follow, wait_until_all_sent};
 use crate::util::budget::Budget;
 use crate::util::locks::Locked;
 use crate::util::telemetry::CopyResult;

@@ -45,7 +45,7 @@ impl Repository {
     }
 
     /// Uploads a blob in one request, and returns its size once it is durable and linked.
-    pub async fn put_blob(&self, digest: &Digest, body: ByteStream) -> Result<u64, Error> {
+    pub(crate) async fn put_blob(&self, digest: &Digest, body: ByteStream) -> Result<u64, Error> {
         self.check_accepts_pushes()?;
         let uploads = &self.registry.inner.uploads;
         uploads
@@ -55,7 +55,7 @@ impl Repository {
 
     /// Adds a local file as a blob without copying it. Returns `false` if the file system cannot
     /// share its data.
-    pub async fn link_file(&self, digest: &Digest, file: &Path) -> Result<bool, Error> {
+    pub(crate) async fn link_file(&self, digest: &Digest, file: &Path) -> Result<bool, Error> {
         self.check_accepts_pushes()?;
         let uploads = &self.registry.inner.uploads;
         uploads.link_file(&self.name, digest, file).await
@@ -63,13 +63,18 @@ impl Repository {
 
     /// Runs one step of an upload on the node that owns its session, and returns the number of
     /// bytes received so far.
-    pub async fn upload_step(&self, id: &str, step: Step, budget: Budget) -> Result<u64, Error> {
+    pub(crate) async fn upload_step(
+        &self,
+        id: &str,
+        step: Step,
+        budget: Budget,
+    ) -> Result<u64, Error> {
         let (uploads, name) = (&self.registry.inner.uploads, &self.name);
         uploads.step(name, &self.principal, id, step, budget).await
     }
 
     /// Like [`Self::upload_step`], but never forwards the step to another node.
-    pub async fn upload_step_here(
+    pub(crate) async fn upload_step_here(
         &self,
         id: &str,
         step: Step,
@@ -83,7 +88,7 @@ impl Repository {
     }
 
     /// Returns the size of a blob. On a local miss it asks the peers, and needs no leader (A19).
-    pub async fn stat_blob(&self, digest: &Digest) -> Result<BlobStat, Error> {
+    pub(crate) async fn stat_blob(&self, digest: &Digest) -> Result<BlobStat, Error> {
         let origin = self.registry.upstream_cache().origin_of(&self.name)?;
         let size = self.size(digest, origin.as_ref()).await?;
         let (size, source) = (size.ok_or(Error::BlobUnknown)?, Source::Local);
@@ -169,7 +174,11 @@ impl Repository {
 
     /// Like [`Self::stat_blob`], for a HEAD request. A caller that may push will skip the upload if
     /// the blob exists, so for such a caller a node must also promise to retain the blob (A8).
-    pub async fn head_blob(&self, digest: &Digest, budget: Budget) -> Result<BlobStat, Error> {
+    pub(crate) async fn head_blob(
+        &self,
+        digest: &Digest,
+        budget: Budget,
+    ) -> Result<BlobStat, Error> {
         let upstream = self.registry.view().upstream_of(&self.name)?;
         // An open upstream is a pull-through cache that also accepts pushes.
         let accepts_pushes = upstream.is_none_or(|upstream| upstream.settings.open);
@@ -239,7 +248,7 @@ impl Repository {
     }
 
     /// Returns a presigned URL at which the client can read the blob from the bucket, if available.
-    pub async fn signed_blob(&self, digest: &Digest) -> Result<Option<String>, Error> {
+    pub(crate) async fn signed_blob(&self, digest: &Digest) -> Result<Option<String>, Error> {
         let (node, links) = (self.registry.node(), self.registry.links());
         let Some(url) = node.blobs.presigned_url(digest).await? else {
             return Ok(None);
@@ -255,7 +264,7 @@ impl Repository {
     }
 
     /// Opens a blob, or a range of it, from this node, another region or the upstream.
-    pub async fn open_blob(
+    pub(crate) async fn open_blob(
         &self,
         digest: &Digest,
         range: Option<RangeSpec>,
@@ -333,7 +342,7 @@ impl Repository {
     }
 
     /// Unlinks a blob from the repository, and returns the log index of the deletion.
-    pub async fn delete_blob(&self, digest: &Digest, budget: Budget) -> Result<u64, Error> {
+    pub(crate) async fn delete_blob(&self, digest: &Digest, budget: Budget) -> Result<u64, Error> {
         let (node, links) = (self.registry.node(), self.registry.links());
         if links
             .linked_size(&self.name, digest, Asked::All)
@@ -355,7 +364,7 @@ impl Repository {
     /// `false` if the client must upload it instead (G8).
     ///
     /// If `from` is `None`, any repository that the caller may pull from can be the source.
-    pub async fn mount_blob(
+    pub(crate) async fn mount_blob(
         &self,
         digest: &Digest,
         from: Option<&Repository>,
@@ -376,7 +385,7 @@ impl Repository {
 
     /// Like [`Self::mount_blob`], on this node only. Requires that this node has the file and may
     /// keep it, because a link promises to retain the file (A8).
-    pub async fn mount_here(
+    pub(crate) async fn mount_here(
         &self,
         digest: &Digest,
         from: Option<&Repository>,

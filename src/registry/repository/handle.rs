@@ -136,7 +136,11 @@ impl Registry {
 
     /// Returns the repository for a request that a peer has already authorized, or `None` if
     /// `principal` is not a valid name.
-    pub fn for_peer(&self, principal: &str, repository: &RepositoryName) -> Option<Repository> {
+    pub(crate) fn for_peer(
+        &self,
+        principal: &str,
+        repository: &RepositoryName,
+    ) -> Option<Repository> {
         let who = match principal {
             "anonymous" if self.inner.has_accounts => Who::Anonymous,
             "anonymous" => Who::Everyone,
@@ -182,7 +186,7 @@ impl Repository {
     }
 
     /// Restricts reads to completely stored images, without contacting an upstream.
-    pub fn only_whole(self, only_whole: bool) -> Repository {
+    pub(crate) fn only_whole(self, only_whole: bool) -> Repository {
         Repository { only_whole, ..self }
     }
 
@@ -203,7 +207,7 @@ impl Repository {
 
     /// Marks pushed manifests as imported. `tagged_at_ms` is their time at the source, or 0 if
     /// unknown.
-    pub fn importing(self, tagged_at_ms: u64) -> Repository {
+    pub(crate) fn importing(self, tagged_at_ms: u64) -> Repository {
         let import = Some(pb::Import { tagged_at_ms });
         Repository { import, ..self }
     }
@@ -273,7 +277,7 @@ impl Repository {
     }
 
     /// Refuses an upload of at least `bytes` that cannot fit a quota, whatever its content.
-    pub fn check_room_for(&self, bytes: u64) -> Result<(), Error> {
+    pub(crate) fn check_room_for(&self, bytes: u64) -> Result<(), Error> {
         let view = self.registry.view();
         let refusal = view.upload_quota_error(&self.name, None, bytes)?;
         refusal.map_or(Ok(()), |reason| Err(Error::Denied(reason)))

@@ -176,7 +176,7 @@ impl Repository {
 
     /// Deletes a tag or, given a digest, the manifest and all of its tags. Returns the log index of
     /// the deletion.
-    pub async fn delete_manifest(
+    pub(crate) async fn delete_manifest(
         &self,
         reference: &Reference,
         condition: Precondition,
@@ -239,7 +239,7 @@ impl Repository {
     }
 
     /// Like `tags`, and also returns a warning if the upstream's tags are outdated or missing.
-    pub async fn list_tags(
+    pub(crate) async fn list_tags(
         &self,
         after: Option<&str>,
         limit: usize,
@@ -300,7 +300,7 @@ impl Repository {
 
     /// Like `referrers`, and also returns a warning if some of the upstream's referrers may be
     /// missing.
-    pub async fn list_referrers(
+    pub(crate) async fn list_referrers(
         &self,
         subject: &Digest,
         artifact_types: &[String],
@@ -320,7 +320,7 @@ impl Repository {
 
     /// Fetches or revalidates a manifest if the repository has an upstream. Returns the freshness
     /// of a cached tag, or `None` if there was no tag to revalidate.
-    pub async fn freshen(
+    pub(crate) async fn freshen(
         &self,
         reference: &Reference,
         budget: Budget,
@@ -336,7 +336,7 @@ impl Repository {
     }
 
     /// Reads a manifest for a client, through the upstream if the repository has one.
-    pub async fn pull_manifest(
+    pub(crate) async fn pull_manifest(
         &self,
         reference: &Reference,
         budget: Budget,

@@ -99,7 +99,7 @@ impl Findings {
     }
 
     /// Returns up to `limit` replicas that have awaited repair for longer than `after`.
-    pub fn overdue(&self, after: Duration, limit: usize) -> Vec<Digest> {
+    pub(crate) fn overdue(&self, after: Duration, limit: usize) -> Vec<Digest> {
         self.select(limit, |open| {
             // `counted` means that the copy was a replica rather than a cached copy.
             let awaits_repair = open.finding.counted && open.status == Status::Waiting;

@@ -75,7 +75,7 @@ impl Progress {
         self.record.begun + u64::from(self.request.is_some())
     }
 
-    pub fn is_due(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
         let due_ms = self.record.due_ms;
         self.record.pass.is_none() && due_ms > 0 && due_ms <= now_ms
     }
@@ -108,7 +108,7 @@ impl Progress {
     }
 
     /// Returns the pass with that number, if it is running or was the last to finish.
-    pub fn pass_mut(&mut self, number: u64) -> Option<&mut ScrubPass> {
+    pub(crate) fn pass_mut(&mut self, number: u64) -> Option<&mut ScrubPass> {
         let ScrubRecord { pass, last, .. } = &mut self.record;
         let mut passes = pass.iter_mut().chain(last.iter_mut());
         passes.find(|pass| pass.number == number)

@@ -209,12 +209,12 @@ impl Sessions {
         session
     }
 
-    pub fn any_is_active(&self) -> bool {
+    pub(crate) fn any_is_active(&self) -> bool {
         let table = self.table.locked();
         table.live.values().any(|session| session.is_active())
     }
 
-    pub fn check_capacity(
+    pub(crate) fn check_capacity(
         &self,
         client: Option<IpAddr>,
         principal: &Principal,

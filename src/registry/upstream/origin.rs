@@ -195,7 +195,7 @@ impl Origin {
     }
 
     /// Fails if the upstream's `--allow` patterns exclude the repository.
-    pub fn check_allowed(&self) -> Result<(), Error> {
+    pub(crate) fn check_allowed(&self) -> Result<(), Error> {
         if self.upstream.allows(&self.remote_name) {
             return Ok(());
         }
@@ -209,7 +209,10 @@ impl Origin {
     }
 
     /// Sends a HEAD request for a manifest, and returns its digest if the response has one.
-    pub async fn check_reference(&self, reference: &str) -> Result<Option<Digest>, RemoteError> {
+    pub(crate) async fn check_reference(
+        &self,
+        reference: &str,
+    ) -> Result<Option<Digest>, RemoteError> {
         let on_progress = || self.activity.record();
         let digest = self
             .remote
@@ -232,7 +235,7 @@ impl Origin {
     }
 
     /// Returns the size that the upstream reports for a blob, or `None` if it lacks the blob.
-    pub async fn blob_size(&self, digest: &Digest) -> Result<Option<u64>, Error> {
+    pub(crate) async fn blob_size(&self, digest: &Digest) -> Result<Option<u64>, Error> {
         match self.remote.blob_size(&self.remote_name, digest).await {
             Ok(size) => {
                 self.activity.record();
@@ -244,7 +247,7 @@ impl Origin {
     }
 
     /// Streams a blob from the upstream, starting at `offset`. The data is not verified.
-    pub async fn read_blob(
+    pub(crate) async fn read_blob(
         &self,
         digest: &Digest,
         offset: u64,

@@ -105,7 +105,7 @@ mod objects;
 
 pub use objects::*;
 
-pub use crate::db::kv::STATE_TREE_PREFIX;
+pub(crate) use crate::db::kv::STATE_TREE_PREFIX;
 use crate::model::oci::{Algorithm, Digest, ImageName, Reference};
 use crate::model::policy::ReplicaRequirements;
 use crate::model::topology::NodeId;
@@ -119,36 +119,36 @@ pub(crate) const ACCOUNT_COUNT: &[u8] = b"_";
 pub const TIME: &[u8] = b"t";
 pub const DRILLS: &[u8] = b"D";
 pub const REPOSITORIES: &[u8] = b"r";
-pub const BLOBS: &[u8] = b"d";
-pub const PLACEMENTS: &[u8] = b"w";
-pub const PLACEMENTS_WITHIN: &[u8] = b"W";
-pub const UNDER_REPLICATED: &[u8] = b"N";
+pub(crate) const BLOBS: &[u8] = b"d";
+pub(crate) const PLACEMENTS: &[u8] = b"w";
+pub(crate) const PLACEMENTS_WITHIN: &[u8] = b"W";
+pub(crate) const UNDER_REPLICATED: &[u8] = b"N";
 pub const NODES: &[u8] = b"o";
 pub(crate) const REMOVED_NODES: &[u8] = b"x";
 pub(crate) const BUCKETS: &[u8] = b"4";
-pub const POLICIES: &[u8] = b"s";
-pub const COPIES_WALKS: &[u8] = b"j";
-pub const MISSING: &[u8] = b"z";
-pub const BINNED: &[u8] = b"B";
-pub const HOLDS: &[u8] = b"L";
-pub const USAGE: &[u8] = b"Q";
-pub const USAGE_WALK: &[u8] = b"Y";
-pub const PULL_COVERAGE: &[u8] = b"1";
-pub const LINKS: &[u8] = b"k";
+pub(crate) const POLICIES: &[u8] = b"s";
+pub(crate) const COPIES_WALKS: &[u8] = b"j";
+pub(crate) const MISSING: &[u8] = b"z";
+pub(crate) const BINNED: &[u8] = b"B";
+pub(crate) const HOLDS: &[u8] = b"L";
+pub(crate) const USAGE: &[u8] = b"Q";
+pub(crate) const USAGE_WALK: &[u8] = b"Y";
+pub(crate) const PULL_COVERAGE: &[u8] = b"1";
+pub(crate) const LINKS: &[u8] = b"k";
 pub const TAGS: &[u8] = b"g";
-pub const TAG_HISTORIES: &[u8] = b"y";
-pub const REPOSITORY_MANIFESTS: &[u8] = b"l";
+pub(crate) const TAG_HISTORIES: &[u8] = b"y";
+pub(crate) const REPOSITORY_MANIFESTS: &[u8] = b"l";
 pub(crate) const MANIFEST_TAGS: &[u8] = b"v";
 pub(crate) const HELD: &[u8] = b"i";
 pub(crate) const PARENT_INDEXES: &[u8] = b"e";
 pub(crate) const MANIFEST_BYTES: &[u8] = b"b";
 pub(crate) const SCAN_RESULTS: &[u8] = b"F";
 pub(crate) const SCAN_SUMMARIES: &[u8] = b"7";
-pub const PROVENANCE_MIGRATION: &[u8] = b"Z";
+pub(crate) const PROVENANCE_MIGRATION: &[u8] = b"Z";
 
 /// The key kinds that stay small however many images are stored, and that pushes read: members,
 /// requests, policies, accounts, permissions and singleton records.
-pub const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,._'";
+pub(crate) const SMALL_KINDS: &[u8] = b"AHctoxqpsjwWaSGKCJOYPIVMR1$&~(/-,._'";
 
 fn push_digest(key: &mut Vec<u8>, digest: &Digest) {
     key.push(match digest.algorithm() {
@@ -197,7 +197,7 @@ fn with_node(kind: u8, node: NodeId) -> Vec<u8> {
 }
 
 /// Returns `kind NAME 0`, the prefix of a repository's keys of one kind.
-pub fn in_repository(kind: u8, name: &str) -> Vec<u8> {
+pub(crate) fn in_repository(kind: u8, name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(name.len() + 80);
     key.push(kind);
     key.extend_from_slice(name.as_bytes());
@@ -216,7 +216,7 @@ pub fn repository(name: &str) -> Vec<u8> {
 }
 
 /// Returns the prefix of a repository's manifests.
-pub fn manifests_of(name: &str) -> Vec<u8> {
+pub(crate) fn manifests_of(name: &str) -> Vec<u8> {
     in_repository(b'l', name)
 }
 
@@ -237,19 +237,19 @@ pub fn tag(name: &str, tag: &str) -> Vec<u8> {
 }
 
 /// Returns the prefix of the histories of all tags in a repository.
-pub fn tag_histories(name: &str) -> Vec<u8> {
+pub(crate) fn tag_histories(name: &str) -> Vec<u8> {
     in_repository(b'y', name)
 }
 
 /// Returns the prefix of one tag's history entries.
-pub fn tag_history(name: &str, tag: &str) -> Vec<u8> {
+pub(crate) fn tag_history(name: &str, tag: &str) -> Vec<u8> {
     let mut key = tag_histories(name);
     key.extend_from_slice(tag.as_bytes());
     key.push(0);
     key
 }
 
-pub fn tag_history_at(name: &str, tag: &str, index: u64) -> Vec<u8> {
+pub(crate) fn tag_history_at(name: &str, tag: &str, index: u64) -> Vec<u8> {
     let mut key = tag_history(name, tag);
     key.extend_from_slice(&index.to_be_bytes());
     key
@@ -257,18 +257,18 @@ pub fn tag_history_at(name: &str, tag: &str, index: u64) -> Vec<u8> {
 
 /// Returns the key of the digest on which this registry and the registry `peer` last agreed for a
 /// tag. With an empty tag, returns the prefix of all such keys for the peer.
-pub fn synced_tag(name: &str, peer: &str, tag: &str) -> Vec<u8> {
+pub(crate) fn synced_tag(name: &str, peer: &str, tag: &str) -> Vec<u8> {
     let prefix = in_repository(b'X', name);
     [&prefix, peer.as_bytes(), &[0], tag.as_bytes()].concat()
 }
 
 /// Returns the repository of a key that was built with [`in_repository`].
-pub fn take_repository(key: &[u8]) -> Option<&str> {
+pub(crate) fn take_repository(key: &[u8]) -> Option<&str> {
     std::str::from_utf8(key.get(1..)?.split(|byte| *byte == 0).next()?).ok()
 }
 
 /// Returns the prefix of the tags that point to a manifest.
-pub fn tags_of(name: &str, digest: &Digest) -> Vec<u8> {
+pub(crate) fn tags_of(name: &str, digest: &Digest) -> Vec<u8> {
     in_repository_digest(b'v', name, digest)
 }
 
@@ -316,7 +316,7 @@ pub fn missing_in(name: &str, blob: &Digest, manifest: &Digest) -> Vec<u8> {
 }
 
 /// Returns the prefix of the repository's indexes that list the manifest.
-pub fn indexes(name: &str, manifest: &Digest) -> Vec<u8> {
+pub(crate) fn indexes(name: &str, manifest: &Digest) -> Vec<u8> {
     in_repository_digest(b'e', name, manifest)
 }
 
@@ -336,7 +336,7 @@ pub fn manifest(digest: &Digest) -> Vec<u8> {
 }
 
 /// Returns the key of an image's signers and scan results.
-pub fn scan_results(digest: &Digest) -> Vec<u8> {
+pub(crate) fn scan_results(digest: &Digest) -> Vec<u8> {
     with_digest(b'F', digest)
 }
 
@@ -374,12 +374,12 @@ pub fn blob(digest: &Digest) -> Vec<u8> {
 }
 
 /// Returns the prefix of the manifests that reference the blob.
-pub fn manifests_with(blob: &Digest) -> Vec<u8> {
+pub(crate) fn manifests_with(blob: &Digest) -> Vec<u8> {
     with_digest(b'n', blob)
 }
 
 /// Returns the key that records a manifest's reference to a blob.
-pub fn blob_reference(blob: &Digest, manifest: &Digest) -> Vec<u8> {
+pub(crate) fn blob_reference(blob: &Digest, manifest: &Digest) -> Vec<u8> {
     let mut key = manifests_with(blob);
     push_digest(&mut key, manifest);
     key
@@ -411,19 +411,19 @@ pub fn copies_walk(prefix: &str) -> Vec<u8> {
 
 /// Returns the name of the hidden repository that serves as a repository's recycle bin. The name is
 /// invalid for clients, and lies under every prefix that the repository does.
-pub fn bin_of(name: &str) -> String {
+pub(crate) fn bin_of(name: &str) -> String {
     format!("{name}{RECYCLE_BIN_SUFFIX}")
 }
 
 const RECYCLE_BIN_SUFFIX: &str = "/_bin";
 
 /// Returns the repository that a recycle bin belongs to, or `None` if `name` is not a recycle bin.
-pub fn repository_of_bin(name: &str) -> Option<&str> {
+pub(crate) fn repository_of_bin(name: &str) -> Option<&str> {
     name.strip_suffix(RECYCLE_BIN_SUFFIX)
 }
 
 /// Returns the prefix of a repository's recycle bin records.
-pub fn binned_of(name: &str) -> Vec<u8> {
+pub(crate) fn binned_of(name: &str) -> Vec<u8> {
     in_repository(b'B', name)
 }
 
@@ -513,7 +513,7 @@ pub fn usage(prefix: &str) -> Vec<u8> {
 
 /// Returns two key prefixes in key order: the manifests of the repository `prefix` itself, and
 /// those of the repositories below it.
-pub fn manifests_under(prefix: &str) -> [Vec<u8>; 2] {
+pub(crate) fn manifests_under(prefix: &str) -> [Vec<u8>; 2] {
     [0, b'/'].map(|end| {
         let mut key = vec![b'l'];
         key.extend_from_slice(prefix.as_bytes());
@@ -579,7 +579,7 @@ pub fn placement(nodes: &[NodeId], requirements: &ReplicaRequirements) -> Vec<u8
 }
 
 /// Parses a placement key of either kind (`w` or `W`).
-pub fn take_placement(key: &[u8]) -> Option<(Vec<NodeId>, ReplicaRequirements)> {
+pub(crate) fn take_placement(key: &[u8]) -> Option<(Vec<NodeId>, ReplicaRequirements)> {
     let mut nodes = Vec::new();
     if let Some(mut rest) = key.strip_prefix(PLACEMENTS) {
         while let Some((node, tail)) = take_node(rest) {

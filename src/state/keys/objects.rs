@@ -2,22 +2,22 @@
 
 pub const ACCOUNTS: &[u8] = b"a";
 pub const SECRETS: &[u8] = b"S";
-pub const GROUPS: &[u8] = b"G";
-pub const SIGNING_KEYS: &[u8] = b"K";
-pub const USED: &[u8] = b"U";
-pub const JOIN_TOKENS: &[u8] = b"J";
-pub const PROVIDERS: &[u8] = b"P";
-pub const UPSTREAMS: &[u8] = b"O";
-pub const TRANSFERS: &[u8] = b"T";
-pub const REPLICATION_RULES: &[u8] = b"6";
-pub const WEBHOOKS: &[u8] = b"V";
-pub const SCANNERS: &[u8] = b"R";
+pub(crate) const GROUPS: &[u8] = b"G";
+pub(crate) const SIGNING_KEYS: &[u8] = b"K";
+pub(crate) const USED: &[u8] = b"U";
+pub(crate) const JOIN_TOKENS: &[u8] = b"J";
+pub(crate) const PROVIDERS: &[u8] = b"P";
+pub(crate) const UPSTREAMS: &[u8] = b"O";
+pub(crate) const TRANSFERS: &[u8] = b"T";
+pub(crate) const REPLICATION_RULES: &[u8] = b"6";
+pub(crate) const WEBHOOKS: &[u8] = b"V";
+pub(crate) const SCANNERS: &[u8] = b"R";
 pub(crate) const SIGNERS: &[u8] = b"(";
-pub const EVENTS: &[u8] = b"E";
-pub const EVENT_RANGE: &[u8] = b"M";
-pub const REJECTED_EVENTS: &[u8] = b"8";
+pub(crate) const EVENTS: &[u8] = b"E";
+pub(crate) const EVENT_RANGE: &[u8] = b"M";
+pub(crate) const REJECTED_EVENTS: &[u8] = b"8";
 pub(crate) const UNREDACTED: &[u8] = b")";
-pub const PENDING_TAGS: &[u8] = b"9";
+pub(crate) const PENDING_TAGS: &[u8] = b"9";
 
 pub(super) fn with_name(kind: &[u8], name: &[u8]) -> Vec<u8> {
     [kind, name].concat()
@@ -116,7 +116,7 @@ pub fn transfer(name: &str) -> Vec<u8> {
     with_name(TRANSFERS, name.as_bytes())
 }
 
-pub fn replication_rule(name: &str) -> Vec<u8> {
+pub(crate) fn replication_rule(name: &str) -> Vec<u8> {
     with_name(REPLICATION_RULES, name.as_bytes())
 }
 
@@ -137,21 +137,21 @@ pub fn event(number: u64) -> Vec<u8> {
 }
 
 /// Returns the number in a key that was built with [`event`].
-pub fn take_event(key: &[u8]) -> Option<u64> {
+pub(crate) fn take_event(key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(EVENTS)?.try_into().ok()?;
     Some(u64::from_be_bytes(number))
 }
 
 /// Returns the prefix of a webhook's rejected events.
-pub fn rejected_events(webhook: &str) -> Vec<u8> {
+pub(crate) fn rejected_events(webhook: &str) -> Vec<u8> {
     [REJECTED_EVENTS, webhook.as_bytes(), &[0]].concat()
 }
 
-pub fn rejected_event(webhook: &str, number: u64) -> Vec<u8> {
+pub(crate) fn rejected_event(webhook: &str, number: u64) -> Vec<u8> {
     with_name(&rejected_events(webhook), &number.to_be_bytes())
 }
 
-pub fn pending_tag(repository: &str, tag: &str) -> Vec<u8> {
+pub(crate) fn pending_tag(repository: &str, tag: &str) -> Vec<u8> {
     [PENDING_TAGS, repository.as_bytes(), &[0], tag.as_bytes()].concat()
 }
 

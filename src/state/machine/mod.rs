@@ -29,13 +29,13 @@ pub(crate) mod secrets;
 pub(crate) mod transaction;
 pub(crate) mod version;
 
-pub use deletion::deletes::MAX_DELETE_STEPS;
-pub use deletion::expired_tags::MAX_EXPIRED_PER_ENTRY;
-pub use deletion::recycle_bin::MAX_RECYCLED_PER_ENTRY;
-pub use deletion::untagged::MAX_UNTAGGED_PER_ENTRY;
+pub(crate) use deletion::deletes::MAX_DELETE_STEPS;
+pub(crate) use deletion::expired_tags::MAX_EXPIRED_PER_ENTRY;
+pub(crate) use deletion::recycle_bin::MAX_RECYCLED_PER_ENTRY;
+pub(crate) use deletion::untagged::MAX_UNTAGGED_PER_ENTRY;
 pub use hash::StateHash;
 pub(crate) use images::tags::immutable_tag_refusal;
-pub use images::tags::{MAX_FORGOTTEN_TAGS, is_precondition_met};
+pub(crate) use images::tags::{MAX_FORGOTTEN_TAGS, is_precondition_met};
 pub(crate) use integrations::transfers::MAX_TRANSFER_NAME_BYTES;
 pub use version::COMMAND_VERSION;
 

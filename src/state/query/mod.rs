@@ -17,30 +17,33 @@ mod records;
 mod running;
 pub(crate) mod view;
 
-pub use access::accounts;
-pub use deletion::gc::{BlobReferences, GcPause};
-pub use deletion::history::{DeletedTag, LegalHold};
-pub use deletion::recycle_bin::Binned;
-pub use deletion::restore::{RestorePlan, RestoreScope};
-pub use deletion::untagged::Untagged;
-pub use images::completeness::Incomplete;
-pub use images::contents::{Copies, Image};
-pub use images::manifests::StoredManifest;
-pub use images::referrers::Referrer;
+pub(crate) use access::accounts;
+#[cfg(test)]
+pub(crate) use deletion::gc::BlobReferences;
+pub(crate) use deletion::gc::GcPause;
+pub(crate) use deletion::recycle_bin::Binned;
+pub(crate) use deletion::restore::{RestorePlan, RestoreScope};
+pub(crate) use deletion::untagged::Untagged;
+pub(crate) use images::completeness::Incomplete;
+pub(crate) use images::contents::Copies;
+pub(crate) use images::manifests::StoredManifest;
+pub(crate) use images::referrers::Referrer;
 #[cfg(test)]
 pub(crate) use images::search::SearchPage;
 pub(crate) use images::search::{ManifestLocation, SearchQuery};
-pub use images::sync_ledger::SyncPeer;
-pub use integrations::scans::ScanResult;
-pub use integrations::upstreams::CachedImage;
-pub use placement::blobs::{Blob, Holder};
+pub(crate) use images::sync_ledger::SyncPeer;
+pub(crate) use integrations::scans::ScanResult;
+pub(crate) use integrations::upstreams::CachedImage;
+pub(crate) use placement::blobs::{Blob, Holder};
 pub(crate) use placement::lost::{Absence, LostBlobs};
 pub(crate) use placement::policies::AckPolicy;
-pub use placement::risk::Risk;
+#[cfg(test)]
+pub(crate) use placement::risk::Risk;
 pub(crate) use placement::risk::Serving;
-pub use placement::under_replicated::UnderReplicatedPush;
+pub(crate) use placement::under_replicated::UnderReplicatedPush;
+pub(crate) use view::Cluster;
 pub(crate) use view::LastBackups;
-pub use view::{Cluster, View};
+pub use view::View;
 
 pub use crate::state::machine::members::node_info::NodeInfo;
-pub use crate::state::machine::placement::placements::{Placement, UnderReplicated};
+pub(crate) use crate::state::machine::placement::placements::Placement;

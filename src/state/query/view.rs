@@ -161,7 +161,7 @@ impl View {
     }
 
     /// Returns the region that should lead the cluster when it can.
-    pub fn preferred_region(&self) -> io::Result<Option<RegionName>> {
+    pub(crate) fn preferred_region(&self) -> io::Result<Option<RegionName>> {
         Ok(self.cluster_record()?.preferred_region.parse().ok())
     }
 
@@ -175,7 +175,7 @@ impl View {
 
     /// Returns the highest command version that may be proposed, or `None` before the cluster is
     /// created.
-    pub fn cluster_version(&self) -> io::Result<Option<u32>> {
+    pub(crate) fn cluster_version(&self) -> io::Result<Option<u32>> {
         let record: Option<pb::ClusterRecord> = self.message(keys::CLUSTER)?;
         Ok(record.as_ref().map(version::of_cluster))
     }
@@ -186,7 +186,7 @@ impl View {
     }
 
     /// Returns whether records from before cluster version 13 are still being migrated.
-    pub fn is_migrating_provenance(&self) -> io::Result<bool> {
+    pub(crate) fn is_migrating_provenance(&self) -> io::Result<bool> {
         Ok(self.tree.get(keys::PROVENANCE_MIGRATION)?.is_some())
     }
 }

@@ -79,7 +79,7 @@ impl Rule {
         })
     }
 
-    pub fn keep_all() -> Rule {
+    pub(crate) fn keep_all() -> Rule {
         Rule {
             include: any_tag(),
             exclude: Vec::new(),

@@ -178,7 +178,7 @@ impl io::Write for JsonLines {
 
 /// Installs the global subscriber, which logs to stderr and exports spans to `traces`. Later calls
 /// have no effect.
-pub fn log_to_stderr(level: &str, json: bool, traces: Option<&Traces>) -> io::Result<()> {
+pub(crate) fn log_to_stderr(level: &str, json: bool, traces: Option<&Traces>) -> io::Result<()> {
     let lines = log_writer::writer(|dropped| {
         tracing::warn!(
             lines = dropped,
@@ -517,7 +517,7 @@ impl Metrics {
     }
 
     /// Returns the byte counter for transfers of one `kind` between two regions.
-    pub fn bytes_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
+    pub(crate) fn bytes_between(&self, from: &RegionName, to: &RegionName, kind: &str) -> Counter {
         // A series that starts at zero lets `rate()` see the first saving.
         self.saved_between(from, to, kind);
         self.transfers.track(&self.region_bytes, from, to, kind)
@@ -542,14 +542,14 @@ impl Metrics {
     }
 
     /// Returns the counter of bytes fetched from an upstream registry.
-    pub fn upstream_bytes_counter(&self, upstream: &str) -> Counter {
+    pub(crate) fn upstream_bytes_counter(&self, upstream: &str) -> Counter {
         let upstream = upstream.to_owned();
         let counter = self.upstream_bytes.get_or_create(&Upstream { upstream });
         counter.clone()
     }
 
     /// Counts a failed request to an upstream registry.
-    pub fn record_upstream_failure(&self, upstream: &str) {
+    pub(crate) fn record_upstream_failure(&self, upstream: &str) {
         let upstream = upstream.to_owned();
         let failures = &self.upstream_failures;
         failures.get_or_create(&Upstream { upstream }).inc();
@@ -561,7 +561,7 @@ impl Metrics {
     }
 
     /// Like [`Self::traffic`], for the bytes that deltas have saved.
-    pub fn saved_traffic(&self) -> BTreeMap<(String, String), u64> {
+    pub(crate) fn saved_traffic(&self) -> BTreeMap<(String, String), u64> {
         self.savings.totals()
     }
 

@@ -203,7 +203,7 @@ impl Route {
     }
 
     /// Returns the handler behind the check of the route's permission.
-    pub fn into_service(self, api: &Api) -> MethodRouter<Api> {
+    pub(crate) fn into_service(self, api: &Api) -> MethodRouter<Api> {
         if self.access == Access::Anyone {
             return self.service;
         }
@@ -225,7 +225,7 @@ impl Route {
     }
 
     /// Documents that the route responds with a stream of bytes.
-    pub fn binary_response(mut self) -> Route {
+    pub(crate) fn binary_response(mut self) -> Route {
         self.response = |_| json!({"application/octet-stream": {}});
         self
     }
@@ -238,7 +238,7 @@ impl Route {
 
     /// Documents a path parameter. The OpenAPI cluster test calls the route with `example`, so it
     /// must name an object that the test creates.
-    pub fn path_param(mut self, name: &str, description: &str, example: &str) -> Route {
+    pub(crate) fn path_param(mut self, name: &str, description: &str, example: &str) -> Route {
         self.parameters.push(json!({
             "name": name, "in": "path", "required": true, "description": description,
             "schema": {"type": "string"}, "example": example,
@@ -247,7 +247,7 @@ impl Route {
     }
 
     /// Documents an optional query parameter.
-    pub fn query_param(mut self, name: &str, description: &str) -> Route {
+    pub(crate) fn query_param(mut self, name: &str, description: &str) -> Route {
         self.parameters.push(json!({
             "name": name, "in": "query", "required": false, "description": description,
             "schema": {"type": "string"},

@@ -14,7 +14,6 @@ use crate::api::types::{
 };
 use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::View;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 

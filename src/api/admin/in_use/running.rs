@@ -12,7 +12,6 @@ use crate::api::admin::in_use::report::{
 use crate::api::types::{ReportChange, RunningReport};
 use crate::model::access::Rights;
 use crate::model::consumer::MAX_ADDRESSES;
-use crate::model::node_survey::Files;
 use crate::model::oci::ImageName;
 use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
 use crate::model::upstream::{RemoteName, Upstream, canonical_name};

@@ -14,7 +14,7 @@ use crate::consensus::WriteError;
 use crate::jobs::replication::{StoredReport, command_status, command_statuses, rule_status};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::machine::{MAX_TRANSFER_NAME_BYTES, refusal};
+use crate::state::machine::MAX_TRANSFER_NAME_BYTES;
 use crate::util::budget::Budget;
 
 const TRANSFERS_PATH: &str = "/api/v1/transfers";

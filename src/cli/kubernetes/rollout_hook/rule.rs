@@ -110,7 +110,7 @@ impl Cluster {
     /// Returns whether `region` has failed while another region has failed too or has a turn, as
     /// can happen after a skipped turn. Failed regions still vote, so restarting them together
     /// could lose the quorum. Their repairs therefore take turns.
-    pub fn is_one_of_several_failed(&self, region: &str) -> bool {
+    pub(crate) fn is_one_of_several_failed(&self, region: &str) -> bool {
         let is_in_turn = |name: &str| {
             self.maintenance
                 .iter()

@@ -130,7 +130,7 @@ impl Store {
 
     /// Returns whether the database in `dir` is neither in use nor marked as closed cleanly. Unlike
     /// opening it, this takes no time.
-    pub fn was_abandoned(dir: &Path) -> bool {
+    pub(crate) fn was_abandoned(dir: &Path) -> bool {
         !dir.join(CLEAN_SHUTDOWN_FILE).exists()
             && File::open(dir.join(DB_FILE)).is_ok_and(|file| file.try_lock().is_ok())
     }
@@ -189,12 +189,12 @@ impl Store {
     }
 
     /// Returns whether the last shutdown was clean.
-    pub fn was_closed_cleanly(&self) -> bool {
+    pub(crate) fn was_closed_cleanly(&self) -> bool {
         self.was_closed_cleanly
     }
 
     /// Returns the first corruption that was detected since the database was opened.
-    pub fn corruption(&self) -> Option<&String> {
+    pub(crate) fn corruption(&self) -> Option<&String> {
         self.corruption.get()
     }
 
@@ -207,7 +207,7 @@ impl Store {
         })
     }
 
-    pub fn tree_names(&self) -> Vec<String> {
+    pub(crate) fn tree_names(&self) -> Vec<String> {
         let names = self.db.tree_names();
         names
             .iter()
@@ -215,7 +215,7 @@ impl Store {
             .collect()
     }
 
-    pub fn drop_tree(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn drop_tree(&self, name: &str) -> io::Result<()> {
         self.db.drop_tree(name).map(|_| ()).map_err(from_sled)
     }
 }

@@ -50,7 +50,7 @@ impl Tree {
     }
 
     /// Runs `read`, which must be the only way in which an async task reads this tree.
-    pub fn guard_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn guard_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.reads.run(read)
     }
 
@@ -173,7 +173,7 @@ impl Tree {
 
     /// Finishes a batch during which release 0.1.0 crashed. That release first stored a copy of
     /// each batch, the write intent, which is replayed here.
-    pub fn recover_legacy_batch(&self) -> io::Result<()> {
+    pub(crate) fn recover_legacy_batch(&self) -> io::Result<()> {
         let Some(len) = self.get_raw([INTENT_PREFIX])? else {
             return Ok(());
         };

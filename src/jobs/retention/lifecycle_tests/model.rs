@@ -126,7 +126,7 @@ impl Model {
     }
 
     /// Drops the guarantees that have ended.
-    pub fn expire(&mut self) {
+    pub(crate) fn expire(&mut self) {
         self.holds.retain(|_, until| *until > self.now);
         self.restorable.retain(|name, deleted| {
             self.reported.contains_key(&Used::Tag(name))
@@ -160,13 +160,13 @@ impl Model {
                 .contains_key(&Used::Digest(self.tags[name].image))
     }
 
-    pub fn was_pulled(&self, name: TagName, days: u64) -> bool {
+    pub(crate) fn was_pulled(&self, name: TagName, days: u64) -> bool {
         self.pulls
             .get(&self.tags[name].image)
             .is_some_and(|at| at + days * DAY_MS > self.now)
     }
 
-    pub fn is_retained(&self, name: TagName) -> bool {
+    pub(crate) fn is_retained(&self, name: TagName) -> bool {
         self.rules.is_empty() || self.rules.iter().any(|rule| self.keeps(*rule, name))
     }
 

@@ -213,7 +213,7 @@ impl System {
     }
 
     /// Asserts that neither a user nor a job changes a tag, a manifest or the recycle bin during a freeze.
-    pub fn attempt_changes_while_frozen(&mut self, tag: &str, image: Image) {
+    pub(crate) fn attempt_changes_while_frozen(&mut self, tag: &str, image: Image) {
         let freeze = |prefix: &str, is_frozen| {
             Extension::SetFrozen {
                 prefix: prefix.into(),
@@ -274,7 +274,7 @@ impl System {
         self.replica.propose_ok(freeze("*", false));
     }
 
-    pub fn toggle_partition(&mut self) {
+    pub(crate) fn toggle_partition(&mut self) {
         match self.partition.take() {
             Some(pulls) => self.replica.propose_ok(Body::Pulled(pb::Pulled { pulls })),
             None => self.partition = Some(Vec::new()),
@@ -346,7 +346,7 @@ impl System {
 
     /// Expires untagged manifests and the recycle bin, prunes tag history, and deletes unreferenced
     /// blobs.
-    pub fn collect_garbage(&mut self) {
+    pub(crate) fn collect_garbage(&mut self) {
         let repository = || self.repository.to_string();
         let untagged = self.view.untagged(&self.repository).unwrap().into_iter();
         let manifests = untagged

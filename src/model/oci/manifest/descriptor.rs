@@ -46,7 +46,7 @@ impl Descriptor {
     }
 
     /// Returns whether this is a non-distributable layer, which clients may omit from a push.
-    pub fn is_foreign(&self) -> bool {
+    pub(crate) fn is_foreign(&self) -> bool {
         let suffix_after = |layer: &str| self.media_type.strip_prefix(layer);
         let mut suffixes = FOREIGN_LAYERS.into_iter().filter_map(suffix_after);
         self.has_urls || suffixes.any(|suffix| FOREIGN_SUFFIXES.contains(&suffix))

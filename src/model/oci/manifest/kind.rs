@@ -102,13 +102,13 @@ fn is_empty_json(blob: &Descriptor) -> bool {
 
 impl Manifest {
     /// Returns whether the manifest is declared as a container image, and therefore needs a scan.
-    pub fn is_container_image(&self) -> bool {
+    pub(crate) fn is_container_image(&self) -> bool {
         self.has_image_config() && !self.has_attachment_types()
     }
 
     /// Returns whether the media types declare a signature, attestation, SBOM or report. The
     /// content is not checked.
-    pub fn is_metadata_artifact(&self) -> bool {
+    pub(crate) fn is_metadata_artifact(&self) -> bool {
         self.has_attachment_types()
     }
 

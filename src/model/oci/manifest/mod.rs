@@ -16,4 +16,3 @@ pub use descriptor::Descriptor;
 pub(crate) use kind::{ARCHIVE_HEADER_LEN, Inspection, Kind, has_rootfs, is_archive};
 pub use media_type::{OCI_IMAGE, OCI_INDEX};
 pub use parse::Manifest;
-pub use strict::ManifestInvalid;

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::model::oci::manifest::descriptor::MAX_DESCRIPTORS;
 use crate::model::oci::manifest::media_type::{DOCKER_IMAGE, DOCKER_LIST};
 use crate::model::oci::manifest::parse::SCHEMA_1_ERROR;
+use crate::model::oci::manifest::strict::ManifestInvalid;
 use crate::model::oci::manifest::*;
 
 fn descriptor(c: char, size: i64) -> Value {

@@ -31,11 +31,11 @@ pub enum Provenance {
 }
 
 impl Provenance {
-    pub fn of_tag(record: &pb::TagRecord) -> Provenance {
+    pub(crate) fn of_tag(record: &pb::TagRecord) -> Provenance {
         Provenance::read(record.provenance(), record.checked_at_ms > 0)
     }
 
-    pub fn of_manifest(record: &pb::RepositoryManifestRecord) -> Provenance {
+    pub(crate) fn of_manifest(record: &pb::RepositoryManifestRecord) -> Provenance {
         Provenance::read(record.provenance(), record.fetched)
     }
 

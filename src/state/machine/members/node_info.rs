@@ -112,7 +112,7 @@ impl NodeInfo {
     }
 
     /// Returns the role that the node has once any pending role change completes.
-    pub fn target_role(&self) -> Role {
+    pub(crate) fn target_role(&self) -> Role {
         self.wanted_role.unwrap_or(self.role)
     }
 
@@ -132,7 +132,7 @@ impl NodeInfo {
 
     /// Returns whether the node's replicas count: it stores blobs, has completed its inventory, and
     /// is neither unreachable nor draining.
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.keeps_blobs() && self.listed && !self.gone && !self.draining
     }
 }

@@ -4,7 +4,7 @@ use proptest::prelude::Strategy;
 use proptest::sample::{select, subsequence};
 
 use crate::model::policy::{Key, Settings};
-use crate::state::machine::tests::policies::{set, unset};
+use crate::state::machine::tests::policies::set;
 use crate::state::machine::tests::replica::*;
 
 /// Parses space-separated `KEY=VALUE` pairs.

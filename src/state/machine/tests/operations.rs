@@ -51,7 +51,7 @@ fn single_deletion(repository: &str, step: &pb::DeleteStep) -> Body {
 impl Replica {
     /// Applies `body` as node 1 and asserts that it succeeds.
     #[track_caller]
-    pub fn propose_ok(&mut self, body: Body) {
+    pub(crate) fn propose_ok(&mut self, body: Body) {
         let outcome = self.propose(1, body);
         assert!(is_done(&outcome), "{outcome:?}");
     }
@@ -65,11 +65,11 @@ impl Replica {
 
     /// Adds or replaces the upstream `up{prefix}`. With an empty prefix, it also accepts pushes
     /// (`open`). `pins` are the cached images that must never be deleted.
-    pub fn set_upstream(&mut self, prefix: &str, pins: &[&str]) {
+    pub(crate) fn set_upstream(&mut self, prefix: &str, pins: &[&str]) {
         self.propose_ok(Body::PutUpstream(Self::put_upstream(prefix, pins)));
     }
 
-    pub fn put_upstream(prefix: &str, pins: &[&str]) -> pb::PutUpstream {
+    pub(crate) fn put_upstream(prefix: &str, pins: &[&str]) -> pb::PutUpstream {
         let pin = |image: &&str| pb::Pin {
             image: (*image).into(),
             platforms: Vec::new(),

@@ -51,7 +51,7 @@ fn logs() -> Vec<Vec<pb::Entry>> {
 
 impl Replica {
     /// Appends the log to `logs.zst` if `ROADSTEAD_RECORD` is set.
-    pub fn record_on_request(&self) {
+    pub(crate) fn record_on_request(&self) {
         if std::env::var_os("ROADSTEAD_RECORD").is_none() {
             return;
         }

@@ -48,7 +48,7 @@ impl Replica {
     }
 
     /// Like [`Replica::new`], but with the recycle bin disabled.
-    pub fn without_recycle_bin() -> Replica {
+    pub(crate) fn without_recycle_bin() -> Replica {
         let mut replica = Replica::new();
         let set = pb::PolicyRecord {
             bin_days: Some(0),
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Like [`Replica::new`], at the given cluster version. Version 0 predates versioning.
-    pub fn with_version(version: u32) -> Replica {
+    pub(crate) fn with_version(version: u32) -> Replica {
         let mut replica = Replica {
             tree: Kv::memory().tree("state").unwrap(),
             log: Vec::new(),
@@ -89,7 +89,7 @@ impl Replica {
     }
 
     /// Applies a membership entry. Each member is `(node ID, region number, role)`.
-    pub fn set_members(&mut self, voters: &[u64], members: &[(u64, u64, Role)]) {
+    pub(crate) fn set_members(&mut self, voters: &[u64], members: &[(u64, u64, Role)]) {
         let node = |&(id, region, role): &(u64, u64, Role)| {
             let node = pb::Node {
                 region: format!("r{region}"),
@@ -153,7 +153,7 @@ impl Replica {
     }
 
     /// Returns the outcome that the state records for the latest request of `node`.
-    pub fn stored_outcome(&self, node: u64) -> pb::Outcome {
+    pub(crate) fn stored_outcome(&self, node: u64) -> pb::Outcome {
         let key = keys::outcome(NodeId(node), self.seqs[&node]);
         decode("outcome", &self.tree.get(&key).unwrap().unwrap()).unwrap()
     }

@@ -59,7 +59,7 @@ impl Account {
         matches!(self.kind(), pb::AccountKind::Token | pb::AccountKind::Ci)
     }
 
-    pub fn is_expired(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
         has_expired(self.record.expires_at_ms, now_ms)
     }
 
@@ -87,7 +87,7 @@ impl Account {
 
     /// Returns the hash to verify a password against: the account's own, or else one that an LDAP
     /// server confirmed recently.
-    pub fn password_at(&self, now_ms: u64) -> Option<&str> {
+    pub(crate) fn password_at(&self, now_ms: u64) -> Option<&str> {
         let own = Some(self.record.password.as_str()).filter(|stored| !stored.is_empty());
         let confirmed = self.record.identity.as_ref().filter(|identity| {
             !identity.password.is_empty() && identity.at_ms + LDAP_CONFIRMATION_TTL_MS > now_ms
@@ -97,7 +97,7 @@ impl Account {
 
     /// Returns the credential ID of the account's external identity, if it has one. It includes the
     /// account's log index, so a recreated account gets a different ID.
-    pub fn identity_id(&self) -> Option<CredentialId> {
+    pub(crate) fn identity_id(&self) -> Option<CredentialId> {
         let identity = self.record.identity.as_ref()?;
         let fingerprint = format!(
             "{}\n{}\n{}",
@@ -187,7 +187,7 @@ impl View {
     }
 
     /// Returns the account whose secret has this SHA-256.
-    pub fn account_of_secret(&self, hash: &[u8]) -> io::Result<Option<Account>> {
+    pub(crate) fn account_of_secret(&self, hash: &[u8]) -> io::Result<Option<Account>> {
         let Some(name) = self.tree.get(&keys::secret(hash))? else {
             return Ok(None);
         };
@@ -234,12 +234,12 @@ impl View {
         Ok(stored.into_iter().map(key).collect())
     }
 
-    pub fn has_signing_key(&self, kid: &str) -> io::Result<bool> {
+    pub(crate) fn has_signing_key(&self, kid: &str) -> io::Result<bool> {
         Ok(self.tree.get(&keys::signing_key(kid))?.is_some())
     }
 
     /// Returns the permissions of an account.
-    pub fn granted(&self, account: &Account) -> io::Result<Granted> {
+    pub(crate) fn granted(&self, account: &Account) -> io::Result<Granted> {
         if account.kind() != pb::AccountKind::Key {
             return Ok(Granted {
                 grants: self.all_grants(account)?,
@@ -268,7 +268,7 @@ impl View {
     }
 
     /// Returns the account's local groups and those that its identity provider's groups map to.
-    pub fn groups_of(&self, account: &Account) -> io::Result<Vec<String>> {
+    pub(crate) fn groups_of(&self, account: &Account) -> io::Result<Vec<String>> {
         let mut groups = account.record.groups.clone();
         if let Some(identity) = &account.record.identity
             && !identity.groups.is_empty()
@@ -291,7 +291,11 @@ impl View {
     }
 
     /// Returns the account that is linked to an external identity.
-    pub fn account_of_identity(&self, issuer: &str, subject: &str) -> io::Result<Option<Account>> {
+    pub(crate) fn account_of_identity(
+        &self,
+        issuer: &str,
+        subject: &str,
+    ) -> io::Result<Option<Account>> {
         let Some(name) = self.tree.get(&keys::identity(issuer, subject))? else {
             return Ok(None);
         };
@@ -368,7 +372,7 @@ impl View {
     }
 
     /// Returns whether the principal's credential is still valid. Always true without an account.
-    pub fn is_live(&self, principal: &Principal, now_ms: u64) -> io::Result<bool> {
+    pub(crate) fn is_live(&self, principal: &Principal, now_ms: u64) -> io::Result<bool> {
         match principal.who {
             Who::Account { .. } => Ok(self
                 .authenticated_account(&principal.who, now_ms)?

@@ -22,7 +22,7 @@ fn ranges(pattern: &Pattern) -> Vec<(String, bool)> {
 
 impl View {
     /// Returns a page of the repositories that the principal may pull, in byte order.
-    pub fn repositories_seen_by(
+    pub(crate) fn repositories_seen_by(
         &self,
         principal: &Principal,
         after: Option<&str>,

@@ -20,7 +20,7 @@ impl View {
 
     /// Checks one deletion against the guard's newest rules, even if the cluster version still
     /// selects older ones.
-    pub fn check_delete(
+    pub(crate) fn check_delete(
         &self,
         repository: &RepositoryName,
         deletion: Deletion,
@@ -51,7 +51,11 @@ impl View {
     }
 
     /// Lists and checks every step that is needed to delete `scope`.
-    pub fn plan_delete(&self, repository: &RepositoryName, scope: &Scope) -> Guarded<DeletionPlan> {
+    pub(crate) fn plan_delete(
+        &self,
+        repository: &RepositoryName,
+        scope: &Scope,
+    ) -> Guarded<DeletionPlan> {
         self.dry_run(|apply| apply.plan_delete(repository, scope))
     }
 }

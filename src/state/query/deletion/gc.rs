@@ -53,7 +53,7 @@ impl View {
     }
 
     /// Returns the pause of garbage collection, or `None` if it is not paused.
-    pub fn collection_pause(&self) -> io::Result<Option<GcPause>> {
+    pub(crate) fn collection_pause(&self) -> io::Result<Option<GcPause>> {
         let record = self.cluster_record()?;
         Ok(record.collection_pause.map(|pause| GcPause {
             actor: pause.actor,
@@ -66,7 +66,7 @@ impl View {
     ///
     /// Returns no more than fit in one `ForgetBlobs` command, and the cursor of the next page
     /// (`None` after the last page).
-    pub fn unreferenced_since(
+    pub(crate) fn unreferenced_since(
         &self,
         cutoff_ms: u64,
         after: Option<&Digest>,

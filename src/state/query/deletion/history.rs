@@ -42,7 +42,7 @@ impl View {
     }
 
     /// Returns a tag's history, newest entry first. An entry without a digest is a deletion.
-    pub fn tag_history(
+    pub(crate) fn tag_history(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
@@ -56,7 +56,7 @@ impl View {
     }
 
     /// Returns the tags whose latest history entry is a deletion.
-    pub fn deleted_tags(&self, repository: &RepositoryName) -> io::Result<Vec<DeletedTag>> {
+    pub(crate) fn deleted_tags(&self, repository: &RepositoryName) -> io::Result<Vec<DeletedTag>> {
         let prefix = keys::tag_histories(repository.as_str());
         // The tag being scanned, its digest before the latest entry, and that entry.
         let mut last: Option<(Tag, Option<Digest>, pb::TagRecord)> = None;
@@ -90,7 +90,7 @@ impl View {
 
     /// Returns the manifests with an unexpired hold of their own. Children of a held index are not
     /// listed, although they cannot be deleted either.
-    pub fn on_hold(&self, repository: &RepositoryName) -> io::Result<BTreeSet<Digest>> {
+    pub(crate) fn on_hold(&self, repository: &RepositoryName) -> io::Result<BTreeSet<Digest>> {
         let now_ms = self.log_time_ms()?;
         let mut holds = self.holds_in(&keys::holds(repository.as_str()))?;
         holds.retain(|hold| hold.record.until_ms > now_ms);
@@ -118,7 +118,7 @@ impl View {
     }
 
     /// Returns the first repository after `after` that has tag history. It may no longer exist.
-    pub fn next_with_history(
+    pub(crate) fn next_with_history(
         &self,
         after: Option<&RepositoryName>,
     ) -> io::Result<Option<RepositoryName>> {
@@ -131,7 +131,10 @@ impl View {
     }
 
     /// Returns the deleted tags whose history refers only to permanently deleted images.
-    pub fn obsolete_histories(&self, repository: &RepositoryName) -> io::Result<Vec<String>> {
+    pub(crate) fn obsolete_histories(
+        &self,
+        repository: &RepositoryName,
+    ) -> io::Result<Vec<String>> {
         let mut tags = Vec::new();
         for DeletedTag { tag, .. } in self.deleted_tags(repository)? {
             if self.dry_run(|apply| apply.is_history_obsolete(repository.as_str(), tag.as_str()))? {
@@ -142,7 +145,7 @@ impl View {
     }
 
     /// Returns the unexpired hold on exactly this manifest.
-    pub fn active_hold(
+    pub(crate) fn active_hold(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -14,13 +14,13 @@ use crate::state::keys;
 use crate::state::query::view::View;
 
 impl View {
-    pub fn pull_coverage_record(&self) -> io::Result<Option<pb::PullCoverageRecord>> {
+    pub(crate) fn pull_coverage_record(&self) -> io::Result<Option<pb::PullCoverageRecord>> {
         self.message(keys::PULL_COVERAGE)
     }
 
     /// Returns the period for which all pulls are recorded, or `None` before the first round
     /// and while a node has not answered the latest round. Read it before reading any pull time.
-    pub fn pull_coverage(&self) -> io::Result<Option<PullCoverage>> {
+    pub(crate) fn pull_coverage(&self) -> io::Result<Option<PullCoverage>> {
         if Fault::CountsUnrecordedTimeAsIdle.is_injected() {
             let (since_ms, until_ms) = (0, u64::MAX);
             return Ok(Some(PullCoverage { since_ms, until_ms }));
@@ -34,7 +34,11 @@ impl View {
     }
 
     /// Returns the last recorded pull of a manifest, its descendants or a parent index; 0 if none.
-    pub fn last_pull_ms(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<u64> {
+    pub(crate) fn last_pull_ms(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<u64> {
         let mut related = HashSet::new();
         let mut queue = vec![digest.clone()];
         while let Some(next) = queue.pop() {

@@ -38,7 +38,11 @@ impl View {
         self.binned_in(&keys::binned_of(name), after.as_deref(), limit)
     }
 
-    pub fn is_binned(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+    pub(crate) fn is_binned(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
         let key = keys::binned(repository.as_str(), digest);
         Ok(self.tree.get(&key)?.is_some())
     }
@@ -52,7 +56,7 @@ impl View {
     }
 
     /// Returns the total size of the blobs in `binned` that only this recycle bin links.
-    pub fn bytes_only_in_bin(
+    pub(crate) fn bytes_only_in_bin(
         &self,
         repository: &RepositoryName,
         binned: &[Binned],
@@ -73,7 +77,7 @@ impl View {
     }
 
     /// Returns all manifests in a repository's recycle bin.
-    pub fn binned_of(&self, repository: &RepositoryName) -> io::Result<Vec<Binned>> {
+    pub(crate) fn binned_of(&self, repository: &RepositoryName) -> io::Result<Vec<Binned>> {
         self.binned_in(&keys::binned_of(repository.as_str()), None, usize::MAX)
     }
 

@@ -93,7 +93,7 @@ struct Attachment {
 
 impl View {
     /// Plans the restore of `scope`. Returns `None` if it was not deleted or cannot be restored.
-    pub fn plan_restore(
+    pub(crate) fn plan_restore(
         &self,
         repository: &RepositoryName,
         scope: &RestoreScope,
@@ -153,13 +153,21 @@ impl View {
     }
 
     /// Returns whether the manifest is in the repository or in its recycle bin.
-    pub fn is_restorable(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+    pub(crate) fn is_restorable(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
         Ok(self.has_manifest(repository, digest)? || self.is_binned(repository, digest)?)
     }
 
     /// Returns whether the repository and its recycle bin have all of the image, so that a tag
     /// can point to it without depending on an upstream.
-    pub fn can_roll_back(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+    pub(crate) fn can_roll_back(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
         let locations = [repository.to_string(), keys::bin_of(repository.as_str())];
         let (mut pending, mut seen) = (vec![digest.clone()], BTreeSet::<Digest>::new());
         while let Some(part) = pending.pop() {
@@ -189,7 +197,7 @@ impl View {
 
     /// Returns the deleted manifests that are restored with `images`: platforms, then their
     /// indexes, then attached artifacts.
-    pub fn restored_with(
+    pub(crate) fn restored_with(
         &self,
         repository: &RepositoryName,
         images: &[Digest],

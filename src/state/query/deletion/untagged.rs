@@ -24,7 +24,7 @@ pub struct Untagged {
 
 impl View {
     /// Returns an image's dependents: its children, referrers and tag-attached artifacts.
-    pub fn dependents(
+    pub(crate) fn dependents(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

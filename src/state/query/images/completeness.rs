@@ -54,7 +54,7 @@ impl View {
     }
 
     /// Returns the regions that can serve the image on their own.
-    pub fn complete_in(
+    pub(crate) fn complete_in(
         &self,
         repository: &RepositoryName,
         image: &Image,
@@ -166,7 +166,7 @@ impl View {
 
     /// Calls `visit` for every manifest outside the recycle bins, in order, with its tags and its
     /// missing parts (`None` if it is complete). `has_blob` reports whether a blob is available.
-    pub fn visit_images(
+    pub(crate) fn visit_images(
         &self,
         mut has_blob: impl FnMut(&Digest, u64) -> io::Result<bool>,
         mut visit: impl FnMut(&RepositoryName, &Digest, &[String], Option<Incomplete>) -> io::Result<()>,

@@ -72,7 +72,7 @@ impl View {
     }
 
     /// Returns how much of the image each data region stores.
-    pub fn copies_of(&self, image: &Image) -> io::Result<BTreeMap<RegionName, Copies>> {
+    pub(crate) fn copies_of(&self, image: &Image) -> io::Result<BTreeMap<RegionName, Copies>> {
         let nodes = self.nodes()?;
         let data_nodes = || nodes.iter().filter(|node| node.keeps_blobs());
         let region_of: BTreeMap<NodeId, &RegionName> =
@@ -102,7 +102,7 @@ impl View {
     }
 
     /// Returns the blobs of an image that have no replica in the region, with their sizes.
-    pub fn blobs_without_replica_in(
+    pub(crate) fn blobs_without_replica_in(
         &self,
         image: &Image,
         region: &RegionName,

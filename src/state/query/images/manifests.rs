@@ -59,7 +59,7 @@ impl View {
     }
 
     /// Returns all manifests of the repository, ordered by digest.
-    pub fn held_manifests(
+    pub(crate) fn held_manifests(
         &self,
         repository: &RepositoryName,
     ) -> io::Result<Vec<(Digest, pb::RepositoryManifestRecord)>> {
@@ -108,7 +108,7 @@ impl View {
     }
 
     /// Returns the repositories that a policy prefix covers, ordered by name.
-    pub fn repositories_under(&self, prefix: &Prefix) -> io::Result<Vec<RepositoryName>> {
+    pub(crate) fn repositories_under(&self, prefix: &Prefix) -> io::Result<Vec<RepositoryName>> {
         let names = match prefix {
             Prefix::All => self.repositories(None, usize::MAX)?,
             Prefix::Under(name) => {
@@ -141,7 +141,7 @@ impl View {
     }
 
     /// Returns the first `limit` tags that point to the manifest.
-    pub fn manifest_tags(
+    pub(crate) fn manifest_tags(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -238,7 +238,7 @@ impl View {
     }
 
     /// Returns a page of tags after `after` with their records, in byte order.
-    pub fn tag_records(
+    pub(crate) fn tag_records(
         &self,
         repository: &RepositoryName,
         after: Option<&str>,

@@ -28,7 +28,7 @@ pub struct Referrer {
 
 impl View {
     /// Returns every manifest of the repository that has a `subject`.
-    pub fn manifests_with_subject(
+    pub(crate) fn manifests_with_subject(
         &self,
         repository: &RepositoryName,
     ) -> io::Result<HashSet<Digest>> {

@@ -56,7 +56,7 @@ impl SyncPeer {
 
 impl View {
     /// Returns the state of a tag or manifest, which need not exist, in relation to `peer`.
-    pub fn sync_state(
+    pub(crate) fn sync_state(
         &self,
         repository: &RepositoryName,
         reference: &Reference,

@@ -23,12 +23,12 @@ impl View {
     }
 
     /// Returns whether existing data is still being counted, in which case usage is too low.
-    pub fn is_backfilling_usage(&self) -> io::Result<bool> {
+    pub(crate) fn is_backfilling_usage(&self) -> io::Result<bool> {
         Ok(self.tree.get(keys::USAGE_WALK)?.is_some())
     }
 
     /// Returns a page of usage by prefix or repository, in byte order. `*` is the whole registry.
-    pub fn usages(
+    pub(crate) fn usages(
         &self,
         after: Option<&str>,
         limit: usize,
@@ -57,7 +57,7 @@ impl View {
     }
 
     /// Returns the warning for pushes to a repository that is close to a quota.
-    pub fn quota_warning(&self, repository: &RepositoryName) -> io::Result<Option<String>> {
+    pub(crate) fn quota_warning(&self, repository: &RepositoryName) -> io::Result<Option<String>> {
         for prefix in ancestors(repository.as_str()) {
             if let Some(percent) = self.warning_percent(prefix)? {
                 return Ok(Some(format!("{prefix} uses {percent} % of its quota")));
@@ -110,7 +110,7 @@ impl View {
     }
 
     /// Returns the quota error if `bytes` of new content do not fit.
-    pub fn quota_error(
+    pub(crate) fn quota_error(
         &self,
         repository: &RepositoryName,
         bytes: u64,
@@ -120,7 +120,7 @@ impl View {
 
     /// Returns the quota error for an upload that is known to be new and does not fit. Without a
     /// digest, only an upload that is larger than the prefix's whole usage is known to be new.
-    pub fn upload_quota_error(
+    pub(crate) fn upload_quota_error(
         &self,
         repository: &RepositoryName,
         digest: Option<&Digest>,

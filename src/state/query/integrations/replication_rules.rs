@@ -8,7 +8,7 @@ use crate::state::query::view::View;
 
 impl View {
     /// Returns all rules with their names, sorted by name.
-    pub fn replication_rules(&self) -> io::Result<Vec<(String, ReplicationRuleRecord)>> {
+    pub(crate) fn replication_rules(&self) -> io::Result<Vec<(String, ReplicationRuleRecord)>> {
         let records = self
             .records(keys::REPLICATION_RULES, "replication rule")?
             .into_iter();
@@ -19,7 +19,7 @@ impl View {
         Ok(records.map(decrypt).collect())
     }
 
-    pub fn replication_rule(&self, name: &str) -> io::Result<Option<ReplicationRuleRecord>> {
+    pub(crate) fn replication_rule(&self, name: &str) -> io::Result<Option<ReplicationRuleRecord>> {
         let rule = self.message(&keys::replication_rule(name))?;
         Ok(self.decrypted(keys::REPLICATION_RULES, name, rule))
     }

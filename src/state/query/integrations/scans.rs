@@ -120,14 +120,14 @@ impl View {
     }
 
     /// Returns the signers and scan results of an image, or an empty record.
-    pub fn scan_record(&self, digest: &Digest) -> io::Result<pb::VerdictRecord> {
+    pub(crate) fn scan_record(&self, digest: &Digest) -> io::Result<pb::VerdictRecord> {
         Ok(self
             .message(&keys::scan_results(digest))?
             .unwrap_or_default())
     }
 
     /// Returns whether one of `signers` signed the manifest or one of its parent indexes.
-    pub fn is_signed_by(
+    pub(crate) fn is_signed_by(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -151,7 +151,7 @@ impl View {
     }
 
     /// Returns one result for each scanner that covers the repository, ordered by name.
-    pub fn scan_results(
+    pub(crate) fn scan_results(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -160,7 +160,7 @@ impl View {
     }
 
     /// Like [`Self::scan_results`], but decodes only findings of `min_severity` or higher.
-    pub fn scan_results_from(
+    pub(crate) fn scan_results_from(
         &self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -36,7 +36,7 @@ impl View {
     }
 
     /// Returns the upstream that serves the repository, if any.
-    pub fn upstream_of(&self, repository: &RepositoryName) -> io::Result<Option<Upstream>> {
+    pub(crate) fn upstream_of(&self, repository: &RepositoryName) -> io::Result<Option<Upstream>> {
         Ok(owner(&self.upstreams()?, repository).cloned())
     }
 
@@ -59,7 +59,7 @@ impl View {
     }
 
     /// Returns the repository's record of a manifest, or `None` if it does not have the manifest.
-    pub fn held_manifest(
+    pub(crate) fn held_manifest(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -69,7 +69,11 @@ impl View {
 
     /// Returns whether a fetched manifest has all of its blobs and children, recursively. A pushed
     /// manifest always counts as complete.
-    pub fn has_all_parts(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+    pub(crate) fn has_all_parts(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
         let Some(repo_manifest) = self.held_manifest(repository, digest)? else {
             return Ok(false);
         };
@@ -86,14 +90,18 @@ impl View {
     }
 
     /// Returns whether an index in the repository lists the manifest.
-    pub fn is_in_index(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
+    pub(crate) fn is_in_index(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> io::Result<bool> {
         let indexes = keys::indexes(repository.as_str(), digest);
         self.tree.has_prefix(&indexes)
     }
 
     /// Returns the upstream's images that may be evicted, which excludes those that are protected
     /// from deletion, for example by a legal hold.
-    pub fn evictable_images(&self, upstream: &Upstream) -> io::Result<Vec<CachedImage>> {
+    pub(crate) fn evictable_images(&self, upstream: &Upstream) -> io::Result<Vec<CachedImage>> {
         let upstreams = self.upstreams()?;
         let mut images = Vec::new();
         self.for_each_manifest_under(&upstream.prefix, |repository, digest, repo_manifest| {
@@ -143,7 +151,7 @@ impl View {
     }
 
     /// Returns a repository under the prefix that has a pushed manifest, if any.
-    pub fn pushed_under(&self, prefix: &str) -> io::Result<Option<RepositoryName>> {
+    pub(crate) fn pushed_under(&self, prefix: &str) -> io::Result<Option<RepositoryName>> {
         let mut pushed = None;
         self.for_each_manifest_under(prefix, |repository, _, repo_manifest| {
             if !repo_manifest.fetched {
@@ -176,7 +184,7 @@ impl View {
         Ok(())
     }
 
-    pub fn tag_record(
+    pub(crate) fn tag_record(
         &self,
         repository: &RepositoryName,
         tag: &Tag,

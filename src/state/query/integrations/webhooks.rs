@@ -23,7 +23,7 @@ impl View {
     }
 
     /// Returns the range of stored event numbers.
-    pub fn event_range(&self) -> io::Result<Range<u64>> {
+    pub(crate) fn event_range(&self) -> io::Result<Range<u64>> {
         let range: Option<pb::EventsRecord> = self.message(keys::EVENT_RANGE)?;
         Ok(range.map_or(1..1, |range| range.first..range.next))
     }

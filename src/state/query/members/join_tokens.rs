@@ -97,7 +97,7 @@ impl View {
     }
 
     /// Returns the IDs of the region's unused tokens.
-    pub fn unused_join_tokens(&self, region: &str) -> io::Result<Vec<String>> {
+    pub(crate) fn unused_join_tokens(&self, region: &str) -> io::Result<Vec<String>> {
         let mut tokens = self.join_tokens()?;
         tokens.retain(|(_, token)| token.region == region && token.key_hash.is_empty());
         Ok(tokens.into_iter().map(|(id, _)| id).collect())
@@ -179,13 +179,16 @@ impl View {
     }
 
     /// Returns the token with which the node joined, if it is still stored.
-    pub fn joined_by(&self, node: NodeId) -> io::Result<Option<pb::JoinTokenRecord>> {
+    pub(crate) fn joined_by(&self, node: NodeId) -> io::Result<Option<pb::JoinTokenRecord>> {
         let mut tokens = self.join_tokens()?.into_iter().map(|(_, token)| token);
         Ok(tokens.find(|token| token.node == node.0))
     }
 
     /// Validates a join token against the local state. The inner error is the message for the user.
-    pub fn check_join_token(&self, request: &pb::UseJoinToken) -> io::Result<Result<(), String>> {
+    pub(crate) fn check_join_token(
+        &self,
+        request: &pb::UseJoinToken,
+    ) -> io::Result<Result<(), String>> {
         let checked = joining::validate_join_token(self.join_token(&request.id)?, request);
         Ok(checked.map(drop).map_err(|refusal| refusal.shown().message))
     }

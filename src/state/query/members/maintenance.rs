@@ -29,7 +29,7 @@ impl View {
 
     /// Returns the region in maintenance if it should avoid being the leader. With `for_clients`,
     /// returns it only if clients should also be directed away from it.
-    pub fn region_in_maintenance(&self, for_clients: bool) -> io::Result<Option<String>> {
+    pub(crate) fn region_in_maintenance(&self, for_clients: bool) -> io::Result<Option<String>> {
         let running = self.maintenance()?.map(|(window, _)| window);
         // `aside` says what the region gives up: nothing, leadership, or also its clients.
         let aside = running.filter(|window| match window.aside() {
@@ -61,7 +61,7 @@ impl View {
     }
 
     /// Returns when a drill last passed, in milliseconds since the Unix epoch, or 0 if none has.
-    pub fn drill_passed_at_ms(&self) -> io::Result<u64> {
+    pub(crate) fn drill_passed_at_ms(&self) -> io::Result<u64> {
         Ok(self.cluster_record()?.drill_passed_at_ms)
     }
 }

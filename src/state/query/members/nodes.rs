@@ -139,7 +139,7 @@ impl View {
     }
 
     /// Returns the regions that store blobs and are not draining.
-    pub fn regions_with_blobs(&self) -> io::Result<BTreeSet<RegionName>> {
+    pub(crate) fn regions_with_blobs(&self) -> io::Result<BTreeSet<RegionName>> {
         Ok(placements::data_regions(
             &self.nodes()?,
             None,

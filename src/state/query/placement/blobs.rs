@@ -41,7 +41,7 @@ impl View {
         }
     }
 
-    pub fn blob_size(&self, digest: &Digest) -> io::Result<Option<u64>> {
+    pub(crate) fn blob_size(&self, digest: &Digest) -> io::Result<Option<u64>> {
         let record = self.message::<pb::BlobRecord>(&keys::blob(digest))?;
         Ok(record.map(|record| record.size))
     }

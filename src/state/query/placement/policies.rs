@@ -166,7 +166,7 @@ impl View {
     }
 
     /// Returns the effective policy of `prefix` if the prefix `changed` had `proposed` settings.
-    pub fn policy_with(
+    pub(crate) fn policy_with(
         &self,
         prefix: &Prefix,
         (changed, proposed): (&Prefix, &Settings),
@@ -181,7 +181,7 @@ impl View {
     }
 
     /// Returns the refusal that giving `prefix` the `proposed` settings would meet, if any.
-    pub fn check_policy(
+    pub(crate) fn check_policy(
         &self,
         prefix: &Prefix,
         proposed: &Settings,
@@ -198,7 +198,7 @@ impl View {
     }
 
     /// Returns the refusal that a change of `keys` by an administrator of `prefix` would meet.
-    pub fn check_delegation(
+    pub(crate) fn check_delegation(
         &self,
         prefix: &Prefix,
         keys: &[Key],
@@ -208,7 +208,7 @@ impl View {
     }
 
     /// Checks whether retention may delete a tag. A `proposal` can change which tags are immutable.
-    pub fn check_expiry(
+    pub(crate) fn check_expiry(
         &self,
         repository: &RepositoryName,
         tag: &Tag,
@@ -231,7 +231,7 @@ impl View {
     }
 
     /// Like [`Self::ack_needed`], for repositories under `prefix` without a more specific policy.
-    pub fn needed_under(&self, prefix: &Prefix) -> io::Result<usize> {
+    pub(crate) fn needed_under(&self, prefix: &Prefix) -> io::Result<usize> {
         let policy = self.policy(prefix)?;
         let version = self.cluster_version()?.unwrap_or_default();
         let (ack, within) = (policy.ack.value, &policy.regions.value);

@@ -28,7 +28,7 @@ impl View {
     }
 
     /// Returns the totals of blobs that would be under-replicated without the node.
-    pub fn under_replicated_without(&self, node: NodeId) -> io::Result<UnderReplicated> {
+    pub(crate) fn under_replicated_without(&self, node: NodeId) -> io::Result<UnderReplicated> {
         self.dry_run(|apply| apply.under_replicated_without(node, &self.nodes()?))
     }
 
@@ -41,7 +41,9 @@ impl View {
     }
 
     /// Returns a function that maps a list of holders to the regions in which one of them is live.
-    pub fn live_regions(&self) -> io::Result<impl Fn(&[NodeId]) -> BTreeSet<RegionName> + use<>> {
+    pub(crate) fn live_regions(
+        &self,
+    ) -> io::Result<impl Fn(&[NodeId]) -> BTreeSet<RegionName> + use<>> {
         let live = self.nodes()?.into_iter().filter(NodeInfo::is_live);
         let live: BTreeMap<NodeId, RegionName> = live.map(|n| (n.id, n.region)).collect();
         Ok(move |holders: &[NodeId]| {
@@ -53,7 +55,7 @@ impl View {
     }
 
     /// Returns whether the blob is referenced and has fewer live replicas than required.
-    pub fn is_under_replicated(&self, blob: &Blob) -> io::Result<bool> {
+    pub(crate) fn is_under_replicated(&self, blob: &Blob) -> io::Result<bool> {
         let counted = blob.holders.iter().filter(|holder| holder.counted);
         let rows = PlacementTable {
             placements: vec![Placement {

@@ -193,7 +193,7 @@ impl View {
 
     /// Returns the tags that need the blob, as `repository:tag`, and whether the list is truncated.
     /// Reads at most `key_budget` keys.
-    pub fn tags_with(
+    pub(crate) fn tags_with(
         &self,
         blob: &Digest,
         max_tags: usize,

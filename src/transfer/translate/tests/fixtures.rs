@@ -24,7 +24,7 @@ impl Image {
         self.tags.iter().map(|(name, _)| name.as_str())
     }
 
-    pub fn last_tagged(&self) -> u64 {
+    pub(crate) fn last_tagged(&self) -> u64 {
         self.tags
             .iter()
             .map(|(_, day)| *day)
