@@ -231,7 +231,7 @@ async fn every_entry_point_refuses_the_same_mistakes() {
             .to_string()
             .contains("last administrator")
     );
-    for line in ["user revoke admin *", "user remove admin"] {
+    for line in ["user ungrant admin *", "user remove admin"] {
         let (has_succeeded, text) = cli(&cluster, line);
         assert!(
             !has_succeeded && text.contains("last administrator"),
@@ -274,11 +274,11 @@ async fn apply_keeps_what_teams_set_and_adopts_none_of_their_credentials() {
             .contains("prefix administrator"),
         "{planned}"
     );
-    let (has_succeeded, text) = cli(&cluster, "token grant deploy *:pull");
+    let (has_succeeded, text) = cli(&cluster, "robot grant deploy *:pull");
     assert!(!has_succeeded && text.contains("--consent"), "{text}");
-    assert!(cli(&cluster, "token grant deploy base/*:pull --consent").0);
-    assert!(cli(&cluster, "token rotate deploy").0);
-    assert!(cli(&cluster, "token grant deploy *:pull").0);
+    assert!(cli(&cluster, "robot grant deploy base/*:pull --consent").0);
+    assert!(cli(&cluster, "robot rotate deploy").0);
+    assert!(cli(&cluster, "robot grant deploy *:pull").0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,6 +54,13 @@ pub struct Account {
     /// Number of secrets; two while a rotation keeps the old secret valid.
     pub secrets: usize,
     pub ci: Option<Ci>,
+    /// The networks from which the account may be used; empty for no limit. An access key is also limited to
+    /// those of its owner.
+    #[serde(default)]
+    pub from: Vec<String>,
+    /// For a CI identity with sessions, how long a login lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_seconds: Option<u64>,
 }
 
 /// Request body of `PUT /api/v1/accounts/NAME`. The request fails with 409 if the name is already in use.
@@ -77,15 +84,6 @@ pub struct NewAccount {
     pub expires_in_seconds: Option<u64>,
     #[serde(default)]
     pub ci: Option<Ci>,
-}
-
-/// Request body of `PUT /api/v1/accounts/NAME`. The request fails with 409 if the name is already in use.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "NewAccount")]
-pub(crate) struct NewLimitedAccount {
-    #[serde(flatten)]
-    pub account: NewAccount,
     /// The networks from which the account may be used, in CIDR notation; empty or `any` for no limit. If omitted, a
     /// robot account or access key gets the networks of its creator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -98,21 +96,7 @@ pub(crate) struct NewLimitedAccount {
 /// The accounts visible to the caller. Response of `GET /api/v1/accounts`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Accounts {
-    pub accounts: Vec<LimitedAccount>,
-}
-
-#[derive(Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Account")]
-pub(crate) struct LimitedAccount {
-    #[serde(flatten)]
-    pub account: Account,
-    /// The networks from which the account may be used; empty for no limit. An access key is also limited to
-    /// those of its owner.
-    #[serde(default)]
-    pub from: Vec<String>,
-    /// For a CI identity with sessions, how long a login lasts.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub session_seconds: Option<u64>,
+    pub accounts: Vec<Account>,
 }
 
 /// Request body of `PUT /api/v1/accounts/NAME/networks`.
@@ -251,6 +235,8 @@ pub struct SigningKey {
 pub struct Session {
     /// The signed-in account; null if the caller is not signed in.
     pub account: Option<WhoAmI>,
+    /// The first of `registry.external_urls`, which is the shared name by convention.
+    pub external_url: Option<String>,
 }
 
 /// The audit log of one region.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use reqwest::Method;
 
-use crate::api::types::{Accounts, Made, NewAccount, NewLimitedAccount};
+use crate::api::types::{Accounts, Made, NewAccount};
 use crate::auth::is_bcrypt;
 use crate::cli::accounts::arguments::NewAccountArgs;
 use crate::cli::accounts::session::{Session, account_path, new_account};
@@ -46,11 +46,7 @@ fn parse_users(text: &str) -> Vec<HtpasswdEntry> {
     pairs.map(user).collect()
 }
 
-async fn create_user(
-    session: &Session,
-    name: &str,
-    body: &NewLimitedAccount,
-) -> Result<(), Failure> {
+async fn create_user(session: &Session, name: &str, body: &NewAccount) -> Result<(), Failure> {
     // `Made` is the API's response to an account change: the name, and any generated secret.
     let result: Result<Made, Failure> = session.send(Method::PUT, &account_path(name)?, body).await;
     result.map(drop)
@@ -76,7 +72,7 @@ pub async fn import(
     let existing: Accounts = session.get("/api/v1/accounts").await?;
     for user in users.iter_mut().filter(|user| user.state == STATUS_NEW) {
         let mut accounts = existing.accounts.iter();
-        if accounts.any(|it| it.account.name == user.name) {
+        if accounts.any(|it| it.name == user.name) {
             user.state = "already exists; not changed".to_owned();
         } else if !is_dry_run {
             let rest = NewAccount {

@@ -14,8 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::api::types::{
-    self, Account, AccountNetworks, Accounts, Changed, GrantOf, LimitedAccount, Made, NewAccount,
-    NewLimitedAccount, Rotation,
+    self, Account, AccountNetworks, Accounts, Changed, GrantOf, Made, NewAccount, Rotation,
 };
 use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::connection::{Client, Connection, docker_config};
@@ -116,8 +115,8 @@ impl Session {
     }
 
     /// Says when the account that `body` has created expires.
-    pub fn note_expiry(&self, name: &str, body: &NewLimitedAccount) {
-        let lifetime = body.account.expires_in_seconds.map(Duration::from_secs);
+    pub fn note_expiry(&self, name: &str, body: &NewAccount) {
+        let lifetime = body.expires_in_seconds.map(Duration::from_secs);
         self.format.note_expiry(name, lifetime);
     }
 
@@ -154,10 +153,7 @@ impl Session {
             networks => format!("{name} can now be used only from {networks}."),
         };
         let path = format!("{}/networks?consent={consent}", account_path(&name)?);
-        let before = self
-            .client
-            .find::<LimitedAccount>(&account_path(&name)?)
-            .await?;
+        let before = self.client.find::<Account>(&account_path(&name)?).await?;
         let before = before
             .map(|it| it.from)
             .filter(|it| !it.is_empty() && *it != from);
@@ -173,10 +169,10 @@ impl Session {
     /// Refuses to run the subcommand `verb` on an account of another kind than `kind`. All kinds share
     /// one namespace, and one set of routes.
     async fn check_kind(&self, kind: &str, name: &str, verb: &str) -> Result<(), Failure> {
-        match self.get::<LimitedAccount>(&account_path(name)?).await {
-            Ok(found) if found.account.kind != kind => {
+        match self.get::<Account>(&account_path(name)?).await {
+            Ok(found) if found.kind != kind => {
                 let (expected, own_command) = noun_and_command(kind);
-                let (actual, command) = noun_and_command(&found.account.kind);
+                let (actual, command) = noun_and_command(&found.kind);
                 let mut next_step = format!("check the name with `roadstead {own_command} list`");
                 // Users and CI identities have no secret to rotate.
                 if verb == "remove" || matches!(command, "robot" | "access-key") {
@@ -236,8 +232,8 @@ impl Session {
     pub async fn grant_to_account(&self, grant: &GrantArgs) -> Result<(), Failure> {
         let path = account_path(&grant.name)?;
         // The change itself reports an unknown account.
-        let before = self.client.find::<LimitedAccount>(&path).await?;
-        let before = before.map(|it| it.account.grants).unwrap_or_default();
+        let before = self.client.find::<Account>(&path).await?;
+        let before = before.map(|it| it.grants).unwrap_or_default();
         self.grant(&path, grant, &before).await
     }
 
@@ -262,9 +258,9 @@ impl Session {
     pub async fn revoke_from_user(&self, name: &str, pattern: &str) -> Result<(), Failure> {
         let path = account_path(name)?;
         // A failed lookup must not prevent the revocation.
-        let user = self.client.find::<LimitedAccount>(&path).await;
+        let user = self.client.find::<Account>(&path).await;
         let revoked = self.revoke(&path, name, pattern).await;
-        if let Ok(Some(LimitedAccount { account, .. })) = user
+        if let Ok(Some(account)) = user
             && !account.groups.is_empty()
             && self.format == Format::Table
         {
@@ -280,7 +276,7 @@ impl Session {
     /// (CI identity).
     pub async fn list(&self, kind: &str) -> Result<(), Failure> {
         let mut list: Accounts = self.get("/api/v1/accounts").await?;
-        list.accounts.retain(|row| row.account.kind == kind);
+        list.accounts.retain(|row| row.kind == kind);
         self.format.show(&list, |list| render(list, kind))
     }
 }
@@ -344,14 +340,14 @@ fn render(list: &Accounts, kind: &str) -> String {
     };
     let time = |at_ms: Option<u64>| at_ms.map_or("never".to_owned(), output::time);
     let mut table = output::Columns::of(&list.accounts)
-        .column("NAME", |row| &row.account.name)
-        .column("GRANTS", |row| granted(&row.account))
-        .column(detail_header, |row| detail(&row.account))
-        .column("EXPIRES", |row| match row.account.expires_at_ms {
+        .column("NAME", |row| &row.name)
+        .column("GRANTS", granted)
+        .column(detail_header, detail)
+        .column("EXPIRES", |row| match row.expires_at_ms {
             Some(at_ms) if at_ms <= wall_ms() => format!("{} (expired)", output::time(at_ms)),
             at_ms => time(at_ms),
         })
-        .column("LAST USED", |row| time(row.account.used_at_ms));
+        .column("LAST USED", |row| time(row.used_at_ms));
     if list
         .accounts
         .iter()
@@ -364,7 +360,7 @@ fn render(list: &Accounts, kind: &str) -> String {
     if list.accounts.iter().all(|row| row.from.is_empty()) {
         return table.render();
     }
-    let networks = |row: &LimitedAccount| (!row.from.is_empty()).then(|| row.from.join(","));
+    let networks = |row: &Account| (!row.from.is_empty()).then(|| row.from.join(","));
     table.optional("FROM", networks).render()
 }
 
@@ -381,17 +377,13 @@ pub fn permanent_grant(grant: String) -> GrantOf {
 }
 
 /// Builds the request that creates an account of the given kind, with the other fields of `rest`.
-pub fn new_account(kind: &str, args: NewAccountArgs, rest: NewAccount) -> NewLimitedAccount {
-    let account = NewAccount {
+pub fn new_account(kind: &str, args: NewAccountArgs, rest: NewAccount) -> NewAccount {
+    NewAccount {
         kind: kind.to_owned(),
         grants: args.grants.into_iter().map(permanent_grant).collect(),
         expires_in_seconds: seconds(args.expires),
-        ..rest
-    };
-    NewLimitedAccount {
-        account,
         from: args.from,
-        session_seconds: None,
+        ..rest
     }
 }
 

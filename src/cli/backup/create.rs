@@ -52,9 +52,6 @@ struct CreateReport {
     generation: String,
     #[serde(flatten)]
     manifest: Manifest,
-    /// The ID of the key that a restore needs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    secrets_key: Option<String>,
     /// Whether the cluster recorded this backup as its last successful one.
     recorded: bool,
     pruned: Option<Pruned>,
@@ -116,7 +113,7 @@ async fn create(
             .iter()
             .filter(|it| !lost.borrow().contains(*it))
             .count();
-        draft.lacks_only_lost = !missing.is_empty() && unavailable == 0;
+        draft.manifest.lacks_only_lost = !missing.is_empty() && unavailable == 0;
         draft.manifest.missing = missing;
         draft.manifest.with_blobs = true;
     }
@@ -124,13 +121,12 @@ async fn create(
     let mut created = CreateReport {
         generation: writer.commit(&draft).await.map_err(location_failure)?,
         manifest: draft.manifest.clone(),
-        secrets_key: draft.secrets_key.clone(),
         recorded: false,
         pruned: None,
         warnings: Vec::new(),
     };
     if store.directory().is_none() {
-        let exposed = if draft.secrets_key.is_some() {
+        let exposed = if draft.manifest.secrets_key.is_some() {
             "images"
         } else {
             "signing keys"
@@ -140,7 +136,7 @@ async fn create(
              restrict access to the bucket"
         ));
     }
-    if draft.lacks_only_lost {
+    if draft.manifest.lacks_only_lost {
         let warning = "the missing blobs are lost, or were only cached; \
                        `roadstead risk` lists the affected images and the next step";
         created.warnings.push(warning.to_owned());
@@ -243,7 +239,7 @@ fn render(created: &CreateReport, store: &Store, args: &Args) -> String {
     }
     text += &output::staleness_warning(manifest.staleness_ms);
     text += &render_digests("missing", &manifest.missing);
-    text += &match &created.secrets_key {
+    text += &match &manifest.secrets_key {
         Some(key) => format!(
             "the backup's secrets are encrypted with key {key}: keep that key, apart from the backup\n"
         ),

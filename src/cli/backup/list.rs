@@ -25,8 +25,6 @@ struct Row<'a> {
     /// The reason that the generation is unreadable.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    secrets_key: Option<&'a String>,
     #[serde(flatten)]
     manifest: Option<&'a Manifest>,
 }
@@ -58,7 +56,6 @@ fn row(generation: &Generation) -> Row<'_> {
         generation: &generation.id,
         state,
         error: generation.manifest.as_ref().err(),
-        secrets_key: generation.secrets_key.as_ref(),
         manifest: generation.manifest.as_ref().ok(),
     }
 }
@@ -78,7 +75,7 @@ fn render(listing: &Listing<'_>) -> String {
         .optional("BLOBS", |row| Some(row.manifest?.blobs.blobs))
         .optional("SIZE", |row| Some(output::bytes(row.manifest?.blobs.bytes)))
         .optional("LINEAGE", |row| row.manifest.map(lineage))
-        .optional("SECRETS KEY", |row| row.secrets_key)
+        .optional("SECRETS KEY", |row| row.manifest?.secrets_key.as_ref())
         .render();
     for row in &listing.generations {
         if let Some(error) = row.error {

@@ -113,8 +113,7 @@ pub async fn run(
         Ok(keyring)
             if !args.without_key
                 || generation
-                    .secrets_key
-                    .as_ref()
+                    .secrets_key()
                     .is_some_and(|id| keyring.require(id).is_ok()) =>
         {
             Keys::Available(keyring)
@@ -145,7 +144,7 @@ pub async fn run(
     let (restored, lost) = restored?;
     let report = Report {
         restored,
-        secrets_key: generation.secrets_key.filter(|_| !is_key_lost),
+        secrets_key: generation.secrets_key().cloned().filter(|_| !is_key_lost),
         lost_credentials: is_key_lost.then_some(lost),
         with_blobs: generation
             .manifest

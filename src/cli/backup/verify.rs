@@ -44,7 +44,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let (found, corruption_recorded) = verified.map_err(location_failure)?;
     let report = Report {
         generation: &generation.id,
-        secrets_key: generation.secrets_key.as_ref(),
+        secrets_key: generation.secrets_key(),
         found: &found,
     };
     format.show(&report, render)?;
@@ -54,7 +54,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
         "the location is not writable, so delete the corrupt blobs from its blobs/ directory, then back up to it again"
     };
     let is_lost = |blob: &String| {
-        generation.lacks_only_lost
+        generation.lacks_only_lost()
             && generation
                 .manifest
                 .as_ref()

@@ -162,7 +162,7 @@ async fn wait_for_admin(client: &reqwest::Client, region: &Region) {
     loop {
         let response = try_request::<Accounts>(client.get(&url).timeout(REQUEST_TIMEOUT)).await;
         let accounts = response.map(|list| list.accounts).unwrap_or_default();
-        if accounts.iter().any(|it| it.account.name == ADMIN) {
+        if accounts.iter().any(|it| it.name == ADMIN) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -137,7 +137,7 @@ async fn skip_existing(client: &Client, steps: &mut [Step]) -> Result<(), Failur
             Change::User { name, .. } => accounts
                 .accounts
                 .iter()
-                .any(|existing| existing.account.name == *name),
+                .any(|existing| existing.name == *name),
             Change::Group { name, .. } => {
                 groups.groups.iter().any(|existing| existing.name == *name)
             }

@@ -26,10 +26,6 @@ pub(crate) struct Generation {
     pub id: String,
     /// The manifest, or the reason that it is unreadable.
     pub manifest: Result<Manifest, String>,
-    /// The ID of the key that encrypts the secrets.
-    pub secrets_key: Option<String>,
-    /// Whether blobs are missing, but only those that no region had.
-    pub lacks_only_lost: bool,
     /// Whether the generation has its own directory, instead of only the top-level files.
     pub(super) has_directory: bool,
     /// Whether the top-level files contain this generation.
@@ -41,6 +37,17 @@ impl Generation {
     pub fn is_complete(&self) -> bool {
         let manifest = self.manifest.as_ref();
         manifest.is_ok_and(|manifest| manifest.with_blobs && manifest.missing.is_empty())
+    }
+
+    /// Returns the ID of the key that encrypts the secrets.
+    pub fn secrets_key(&self) -> Option<&String> {
+        self.manifest.as_ref().ok()?.secrets_key.as_ref()
+    }
+
+    /// Returns whether blobs are missing, but only those that no region had.
+    pub fn lacks_only_lost(&self) -> bool {
+        let manifest = self.manifest.as_ref();
+        manifest.is_ok_and(|manifest| manifest.lacks_only_lost)
     }
 
     /// Returns the key of this generation's `file` in the backup location.
@@ -95,11 +102,10 @@ pub(super) fn next_id(earlier: &[Generation], manifest: &Manifest, suffix: &str)
 /// Returns all generations, oldest first.
 pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, Error> {
     // The top-level copy is written after its generation, so it must be read before the listing.
-    let (mut top_level, mut top_level_key) = (None, None);
+    let mut top_level = None;
     if store.has_child("", MANIFEST_FILE).await? {
         let text = store.read_all(MANIFEST_FILE, MAX_MANIFEST_BYTES).await?;
         top_level = Some(Manifest::parse(&text));
-        (top_level_key, _) = Manifest::parse_extras(&text);
     }
     let mut generations = Vec::new();
     for file in store.list(GENERATIONS).await? {
@@ -107,21 +113,16 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
         if time_of(id).is_none() || file.key != generation_key(id, MANIFEST_FILE) {
             continue;
         }
-        let (manifest, (secrets_key, lacks_only_lost)) =
-            match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
-                Ok(text) => (Manifest::parse(&text), Manifest::parse_extras(&text)),
-                Err(Error::Io { source, .. }) => {
-                    (Err(format!("{MANIFEST_FILE}: {source}")), (None, false))
-                }
-                Err(error) => return Err(error),
-            };
+        let manifest = match store.read_all(&file.key, MAX_MANIFEST_BYTES).await {
+            Ok(text) => Manifest::parse(&text),
+            Err(Error::Io { source, .. }) => Err(format!("{MANIFEST_FILE}: {source}")),
+            Err(error) => return Err(error),
+        };
         generations.push(Generation {
             id: id.to_owned(),
             is_top_level: manifest.is_ok() && top_level.as_ref() == Some(&manifest),
             manifest,
-            secrets_key,
             has_directory: true,
-            lacks_only_lost,
         });
     }
     generations.sort_by(|a, b| a.id.cmp(&b.id));
@@ -130,9 +131,7 @@ pub(crate) async fn list_generations(store: &Store) -> Result<Vec<Generation>, E
             generations.push(Generation {
                 id: next_id(&generations, &manifest, "000000"),
                 manifest: Ok(manifest),
-                secrets_key: top_level_key,
                 has_directory: false,
-                lacks_only_lost: false,
                 is_top_level: true,
             });
         }

@@ -47,19 +47,12 @@ pub struct Manifest {
     pub with_blobs: bool,
     /// The digests of referenced blobs that no region could provide.
     pub missing: Vec<String>,
-}
-
-/// `backup.json`, with the fields that the released [`Manifest`] lacks.
-#[derive(Serialize, Deserialize)]
-struct File<M> {
-    #[serde(flatten)]
-    manifest: M,
     /// The ID of the key that encrypts the secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
-    secrets_key: Option<String>,
+    pub secrets_key: Option<String>,
     /// Whether blobs are missing, but only those that no region had.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    lacks_only_lost: bool,
+    pub lacks_only_lost: bool,
 }
 
 /// The name, size and checksum of a metadata snapshot file.
@@ -106,27 +99,13 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Returns `secrets_key` and `lacks_only_lost` of the `backup.json` in `text`.
-    pub(super) fn parse_extras(text: &[u8]) -> (Option<String>, bool) {
-        serde_json::from_slice::<File<Manifest>>(text)
-            .map_or((None, false), |it| (it.secrets_key, it.lacks_only_lost))
-    }
-
-    pub(super) fn encode(&self, secrets_key: Option<String>, lacks_only_lost: bool) -> Vec<u8> {
-        serde_json::to_vec_pretty(&File {
-            manifest: self,
-            lacks_only_lost,
-            secrets_key,
-        })
-        .expect("a manifest has only strings and numbers")
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec_pretty(self).expect("a manifest has only strings and numbers")
     }
 
     /// Writes the top-level `backup.json` of a directory.
     pub fn save(&self, dir: &Path) -> Result<(), Error> {
-        Ok(write_private(
-            &dir.join(MANIFEST_FILE),
-            &self.encode(None, false),
-        )?)
+        Ok(write_private(&dir.join(MANIFEST_FILE), &self.encode())?)
     }
 
     pub fn new(contents: Contents, metadata: Snapshot, blobs: Count) -> Manifest {
@@ -145,6 +124,8 @@ impl Manifest {
             blobs,
             with_blobs: false,
             missing: Vec::new(),
+            secrets_key: None,
+            lacks_only_lost: false,
         }
     }
 }

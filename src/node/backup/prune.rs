@@ -74,8 +74,8 @@ pub(super) fn partition(
         let may_be_complete = generation.is_complete() || generation.manifest.is_err();
         let is_retained = newer < keep
             || (may_be_complete && newer_complete < keep)
-            || (generation.lacks_only_lost && newer_successful < keep);
-        newer_successful += usize::from(generation.is_complete() || generation.lacks_only_lost);
+            || (generation.lacks_only_lost() && newer_successful < keep);
+        newer_successful += usize::from(generation.is_complete() || generation.lacks_only_lost());
         newer += 1;
         newer_complete += usize::from(generation.is_complete());
         // The generation that the location's top-level files mirror is always retained.

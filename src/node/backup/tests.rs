@@ -371,8 +371,6 @@ fn only_complete_generations_of_the_same_lineage_displace_complete_ones() {
             Generation {
                 id: n.to_string(),
                 manifest: Ok(manifest),
-                secrets_key: None,
-                lacks_only_lost: false,
                 has_directory: true,
                 is_top_level: false,
             }

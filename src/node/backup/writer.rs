@@ -47,10 +47,6 @@ pub(crate) struct Writer<'a> {
 pub(crate) struct Draft {
     id: String,
     pub manifest: Manifest,
-    /// The ID of the key that encrypts the secrets.
-    pub secrets_key: Option<String>,
-    /// Whether blobs are missing, but only those that no region had.
-    pub lacks_only_lost: bool,
     /// Images in a pull-through cache whose layers had not all been fetched.
     pub incomplete_images: Vec<String>,
     snapshot: TempFile,
@@ -132,13 +128,14 @@ impl<'a> Writer<'a> {
         };
         let earlier = self.generations_of(&contents.cluster_id).await?;
         let incomplete_images = contents.incomplete.clone();
-        let manifest = Manifest::new(contents, metadata, count);
+        let manifest = Manifest {
+            secrets_key,
+            ..Manifest::new(contents, metadata, count)
+        };
         Ok(Draft {
             // Generations are ordered by their snapshots, even if an earlier run finishes later.
             id: next_id(&earlier, &manifest, &hex::encode(rand::random::<[u8; 3]>())),
             incomplete_images,
-            secrets_key,
-            lacks_only_lost: false,
             manifest,
             snapshot,
             blob_list,
@@ -249,23 +246,13 @@ impl<'a> Writer<'a> {
             [file.as_str(), MANIFEST_FILE].map(|name| generation_key(&id, name));
         store.write_file(&snapshot_key, snapshot).await?;
         self.lock.check()?;
-        store
-            .write_bytes(
-                &manifest_key,
-                manifest.encode(draft.secrets_key.clone(), draft.lacks_only_lost),
-            )
-            .await?;
+        store.write_bytes(&manifest_key, manifest.encode()).await?;
         if earlier.iter().all(|generation| generation.id < id) {
             store.write_file(file, snapshot).await?;
             store
                 .write_file(BLOB_LIST_FILE, draft.blob_list.path())
                 .await?;
-            store
-                .write_bytes(
-                    MANIFEST_FILE,
-                    manifest.encode(draft.secrets_key.clone(), draft.lacks_only_lost),
-                )
-                .await?;
+            store.write_bytes(MANIFEST_FILE, manifest.encode()).await?;
         }
         // Leftovers only waste space, and the credentials may not allow deletes.
         let _ = self.delete_leftovers().await;
@@ -283,10 +270,7 @@ impl<'a> Writer<'a> {
         let key = |file: &str| generation_key(&generation.id, file);
         store.write_file(&key(file), &snapshot).await?;
         store
-            .write_bytes(
-                &key(MANIFEST_FILE),
-                manifest.encode(generation.secrets_key.clone(), generation.lacks_only_lost),
-            )
+            .write_bytes(&key(MANIFEST_FILE), manifest.encode())
             .await
     }
 

@@ -20,8 +20,8 @@ use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Qu
 use crate::api::admin::configuration::{ci_session, parse_ci_trust, validate_password};
 use crate::api::types;
 use crate::api::types::{
-    Accounts, Changed, Ci, CreatedAccount, LimitedAccount, Made, NewExpiry, NewLimitedAccount,
-    NewPassword, ProviderOfAccount, Rotation,
+    Accounts, Changed, Ci, CreatedAccount, Made, NewAccount, NewExpiry, NewPassword,
+    ProviderOfAccount, Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
 use crate::model::access::{AccountName, Grant};
@@ -53,14 +53,14 @@ pub fn routes() -> Vec<Route> {
             .response::<Accounts>(),
         Route::get(ACCOUNT_PATH, show, Access::Authenticated)
             .summary("Get an account")
-            .response::<LimitedAccount>()
+            .response::<types::Account>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .errors(&[404]),
         Route::put(ACCOUNT_PATH, create, MANAGE_ACCOUNT)
             .summary("Create an account")
             .response::<CreatedAccount>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<NewLimitedAccount>()
+            .body::<NewAccount>()
             .errors(&[409]),
         Route::delete(ACCOUNT_PATH, remove, MANAGE_ACCOUNT)
             .summary("Delete an account")
@@ -122,7 +122,7 @@ fn describe_account(
     api: &Api,
     caller: &Caller,
     account: &Account,
-) -> Result<Option<LimitedAccount>, ApiError> {
+) -> Result<Option<types::Account>, ApiError> {
     let record = &account.record;
     let is_own = caller.principal.account().is_some_and(|own| {
         *own == account.name || record.kind() == AccountKind::Key && own.as_str() == record.owner
@@ -143,6 +143,7 @@ fn describe_account(
         .metadata
         .view()
         .account_networks(account.name.as_str())?;
+    let session_seconds = api.metadata.view().ci_session(account.name.as_str())?;
     let account = types::Account {
         name: account.name.to_string(),
         kind: kind_name(record.kind()).to_owned(),
@@ -160,13 +161,10 @@ fn describe_account(
         used_at_ms: api.login.used_at_ms(&account.name)?,
         secrets: record.secrets.len(),
         ci,
-    };
-    let session_seconds = api.metadata.view().ci_session(&account.name)?;
-    Ok(Some(LimitedAccount {
-        session_seconds: Some(session_seconds).filter(|seconds| *seconds > 0),
-        account,
         from: networks.unwrap_or_default().items(),
-    }))
+        session_seconds: Some(session_seconds).filter(|seconds| *seconds > 0),
+    };
+    Ok(Some(account))
 }
 
 async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Accounts> {
@@ -181,12 +179,10 @@ async fn create(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(NewLimitedAccount {
-        account: request,
-        from,
-        session_seconds,
-    }): Body<NewLimitedAccount>,
+    Body(mut request): Body<NewAccount>,
 ) -> ApiResult<CreatedAccount> {
+    let from = request.from.take();
+    let session_seconds = request.session_seconds;
     let name: AccountName = name.parse().map_err(invalid)?;
     let (kind, now_ms) = (parse_kind(&request.kind)?, caller.now_ms());
     let grants = parse_grants(&request.grants, now_ms)?;
@@ -319,7 +315,7 @@ async fn show(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-) -> ApiResult<LimitedAccount> {
+) -> ApiResult<types::Account> {
     if let Ok(parsed) = name.parse::<AccountName>()
         && let Some(account) = api.metadata.view().account(&parsed)?
         && let Some(response) = describe_account(&api, &caller, &account)?

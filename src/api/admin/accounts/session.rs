@@ -32,7 +32,7 @@ pub fn routes() -> Vec<Route> {
             .response::<WhoAmI>(),
         Route::get(SESSION_PATH, show, Access::Anyone)
             .summary("Get the account of the current browser session")
-            .response::<ConsoleSession>(),
+            .response::<Session>(),
         Route::delete(SESSION_PATH, log_out, Access::Authenticated)
             .summary("Log out by clearing the session cookie")
             .response::<WhoAmI>(),
@@ -90,28 +90,17 @@ fn with_cookie(
     Ok(response)
 }
 
-/// Response of `GET /api/v1/session`.
-#[derive(serde::Serialize, schemars::JsonSchema)]
-#[schemars(rename = "Session")]
-struct ConsoleSession {
-    #[serde(flatten)]
-    session: Session,
-    /// The first of `registry.external_urls`, which is the shared name by convention.
-    external_url: Option<String>,
-}
-
 /// Returns the session's account. An unauthenticated caller gets a null account instead of an
 /// error, because every console visit starts with this request.
-async fn show(api: State<Api>, caller: Result<Caller, ApiError>) -> ApiResult<ConsoleSession> {
+async fn show(api: State<Api>, caller: Result<Caller, ApiError>) -> ApiResult<Session> {
     let external_url = api.login.proxies().external_urls.first().cloned();
     let account = match caller {
         Ok(caller) => Some(who_am_i(api, caller).await?.0),
         Err(error) if error.status() == StatusCode::UNAUTHORIZED => None,
         Err(error) => return Err(error),
     };
-    let session = Session { account };
-    Ok(Json(ConsoleSession {
-        session,
+    Ok(Json(Session {
+        account,
         external_url,
     }))
 }
