@@ -27,7 +27,7 @@ fn render(list: &Jobs) -> String {
     }
     if !list.unreported_regions.is_empty() {
         text += &format!(
-            "\nwarning: no report from {} (unreachable, starting or running an earlier release); \
+            "\nwarning: no report from {} (unreachable or starting); \
              the results may be incomplete\n",
             list.unreported_regions.join(", ")
         );

@@ -132,7 +132,7 @@ pub(crate) struct VolumeFault {
     pub error: String,
 }
 
-/// What a node's configuration says about the membership. Empty from releases up to 0.6.0.
+/// What a node's configuration says about the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Declared {
     pub role: Option<Role>,

@@ -83,7 +83,7 @@ fn offset(headers: &HeaderMap) -> u64 {
 
 #[derive(Deserialize)]
 struct ReadQuery {
-    /// The offset after the last byte to send. An earlier release does not send this.
+    /// The offset after the last byte to send.
     end: Option<u64>,
 }
 

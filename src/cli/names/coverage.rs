@@ -17,7 +17,6 @@ pub struct Coverage {
     pub text: String,
     pub shape: Shape,
     pub name: TypedName,
-    /// A release before 0.7.0 does not have the route.
     pub found: Result<NameLookup, Failure>,
 }
 

@@ -63,7 +63,7 @@ impl Peers {
     }
 
     /// Reads a range of a blob. Returns the blob's total size and a stream that never exceeds the
-    /// range, even if the holder runs an earlier release, which ignores the end.
+    /// range.
     pub(crate) async fn read_range(
         &self,
         from: NodeId,
@@ -146,7 +146,7 @@ impl Peers {
         offset: u64,
         end: Option<u64>,
     ) -> Result<(u64, reqwest::Response), PeerError> {
-        // The end is not in the header, because an earlier release would then start at offset 0.
+        // The peer protocol has the end in the query, and not in the header.
         let query = end.map(|end| format!("?end={end}")).unwrap_or_default();
         let build = || {
             let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}{query}"));

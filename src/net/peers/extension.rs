@@ -77,11 +77,10 @@ pub(crate) type TestedPeers = Vec<(u64, Option<String>)>;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConnectionTests {
-    /// `None` from releases up to 0.6.0.
     pub tested: Option<TestedPeers>,
-    /// The peers whose test failed because either side rejected a certificate. Empty from releases up to 0.7.0.
+    /// The peers whose test failed because either side rejected a certificate.
     pub rejected: Vec<u64>,
-    /// `None` from releases up to 0.7.0, and unless the query has `tests_addresses`.
+    /// `None` unless the query has `tests_addresses`.
     pub addresses: Option<BTreeMap<AddressKey, Observation>>,
 }
 
@@ -160,7 +159,7 @@ impl Peers {
     }
 
     /// Like [`Self::call_json`], but returns `None` if the node does not serve the call, because it is
-    /// a witness or runs an earlier release.
+    /// a witness.
     pub(crate) async fn call_json_if_served<C: JsonCall>(
         &self,
         node: NodeId,

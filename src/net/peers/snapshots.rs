@@ -32,11 +32,6 @@ impl Peers {
         let file = response.headers().get(SNAPSHOT_HEADER);
         match file.and_then(|file| file.to_str().ok()) {
             Some(file) => Ok((file.to_owned(), response)),
-            // An earlier release answers unknown paths like unknown gRPC calls.
-            None if response.status().is_success() => Err(PeerError::Refused(
-                from,
-                "its release sends no snapshots on request".to_owned(),
-            )),
             None => Err(response_error(from, response).await),
         }
     }

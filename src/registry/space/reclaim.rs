@@ -242,7 +242,7 @@ impl Reclaimer {
         );
         let mut active = HashSet::new();
         for response in join_all(calls).await {
-            // A witness or an earlier release does not serve the call, which counts as no activity.
+            // A witness does not serve the call, which counts as no activity.
             active.extend(response.ok()?.unwrap_or_default());
         }
         active.extend(self.parts.links.active_repositories());

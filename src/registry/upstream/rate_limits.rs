@@ -60,7 +60,7 @@ impl UpstreamCache {
                 Ok(response) if response.not_there => return Err(Error::ManifestUnknown),
                 Ok(response) if response.denied => return Err(Error::Denied(response.obstacle)),
                 Ok(response) => reason = response.obstacle,
-                // The peer is a witness, runs an earlier release, or is unreachable.
+                // The peer is a witness, or is unreachable.
                 Err(error) => {
                     tracing::debug!(%node, %error, "failed to fetch from the upstream through another region")
                 }

@@ -106,20 +106,12 @@ async fn read(
     Ok(Json(log))
 }
 
-/// Returns `None` if the node's release does not share its log.
-async fn read_node(
-    api: &Api,
-    node: NodeId,
-    query: &AuditQuery,
-) -> anyhow::Result<Option<Vec<Event>>> {
+async fn read_node(api: &Api, node: NodeId, query: &AuditQuery) -> anyhow::Result<Vec<Event>> {
     if node != api.metadata.identity().node() {
-        return Ok(api
-            .peers
-            .call_json_if_served(node, query, NODE_TIMEOUT)
-            .await?);
+        return Ok(api.peers.call_json(node, query, NODE_TIMEOUT).await?);
     }
     let read = query.clone().run(api.login.audit().clone());
-    Ok(Some(tokio::time::timeout(NODE_TIMEOUT, read).await??))
+    Ok(tokio::time::timeout(NODE_TIMEOUT, read).await??)
 }
 
 async fn merge_all_nodes(
@@ -132,12 +124,11 @@ async fn merge_all_nodes(
     let (mut regions, mut gaps) = (BTreeSet::new(), Vec::new());
     for (node, response) in nodes.iter().zip(responses) {
         let problem = match response {
-            Ok(Some(entries)) => {
+            Ok(entries) => {
                 regions.insert(node.region.to_string());
                 log.events.extend(entries);
                 continue;
             }
-            Ok(None) => "runs an earlier release, which cannot send its entries".to_owned(),
             // The error can contain the node's address.
             Err(_) if query.scope.is_some() => {
                 "did not respond, so its entries are missing".to_owned()

@@ -153,10 +153,6 @@ async fn send(api: &Api, node: &NodeInfo, request: pb::SimulateFaultRequest) -> 
         match call.await {
             Ok(_) => return Ok(()),
             Err(PeerError::Refused(_, reason)) => return Err(reason),
-            Err(PeerError::Unclear(_, reason)) if reason.starts_with("Unimplemented") => {
-                let id = node.id;
-                return Err(format!("node {id} runs an earlier release; upgrade it"));
-            }
             // A standby that is down does not prevent a drill.
             Err(_) if node.target_role() == Role::Standby => return Ok(()),
             Err(error) if Instant::now() >= deadline => return Err(error.to_string()),
