@@ -17,6 +17,7 @@ use crate::net::remote::circuit_breaker::retry_after;
 use crate::net::remote::error::{RemoteError, describe_failure};
 use crate::net::remote::redirects;
 use crate::util::cache::Cache;
+use crate::util::http_client::read_body;
 use crate::util::locks::Locked;
 use crate::util::proxy::authority;
 
@@ -24,6 +25,7 @@ use crate::util::proxy::authority;
 const DEFAULT_LIFETIME_SECS: u64 = 60;
 /// Tokens are treated as expired this much earlier, so that none expires in transit.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_CACHED_TOKENS: usize = 10_000;
 /// The token scope for listing repositories.
 pub(super) const CATALOG_SCOPE: &str = "registry:catalog:*";
@@ -290,7 +292,19 @@ impl TokenCache {
                 if !status.is_success() {
                     return Err(refused(&format!("token server {server} returned {status}")));
                 }
-                let response: TokenResponse = response.json().await.map_err(unavailable)?;
+                let body = read_body(response, MAX_RESPONSE_BYTES).await;
+                let body = body.map_err(unavailable)?;
+                let invalid = |cause: &str| LoginError {
+                    needs_backoff: true,
+                    ..RemoteError::no_response(
+                        registry_host.clone(),
+                        format!("the response of token server {server} is {cause}"),
+                    )
+                    .into()
+                };
+                let body = body.ok_or_else(|| invalid("too large"))?;
+                let response: TokenResponse =
+                    serde_json::from_slice(&body).map_err(|_| invalid("not valid JSON"))?;
                 let token = response.token.or(response.access_token);
                 let token = token.ok_or_else(|| refused("its token server returned no token"))?;
                 let header = format!("Bearer {token}").into();
@@ -407,6 +421,24 @@ mod tests {
                 .await;
             assert_eq!(header.unwrap().expose_secret(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn an_oversized_response_is_rejected() {
+        let token = "t".repeat(MAX_RESPONSE_BYTES);
+        let issue = async move || axum::Json(serde_json::json!({"token": token}));
+        let realm = serve(axum::Router::new().fallback(issue)).await;
+        let url = Url::parse(&realm).unwrap();
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let challenge = Challenge::Bearer {
+            realm,
+            service: None,
+            scope: String::new(),
+        };
+        let tokens = TokenCache::default();
+        let header = tokens.authenticate(&http, (&url, &url), challenge, None, "");
+        let error = header.await.unwrap_err().error.to_string();
+        assert!(error.contains("too large"), "{error}");
     }
 
     #[tokio::test]
